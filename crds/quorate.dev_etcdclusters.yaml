@@ -1898,12 +1898,20 @@ spec:
                 type: object
               storage:
                 default:
+                  expansion: InPlace
                   medium: Volume
                   reclaimPolicy: Retain
                   retainFor: 24h
                   size: 16Gi
                 description: Volume of each member.
                 properties:
+                  expansion:
+                    default: InPlace
+                    description: 'How members get a larger volume. `InPlace` expands volumes while they are in use. `Replace` replaces one member at a time by one with a new volume: for drivers that expand only detached volumes, or none at all. Default: InPlace.'
+                    enum:
+                    - InPlace
+                    - Replace
+                    type: string
                   medium:
                     default: Volume
                     description: 'Storage medium. Only `Volume` is supported: with `Memory`, a member would lose its identity together with its data. Default: Volume.'

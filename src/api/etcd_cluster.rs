@@ -213,6 +213,10 @@ pub struct Storage {
     /// Size of the volume. It can be increased, but not decreased.
     #[serde(default = "defaults::storage_size")]
     pub size: Quantity,
+    /// How members get a larger volume. `InPlace` expands volumes while they are in use. `Replace` replaces one member at
+    /// a time by one with a new volume: for drivers that expand only detached volumes, or none at all.
+    #[serde(default)]
+    pub expansion: Expansion,
     /// Storage class. Defaults to the default class of the Kubernetes cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
@@ -229,6 +233,14 @@ pub struct Storage {
     /// With `Retain`, how long the volume is kept. It is deleted afterwards, once the cluster is healthy.
     #[serde(default = "defaults::retain_for")]
     pub retain_for: Duration,
+}
+
+/// How members get a larger volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Expansion {
+    #[default]
+    InPlace,
+    Replace,
 }
 
 /// Storage medium.

@@ -11,7 +11,7 @@
 //! - There is at most one learner, and at most one volume that is not in the member list yet.
 //! - A voter is removed only if `reason_unsafe_to_remove_member` allows it, and not while it leads.
 //! - An unreachable member is kept until `repair.after`; a member whose data is lost is replaced immediately.
-//! - A voter is moved to another node only if none has to be replaced for another reason.
+//! - A voter is moved to another node or to a larger volume only if none has to be replaced for another reason.
 //! - A learner without progress is removed, with a longer timeout each time.
 
 use std::time::Duration;
@@ -24,7 +24,7 @@ use super::spec::Reclaim;
 use super::state::{AlarmKind, Data, ListedMember, Member, NodeState, Origin, Process};
 use super::step::{CreateMode, Placement, StartMode, Step};
 use super::view::ClusterView;
-use super::{BackgroundTask, Next, bootstrap, migration, placement, power, safety};
+use super::{BackgroundTask, Next, bootstrap, migration, placement, power, rollout, safety};
 
 /// Maximum requeue interval while waiting for members.
 const REQUEUE: Duration = Duration::from_secs(5);
@@ -65,6 +65,10 @@ impl<'a> VoterSet<'a> {
             .collect();
         to_replace.sort_by_key(|(_, cause)| *cause != Cause::Requested);
         let migrates = migration::active(view).is_some();
+        // Also with one voter too many: a single voter leaves after its successor was promoted.
+        if to_replace.is_empty() && view.voters().count() >= view.spec.replicas as usize && !migrates {
+            to_replace.extend(rollout::voter_with_small_volume(view));
+        }
         let is_complete = view.voters().count() == view.spec.replicas as usize && !migrates;
         if to_replace.is_empty() && is_complete && view.spec.repair.automatic {
             to_replace.extend(placement::voter_to_move(view));

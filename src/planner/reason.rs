@@ -341,6 +341,8 @@ pub enum Cause {
     Requested,
     /// It shares this node with another voter, and there is room elsewhere.
     SharesNode(String),
+    /// Its volume is smaller than the spec says, and is not expanded in place.
+    VolumeTooSmall,
 }
 
 impl fmt::Display for Cause {
@@ -352,6 +354,7 @@ impl fmt::Display for Cause {
             Cause::NodeGone => f.write_str("the node that its volume is bound to is gone"),
             Cause::Unreachable(since) => write!(f, "unreachable for {} s", since.as_secs()),
             Cause::NoVolume => f.write_str("it is in the member list but has no volume"),
+            Cause::VolumeTooSmall => f.write_str("its volume is smaller than spec.storage.size"),
             Cause::Requested => f.write_str("replacement requested"),
             Cause::SharesNode(node) => write!(
                 f,
@@ -638,7 +641,8 @@ impl fmt::Display for Reason {
             Reason::VolumeNotGrown { member, size, quota } => write!(
                 f,
                 "{member} keeps its previous settings: its volume was asked to grow but still has {}, too little for a quota of {}. \
-                 kubectl describe pvc {member} shows why. If it cannot grow, set storage.size to status.volumeSize",
+                 kubectl describe pvc {member} shows why. If it cannot grow while in use, set storage.expansion: Replace, or set \
+                 storage.size back to status.volumeSize",
                 in_units(*size),
                 in_units(*quota)
             ),

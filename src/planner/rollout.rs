@@ -14,8 +14,8 @@
 use std::time::Duration;
 
 use super::journal::Journal;
-use super::reason::Reason;
-use super::state::{Data, Member, Process};
+use super::reason::{Cause, Reason};
+use super::state::{Data, ListedMember, Member, Process};
 use super::step::Step;
 use super::view::ClusterView;
 use super::{Next, failure_backoff, membership, program, resources, safety};
@@ -65,6 +65,9 @@ fn outdated(view: &ClusterView<'_>, journal: &Journal, member: &Member) -> Reaso
 }
 
 fn expand(view: &ClusterView<'_>, journal: &Journal, held_back: bool) -> Option<Next> {
+    if !view.spec.storage.expands_in_place {
+        return None;
+    }
     let bytes = view.spec.storage.size_bytes;
     let member = view.state.members.iter().find(|m| {
         is_small(view, m) && m.volume.requested_bytes != bytes && !m.volume.deleted && m.data == Data::Present
@@ -77,6 +80,20 @@ fn expand(view: &ClusterView<'_>, journal: &Journal, held_back: bool) -> Option<
         member: member.name.clone(),
     };
     (failure_backoff(&step, journal, view.now).is_some() == held_back).then_some(Next::Take { step, reason })
+}
+
+/// The next voter to get a larger volume by replacement: unhealthy ones first, the leader last. Unlike stopping a member until its
+/// detached volume has grown, this never leaves the cluster without a spare voter for long.
+pub(super) fn voter_with_small_volume<'a>(view: &'a ClusterView<'_>) -> Option<(&'a ListedMember, Cause)> {
+    if view.spec.storage.expands_in_place {
+        return None;
+    }
+    let (listed, _) = view
+        .voters()
+        .filter_map(|listed| Some((listed, view.member_for(listed)?)))
+        .filter(|(_, member)| is_small(view, member))
+        .min_by_key(|(listed, member)| (member.healthy(), view.leader == Some(listed.id), &member.name))?;
+    Some((listed, Cause::VolumeTooSmall))
 }
 
 fn is_small(view: &ClusterView<'_>, member: &Member) -> bool {

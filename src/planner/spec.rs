@@ -163,6 +163,8 @@ impl fmt::Display for Program {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Storage {
     pub size_bytes: u64,
+    /// Otherwise members with a smaller volume are replaced.
+    pub expands_in_place: bool,
     /// `None` is the default storage class.
     pub class: Option<String>,
     /// Applies to the volumes of replaced and scaled-in members.
@@ -456,6 +458,7 @@ impl ClusterSpec {
             image: None,
             storage: Storage {
                 size_bytes: 16 * GIB,
+                expands_in_place: true,
                 class: None,
                 reclaim: Reclaim::Retain,
                 retain_for: HOUR * 24,

@@ -198,9 +198,26 @@ pub async fn volumes_grow(k8s: &Kubernetes) -> anyhow::Result<String> {
     if size != "2Gi" || after[0].uid != pods[1].uid || after[0].restarts != 0 {
         bail!("{size}; {pods:?}, then {after:?}");
     }
+    // This provisioner accepts a larger size, but no volume grows: like a driver that waits until it is detached.
+    fixed.access().await?.client().await?.put("kept", "value", None).await?;
+    let replace = specs[1].1.replace("1Gi}", "2Gi, expansion: Replace}");
+    let start = Instant::now();
+    k8s.apply(namespace, &small_cluster("fixed", &replace)).await?;
+    k8s.wait_until(TIMEOUT, "the member has a new volume", || async {
+        let member = &fixed.wait_settled(1, TIMEOUT).await?[0].name;
+        let claim = k8s.get(&["-n", namespace, "pvc", member]).await?;
+        let size = &claim["status"]["capacity"]["storage"];
+        let keys = fixed.access().await?.client().await?.get("kept", None).await?.count();
+        if size != "2Gi" || keys != 1 {
+            bail!("{member} has {size} and {keys} keys");
+        }
+        Ok(())
+    })
+    .await?;
+    let replaced = start.elapsed().as_secs_f64();
     k8s.delete_namespace(namespace).await?;
     k8s.kubectl(&["delete", "storageclass", "growing"]).await?;
     Ok(format!(
-        "expanded after {expanded:.1} s without a restart; the other one after its class was changed"
+        "expanded after {expanded:.1} s without a restart; the other one after its class was changed; replaced in {replaced:.0} s"
     ))
 }

@@ -282,6 +282,7 @@ fn storage(check: &mut Checker, storage: &spec::Storage) -> plan::Storage {
     );
     plan::Storage {
         size_bytes: check.bytes("spec.storage.size", &storage.size),
+        expands_in_place: storage.expansion == spec::Expansion::InPlace,
         class: storage.storage_class_name.clone(),
         reclaim: match storage.reclaim_policy {
             spec::ReclaimPolicy::Retain => plan::Reclaim::Retain,

@@ -48,12 +48,16 @@ fn forecasts_what_happens() {
     world.no_delays = true;
     check("bootstrap", &mut world, &End::Settled);
 
-    let changes: [Change; 9] = [
+    let changes: [Change; 10] = [
         ("no change", |_| {}),
         ("scale out", |world| world.spec.replicas = 5),
         ("scale in", |world| world.spec.replicas = 1),
         ("hibernate", |world| world.spec.replicas = 0),
         ("an option", |world| world.spec.options.snapshot_count += 1),
+        ("larger volumes by replacement", |world| {
+            world.members.iter_mut().for_each(|m| m.volume.size_bytes = 1 << 30);
+            world.spec.storage.expands_in_place = false;
+        }),
         ("killed", |world| {
             world.members[1].exited = world.members[1].running.take().map(|_| (world.now, 0));
         }),

@@ -283,6 +283,7 @@ impl Script {
                 let gib: u64 = gib.parse().map_err(|_| "storage".to_string())?;
                 spec.storage.size_bytes = gib << 30;
             }
+            ["expansion", "replace"] => spec.storage.expands_in_place = false,
             ["quota", gib] => {
                 let gib: u64 = gib.parse().map_err(|_| "quota".to_string())?;
                 spec.options.quota_bytes = gib << 30;

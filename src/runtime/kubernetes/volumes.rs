@@ -111,7 +111,7 @@ impl KubernetesRuntime {
         match claims.patch(member, &apply::merge(), &Patch::Merge(&body)).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 403 || status.code == 422 => Err(Failure::Other(format!(
-                "{class} does not let volumes grow (its StorageClass needs allowVolumeExpansion: true): {}",
+                "{class} does not let volumes grow (set allowVolumeExpansion: true in the StorageClass, or storage.expansion: Replace): {}",
                 status.message
             ))),
             Err(error) => Err(error.into()),
