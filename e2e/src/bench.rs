@@ -31,7 +31,7 @@ pub struct Options {
     #[arg(long, value_delimiter = ',')]
     pub clients: Vec<usize>,
     /// Measurements of each workload on both sides
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 5)]
     pub rounds: usize,
     /// Mutual TLS for clients and peers
     #[arg(long)]
@@ -55,6 +55,26 @@ pub enum Output {
     #[default]
     Table,
     Json,
+}
+
+impl Output {
+    pub fn report(self, suite: &'static str) -> Report {
+        match self {
+            Output::Table => Report::new(suite),
+            Output::Json => Report::to_stderr(suite),
+        }
+    }
+}
+
+pub fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    let middle = values.len() / 2;
+    match values.len() {
+        0 => 0.0,
+        n if n % 2 == 0 => f64::midpoint(values[middle - 1], values[middle]),
+        _ => values[middle],
+    }
 }
 
 struct Workload {
@@ -187,14 +207,7 @@ impl Figures {
     /// The median of each field.
     fn medians(all: &[Figures]) -> Figures {
         Figures::from(std::array::from_fn(|column| {
-            let mut values: Vec<f64> = all.iter().map(|figures| figures.values()[column]).collect();
-            values.sort_by(f64::total_cmp);
-            let middle = values.len() / 2;
-            match values.len() {
-                0 => 0.0,
-                n if n % 2 == 0 => f64::midpoint(values[middle - 1], values[middle]),
-                _ => values[middle],
-            }
+            median(all.iter().map(|figures| figures.values()[column]))
         }))
     }
 
@@ -236,11 +249,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     let etcd = programs.upstream("etcd")?;
     let temp = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
     let table = options.output == Output::Table;
-    let mut report = if table {
-        Report::new("bench")
-    } else {
-        Report::to_stderr("bench")
-    };
+    let mut report = options.output.report("bench");
     let mut sides = Vec::new();
     for (name, program) in [("etcd", &etcd), ("quorate", &programs.server)] {
         let directory = temp.path().join(name);

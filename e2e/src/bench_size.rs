@@ -4,11 +4,11 @@
 //! Invariants: times are printed, never asserted. Asserted is that all data is there afterwards, and that no write failed.
 
 use crate::access::Access;
+use crate::bench::{Output, median};
 use crate::process::{Programs, peak_memory_mib, reset_peak_memory, run};
-use crate::report::Report;
 use crate::servers::Servers;
 use anyhow::{Context, bail, ensure};
-use etcd_client::{DeleteOptions, GetOptions, MemberAddOptions, WatchOptions};
+use etcd_client::{Client, CompactionOptions, DeleteOptions, GetOptions, MemberAddOptions, WatchOptions};
 use nix::sys::signal::Signal;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -17,12 +17,18 @@ use tokio::task::JoinSet;
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Options {
-    /// Size of all values in MiB
-    #[arg(long, default_value_t = 500)]
+    /// Size of all values in MiB. A quarter is listed, and half is left for the defragmentation
+    #[arg(long, default_value_t = 2048)]
     pub mib: usize,
     /// Watchers of one prefix
     #[arg(long, default_value_t = 5000)]
     pub watchers: usize,
+    /// Measurements of each size on both sides
+    #[arg(long, default_value_t = 1)]
+    pub rounds: usize,
+    /// Print medians, or a JSON document with every round; checks then go to standard error
+    #[arg(short, long, value_enum, default_value_t)]
+    pub output: Output,
 }
 
 const VALUE_BYTES: usize = 10 * 1024;
@@ -31,14 +37,17 @@ const WATCHES_PER_STREAM: usize = 100;
 const EVENTS: usize = 20;
 /// The pace of the writer during a defragmentation.
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
+/// Followers finish a compaction within this time after their leader.
+const COMPACTION_LAG: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Names and units of what [`measure`] returns.
-const FIGURES: [&str; 7] = [
-    "list of everything, s",
+const FIGURES: [&str; 8] = [
+    "list of a quarter, s",
     "memory for the list, MiB",
     "event to all watchers, ms",
-    "longest stall of a writer while the leader is defragmented, ms",
+    "longest write while the leader is defragmented, ms",
+    "longest write in the same time afterwards, ms",
     "defragmentation of the leader, s",
     "restart of a member, s",
     "new member until it votes, s",
@@ -46,29 +55,42 @@ const FIGURES: [&str; 7] = [
 
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
     let (etcd, etcdctl) = (programs.upstream("etcd")?, programs.upstream("etcdctl")?);
-    let mut report = Report::new("bench-size");
+    let mut report = options.output.report("bench-size");
+    let mut rows = Vec::new();
     for (mib, watchers) in [
         (options.mib / 10, options.watchers / 10),
         (options.mib, options.watchers),
     ] {
-        let mut results = Vec::new();
-        for (name, program) in [("etcd", &etcd), ("quorate", &programs.server)] {
-            let measured = measure(program, &etcdctl, mib.max(1), watchers.max(1)).await;
-            let title = format!("{name}: {mib} MiB, {watchers} watchers");
-            results.push(measured.as_ref().copied().unwrap_or([f64::NAN; FIGURES.len()]));
-            report.check(&title, measured.map(|_| "no write failed, all data is there"));
+        let (mut theirs, mut ours) = (Vec::new(), Vec::new());
+        for round in 1..=options.rounds {
+            for (name, program, results) in [("etcd", &etcd, &mut theirs), ("quorate", &programs.server, &mut ours)] {
+                let measured = measure(program, &etcdctl, mib.max(1), watchers.max(1)).await;
+                let title = format!(
+                    "{name}: {mib} MiB, {watchers} watchers, round {round} of {}",
+                    options.rounds
+                );
+                results.extend(measured.as_ref().ok().copied());
+                report.check(&title, measured.map(|_| "no write failed, all data is there"));
+            }
         }
-        if results.iter().any(|figures| figures[0].is_nan()) {
+        if theirs.is_empty() || ours.is_empty() {
             continue;
         }
         for (n, name) in FIGURES.iter().enumerate() {
-            let (theirs, ours) = (results[0][n], results[1][n]);
+            let rounds = [&theirs, &ours].map(|side| side.iter().map(|figures| figures[n]).collect::<Vec<_>>());
+            rows.push(serde_json::json!({
+                "figure": name, "mib": mib, "watchers": watchers, "etcd": rounds[0], "quorate": rounds[1],
+            }));
+            let [theirs, ours] = rounds.map(|side| median(side.into_iter()));
             let text = format!(
                 "etcd {theirs:.2}, quorate {ours:.2}, ratio {:.2}x",
                 ours / theirs.max(f64::MIN_POSITIVE)
             );
             report.figure(&format!("{mib} MiB: {name}"), text);
         }
+    }
+    if options.output == Output::Json {
+        println!("{:#}", serde_json::json!({ "rows": rows }));
     }
     Ok(report.finish())
 }
@@ -84,24 +106,27 @@ async fn measure(program: &Path, etcdctl: &Path, mib: usize, watchers: usize) ->
     let keys = mib * 1024 * 1024 / VALUE_BYTES;
     fill(&access, keys).await?;
 
-    let (list, memory) = list(&servers, etcdctl).await?;
+    let (list, memory) = list(&servers, etcdctl, keys / 4).await?;
     let event = watch(&access, watchers).await?;
-    // Half of the file becomes free.
-    let mut client = access.client().await?;
+    let restart = restart(&mut servers).await?;
+    let join = replace_member(&mut servers).await?;
+    // The first half of the file becomes free, so that all remaining data has to move.
+    let leader = access.wait_for_leader(3, TIMEOUT).await?.endpoint;
+    let mut client = access.client_for(&[leader], TIMEOUT).await?;
     let middle = key(keys / 2);
     client
         .delete(key(0), Some(DeleteOptions::new().with_range(middle.as_str())))
         .await?;
-    client.compact(access.revision().await?, None).await?;
-    let (stall, defragmentation) = defragment(&access).await?;
-    let restart = restart(&mut servers).await?;
-    let join = replace_member(&mut servers).await?;
+    let physical = CompactionOptions::new().with_physical();
+    client.compact(access.revision().await?, Some(physical)).await?;
+    tokio::time::sleep(COMPACTION_LAG).await;
+    let (stall, control, defragmentation) = defragment(client).await?;
 
     let count = GetOptions::new().with_prefix().with_count_only();
     let left = access.client().await?.get("data/", Some(count)).await?.count();
     ensure!(left as usize == keys - keys / 2, "{left} of {keys} keys are left");
     servers.stop_all().await?;
-    Ok([list, memory, event, stall, defragmentation, restart, join])
+    Ok([list, memory, event, stall, control, defragmentation, restart, join])
 }
 
 fn key(n: usize) -> String {
@@ -126,7 +151,7 @@ async fn fill(access: &Access, keys: usize) -> anyhow::Result<()> {
 }
 
 /// Seconds, and the additional memory of the member that serves it. The client is the same for both servers.
-async fn list(servers: &Servers, etcdctl: &Path) -> anyhow::Result<(f64, f64)> {
+async fn list(servers: &Servers, etcdctl: &Path, keys: usize) -> anyhow::Result<(f64, f64)> {
     let pid = servers.pid(0).context("the first member runs")?;
     reset_peak_memory(pid)?;
     let before = peak_memory_mib(pid).context("no memory of the first member")?;
@@ -134,8 +159,8 @@ async fn list(servers: &Servers, etcdctl: &Path) -> anyhow::Result<(f64, f64)> {
     command
         .args([
             "get",
-            "--prefix",
-            "data/",
+            &key(0),
+            &key(keys),
             "--print-value-only",
             "--command-timeout=300s",
         ])
@@ -191,25 +216,30 @@ async fn watch(access: &Access, watchers: usize) -> anyhow::Result<f64> {
     Ok(last.duration_since(first_write).as_secs_f64() * 1e3 / EVENTS as f64)
 }
 
-/// The longest write in milliseconds, and the duration in seconds.
-async fn defragment(access: &Access) -> anyhow::Result<(f64, f64)> {
-    let leader = access.wait_for_leader(3, TIMEOUT).await?.endpoint;
-    let (mut writer, mut client) = (
-        access.client_at(&leader).await?,
-        access.client_for(&[leader], TIMEOUT).await?,
-    );
+/// The longest write in milliseconds during the defragmentation and without one, and its duration in seconds.
+async fn defragment(mut leader: Client) -> anyhow::Result<(f64, f64, f64)> {
+    let mut writer = leader.clone();
     let defragmentation = tokio::spawn(async move {
         let started = Instant::now();
-        client.defragment().await.map(|_| started.elapsed().as_secs_f64())
+        leader.defragment().await.map(|_| started.elapsed())
     });
+    let stall = longest_write(&mut writer, || defragmentation.is_finished()).await?;
+    let duration = defragmentation.await??;
+    let end = Instant::now() + duration;
+    let control = longest_write(&mut writer, || Instant::now() > end).await?;
+    Ok((stall, control, duration.as_secs_f64()))
+}
+
+/// In milliseconds.
+async fn longest_write(writer: &mut Client, is_over: impl Fn() -> bool) -> anyhow::Result<f64> {
     let mut longest = Duration::ZERO;
-    while !defragmentation.is_finished() {
+    while !is_over() {
         let started = Instant::now();
         writer.put("writer", "x", None).await?;
         longest = longest.max(started.elapsed());
         tokio::time::sleep(WRITE_INTERVAL.saturating_sub(started.elapsed())).await;
     }
-    Ok((longest.as_secs_f64() * 1e3, defragmentation.await??))
+    Ok(longest.as_secs_f64() * 1e3)
 }
 
 /// Seconds from the start of the process until the member serves a linearizable read.
