@@ -36,6 +36,7 @@ mod rollout;
 mod s3;
 mod scale;
 mod stateful_set;
+mod tenants;
 
 use crate::load::{Load, Target};
 use crate::report::{Report, summarize};
@@ -118,6 +119,8 @@ enum Case {
     Certificates,
     /// A load balancer's address reaches the certificates, and clients with users and prefixes share a cluster
     Clients,
+    /// Two API servers share a cluster, and neither has access to the keys of the other
+    Tenants,
     /// The disruption budget and the network policy are disabled and enabled
     OptionalObjects,
     /// Every member is defragmented under load
@@ -310,6 +313,7 @@ impl Suite {
             Case::UnhealthyNeighbors => invalid_specs::unhealthy_neighbors(k8s).await,
             Case::VolumesGrow => invalid_specs::volumes_grow(k8s).await,
             Case::Names => names::names(k8s).await,
+            Case::Tenants => tenants::two_api_servers(k8s).await,
             Case::Clients => clients::clients(k8s).await,
             Case::NamespaceDeleted => deletion::namespace_deleted(k8s).await,
             Case::DeletionPolicies => deletion::deletion_policies(k8s).await,

@@ -36,10 +36,13 @@ pub struct Store {
 impl Store {
     /// From the cluster's Secret for this purpose.
     pub async fn of_cluster(cluster: &Cluster) -> anyhow::Result<Store> {
+        Store::of_secret(cluster, &format!("{}-apiserver", cluster.name)).await
+    }
+
+    /// From a Secret of the format `KubeAPIServer`.
+    pub async fn of_secret(cluster: &Cluster, secret: &str) -> anyhow::Result<Store> {
         let (k8s, namespace, name) = (&cluster.k8s, &cluster.namespace, &cluster.name);
-        let secret = k8s
-            .get(&["-n", namespace, "secret", &format!("{name}-apiserver")])
-            .await?;
+        let secret = k8s.get(&["-n", namespace, "secret", secret]).await?;
         let service = k8s.get(&["-n", namespace, "service", name]).await?;
         let entry = |key: &str| -> anyhow::Result<Vec<u8>> {
             let data = secret["data"][key].as_str();
@@ -69,7 +72,7 @@ impl Store {
 pub struct ApiServer {
     pub process: BackgroundProcess,
     pub port: u16,
-    maps: Api<ConfigMap>,
+    pub maps: Api<ConfigMap>,
     _directory: tempfile::TempDir,
 }
 
@@ -112,8 +115,15 @@ impl ApiServer {
         Ok(server)
     }
 
+    /// Its readiness includes checks of etcd.
+    pub async fn check_ready(&self) -> anyhow::Result<()> {
+        let request = kube::core::Request::new("").get("readyz", &Default::default())?;
+        self.maps.clone().into_client().request_text(request).await?;
+        Ok(())
+    }
+
     /// Writes a ConfigMap. Returns its revision.
-    async fn write(&self, name: &str, value: &str) -> anyhow::Result<u64> {
+    pub async fn write(&self, name: &str, value: &str) -> anyhow::Result<u64> {
         let map = serde_json::json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name }, "data": { "value": value },
         });
