@@ -14,7 +14,7 @@ COUNT ?= 2000
 KUBE_SHORT = crds invalid-manifests samples kustomize install quick-start pod-deleted container-killed volume-deleted \
   all-pods-deleted flag-changed scale certificates no-space plugin operator-killed hibernate bad-specs acknowledged quorum-lost rbac
 
-.PHONY: help release images dist tools kube-tools test-images simulate simulate-operator mutants fuzz powercuts \
+.PHONY: help release images dist package tools kube-tools test-images simulate simulate-operator mutants fuzz powercuts \
   e2e-local e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bench bench-size conformance
 
 help: ## list the targets
@@ -31,6 +31,11 @@ images: ## build both images, fully optimised, as localhost/quorate:dev and loca
 dist: ## build the files of a release into target/release-files (needs helm)
 	release/build.sh
 
+# A package has no [patch] section. Without it, etcd-client needs protoc (docs/decisions/0001).
+package: ## package the programs and their crates into target/package, and build them from there
+	cargo package --workspace --exclude 'simulator*' --exclude e2e --exclude tonic-prost-build \
+	  --config 'patch.crates-io.tonic-prost-build.path="crates/tonic-prost-build"'
+
 tools: ## build etcd, etcdctl and etcdutl (needs Go)
 	e2e/tools/build.sh $(TOOLS)
 
@@ -41,7 +46,7 @@ simulate: ## run the server simulator (SEEDS=2000, or MINUTES=480)
 	cargo run --profile simulate -p simulator --bin simulate -- $(if $(MINUTES),--minutes $(MINUTES),--seeds $(SEEDS))
 
 simulate-operator: ## run the operator simulator: every fault in every scenario (EVERY=10 for a tenth, LIMIT=1200 seconds)
-	cargo run --profile simulate -p simulator-operator -- explore $(or $(EVERY),1) $(or $(LIMIT),86400)
+	cargo run --profile explore -p simulator-operator -- explore $(or $(EVERY),1) $(or $(LIMIT),86400)
 
 mutants: ## measure how soon the simulators find planted bugs
 	cargo run --profile simulate -p simulator --bin simulate --features mutants --target-dir target/mutants -- mutants
@@ -94,7 +99,7 @@ bench: ## benchmark etcd and our server in turn, fully optimised
 	cargo build --profile dist $(PACKAGES)
 	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench
 
-bench-size: ## lists, watchers, defragmentation, restarts and new members with 500 MiB, etcd and our server in turn
+bench-size: ## lists, watchers, defragmentation, restarts and new members with 2 GiB, etcd and our server in turn
 	e2e/tools/build.sh $(TOOLS) etcd
 	cargo build --profile dist $(PACKAGES)
 	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench-size

@@ -11,7 +11,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("mutant", &[]),
     ("tls", &[]),
     ("user-text", &[]),
-    ("proto", &["tonic-prost-build"]),
+    ("proto", &[]),
     ("tonic-prost-build", &[]),
     ("raft", &["proto", "mutant"]),
     ("bolt", &["disk", "mutant"]),
@@ -79,6 +79,11 @@ fn without_tests(text: &str) -> &str {
     text.split("#[cfg(test)]").next().unwrap_or(text)
 }
 
+/// The name by which code uses a package.
+fn short_name(package: &serde_json::Value) -> &str {
+    package["name"].as_str().unwrap().trim_start_matches("quorate-")
+}
+
 #[test]
 fn crates_have_allowed_dependencies() {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
@@ -90,20 +95,17 @@ fn crates_have_allowed_dependencies() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let packages = metadata["packages"].as_array().unwrap();
-    let ours: BTreeSet<&str> = packages
-        .iter()
-        .map(|package| package["name"].as_str().unwrap())
-        .collect();
+    let ours: BTreeSet<&str> = packages.iter().map(short_name).collect();
     let allowed: BTreeMap<&str, &[&str]> = ARROWS.iter().copied().collect();
     let mut wrong = Vec::new();
     for package in packages {
-        let name = package["name"].as_str().unwrap();
+        let name = short_name(package);
         let Some(allowed) = allowed.get(name) else {
             wrong.push(format!("{name} is not in the table"));
             continue;
         };
         for dependency in package["dependencies"].as_array().unwrap() {
-            let used = dependency["name"].as_str().unwrap();
+            let used = short_name(dependency);
             let for_tests = dependency["kind"].as_str() == Some("dev");
             if ours.contains(used) && dependency["path"].is_string() && !for_tests && !allowed.contains(&used) {
                 wrong.push(format!("{name} -> {used}"));

@@ -1,5 +1,5 @@
 //! Prints performance figures. There are no assertions on them, because the machine may be busy.
-//! `cargo test -p state-machine --release --test figures -- --ignored --nocapture`
+//! `cargo test -p quorate-state-machine --release --test figures -- --ignored --nocapture`
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
