@@ -25,7 +25,7 @@ fn listed_bugs_and_tests_exist() {
             panic!("expected BUG -p PACKAGE ... TEST: {line}");
         };
         assert!(Bug::named(bug).is_some(), "no such bug: {line}");
-        let package = crates.join(package);
+        let package = crates.join(package.trim_start_matches("quorate-"));
         let exists = ["src", "tests"].iter().any(|part| has_test(&package.join(part), test));
         assert!(exists, "no such test: {line}");
     }
