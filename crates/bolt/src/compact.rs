@@ -1,7 +1,7 @@
 //! Online compaction: merges sparse leaves, moves pages from the end of the file to free space, and truncates the file.
 //!
 //! Each step is an ordinary commit of limited size. Readers and writers can run between steps, and a crash loses
-//! nothing. A compaction has three stages. Each of them visits the buckets in key order and remembers its position, so
+//! nothing. Merging and moving each visit the buckets in key order and remember their position, so
 //! concurrent changes by other transactions do no harm.
 //!
 //! Invariants:
@@ -40,6 +40,8 @@ fn slack(high_water: u64) -> u64 {
 }
 /// A step ends after reading this many pages per page in its budget, even if it wrote little.
 const READS_PER_WRITE: u64 = 16;
+/// The most that one step truncates. While a file system frees and discards blocks, syncs of the log wait.
+const RELEASE_BYTES: u64 = 1 << 20;
 
 /// The result of a call to [`Db::compact_step`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,8 +69,10 @@ enum Stage {
     Merge,
     /// Move pages with an id of at least `limit` below it.
     Move { limit: u64 },
-    /// Truncate the free end of the file.
-    Truncate { high_water: u64 },
+    /// Lower the high-water mark to the last page in use.
+    Trim { high_water: u64 },
+    /// Give the end of the file back to the file system.
+    Release,
 }
 
 /// A partial walk over one tree, limited by the budget of a step.
@@ -106,24 +110,31 @@ impl<D: Disk> Db<D> {
                     (Some(remaining), _) => Some(remaining),
                     // The limit depends on the number of free pages after merging.
                     (None, Stage::Merge) => Some(Compaction::new(Stage::Move { limit: u64::MAX })),
-                    (None, _) => Some(Compaction::new(Stage::Truncate {
+                    (None, _) => Some(Compaction::new(Stage::Trim {
                         high_water: base.high_water,
                     })),
                 }
             }
-            Stage::Truncate { high_water } => {
+            Stage::Trim { high_water } => {
                 // The old pages of the previous step are free by now, so this commit lowers the high-water mark.
                 let options = CommitOptions {
                     force: true,
                     store_freelist: true,
                 };
                 CommitBuilder::new(&self.shared, &mut writer, base).finish(base.root, options)?;
-                progress.released_bytes = self.truncate()?;
                 let state = self.shared.state();
                 let free = writer.freelist.free().pages();
                 // Large values may not have found space in the first round.
                 let again = state.meta.high_water < high_water - high_water / 64 && free > state.meta.high_water / 8;
-                (again && free > 2 * slack(high_water)).then(|| Compaction::new(Stage::Move { limit: u64::MAX }))
+                Some(Compaction::new(match again && free > 2 * slack(high_water) {
+                    true => Stage::Move { limit: u64::MAX },
+                    false => Stage::Release,
+                }))
+            }
+            Stage::Release => {
+                progress.released_bytes = self.truncate()?;
+                let has_more = self.shared.file_len.load(Ordering::Relaxed) > self.shared.offset(base.high_water);
+                has_more.then_some(compaction)
             }
         };
         let next = next.map(|compaction| match compaction.stage {
@@ -134,18 +145,19 @@ impl<D: Disk> Db<D> {
                     limit: (high_water + slack(high_water)).saturating_sub(unused),
                 })
             }
-            Stage::Merge | Stage::Move { .. } | Stage::Truncate { .. } => compaction,
+            Stage::Merge | Stage::Move { .. } | Stage::Trim { .. } | Stage::Release => compaction,
         });
         progress.done = next.is_none();
         writer.compaction = next;
         Ok(progress)
     }
 
-    /// Truncates the file to the high-water mark and returns the number of removed bytes.
+    /// Truncates the file towards the high-water mark and returns the number of removed bytes.
     fn truncate(&self) -> Result<u64, Error> {
         let shared = &self.shared;
-        let new_len = shared.offset(shared.state().meta.high_water);
+        let used = shared.offset(shared.state().meta.high_water);
         let len = shared.file_len.load(Ordering::Relaxed);
+        let new_len = used.max(len.saturating_sub(RELEASE_BYTES));
         if new_len >= len {
             return Ok(0);
         }

@@ -104,7 +104,7 @@ pub struct Config {
     pub compaction_batch: usize,
     /// `--compaction-sleep-interval`: the time between two compaction steps. They run on ticks, several at once if this is shorter.
     pub compaction_pause: Duration,
-    /// Pages rewritten by one step of a defragmentation, which delays commits for as long.
+    /// Pages rewritten by one step of a defragmentation, which delays commits, and syncs of the log on the same disk, for as long.
     pub defragment_pages: u64,
     pub observer: Option<Arc<dyn Observer>>,
     pub auto_compaction: Option<AutoCompaction>,
@@ -143,7 +143,7 @@ impl Default for Config {
             snapshots_max: 5,
             compaction_batch: 1000,
             compaction_pause: Duration::from_millis(10),
-            defragment_pages: 512,
+            defragment_pages: 128,
             observer: None,
             auto_compaction: None,
             state: state_machine::Config::default(),
