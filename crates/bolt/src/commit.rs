@@ -24,7 +24,7 @@ use crate::node::Node;
 use crate::page::{Kind, Page};
 
 /// Adjacent pages are combined into writes of up to this size.
-const MAX_WRITE_BYTES: usize = 4 << 20;
+const MAX_WRITE_BYTES: usize = 128 << 10;
 
 /// A commit that is being built.
 #[derive(Debug)]

@@ -168,11 +168,24 @@ impl<'db, D: Disk> WriteTx<'db, D> {
 
     /// Like [`WriteTx::put`], but without copying.
     pub fn put_bytes(&mut self, bucket: &[u8], key: Bytes, value: Bytes) -> Result<(), Error> {
-        check_key(&key)?;
-        if value.len() > MAX_VALUE_SIZE {
-            return Err(Error::ValueLength { len: value.len() });
-        }
+        check_pair(&key, &value)?;
         self.existing(bucket)?.overlay.insert(key, Some(value));
+        Ok(())
+    }
+
+    /// Sets many keys, and deletes those without a value. Sorted keys need no search. Errors: as [`WriteTx::put`].
+    pub fn write_all(
+        &mut self,
+        bucket: &[u8],
+        changes: impl Iterator<Item = (Bytes, Option<Bytes>)>,
+    ) -> Result<(), Error> {
+        let mut changes: Overlay = changes.collect();
+        for (key, value) in &changes {
+            if let Some(value) = value {
+                check_pair(key, value)?;
+            }
+        }
+        self.existing(bucket)?.overlay.append(&mut changes);
         Ok(())
     }
 
@@ -234,6 +247,14 @@ pub(crate) fn header(root: &NewRoot, sequence: u64) -> Option<Bytes> {
         NewRoot::Inline(node) => value.extend(node.encode(0, 0, 0)),
     }
     Some(Bytes::from(value))
+}
+
+fn check_pair(key: &[u8], value: &[u8]) -> Result<(), Error> {
+    check_key(key)?;
+    if value.len() > MAX_VALUE_SIZE {
+        return Err(Error::ValueLength { len: value.len() });
+    }
+    Ok(())
 }
 
 fn check_key(key: &[u8]) -> Result<(), Error> {

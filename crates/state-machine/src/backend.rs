@@ -19,7 +19,7 @@ mod table;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use disk::Disk;
 
 pub use commit::{CommitJob, CommitResult};
@@ -55,6 +55,9 @@ impl Default for Options {
 /// Approximate memory of a write besides its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 200;
 
+/// Size of the allocations that small messages share.
+const ARENA_BYTES: usize = 8 * 1024;
+
 /// The storage backend. It belongs to the thread that applies entries.
 #[derive(Debug)]
 pub struct Backend<D: Disk> {
@@ -64,6 +67,8 @@ pub struct Backend<D: Disk> {
     ops: usize,
     bytes: usize,
     committing: bool,
+    /// Unused space for [`Backend::put_message`].
+    arena: BytesMut,
     /// A hash of the writes since it was last taken; only the simulator enables it.
     writes: Option<u64>,
 }
@@ -139,6 +144,7 @@ impl<D: Disk> Backend<D> {
             ops: 0,
             bytes: 0,
             committing: false,
+            arena: BytesMut::new(),
             writes: None,
         })
     }
@@ -146,6 +152,19 @@ impl<D: Disk> Backend<D> {
     pub fn put(&mut self, bucket: Bucket, key: Bytes, value: Bytes) {
         self.bytes += key.len() + value.len();
         self.set(bucket, key, Some(value));
+    }
+
+    /// Like [`Backend::put`], for frequent writes. They share allocations, because one commit frees them all.
+    pub(crate) fn put_message(&mut self, bucket: Bucket, key: &[u8], message: &impl prost::Message) {
+        let len = key.len() + message.encoded_len();
+        if self.arena.capacity() < len {
+            // A multiple, so that messages of one size leave nothing unused.
+            self.arena = BytesMut::with_capacity(ARENA_BYTES.next_multiple_of(len));
+        }
+        self.arena.extend_from_slice(key);
+        message.encode_raw(&mut self.arena);
+        let mut value = self.arena.split().freeze();
+        self.put(bucket, value.split_to(key.len()), value);
     }
 
     /// Deletes a key. Does nothing if it does not exist.

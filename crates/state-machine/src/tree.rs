@@ -308,7 +308,7 @@ fn upsert_in<S: Summary, K: AsRef<[u8]>>(
         Node::Branch(children) => {
             let at = child_for(children, key.as_ref());
             // Only the leftmost child can get a smaller key.
-            let is_smallest = key.as_ref() < children.items()[at].first.as_ref();
+            let is_smallest = at == 0 && key.as_ref() < children.items()[at].first.as_ref();
             let mut changed = upsert_in(&mut children.get_mut(at).node, key, change);
             if is_smallest {
                 children.change_key(at, |child| {

@@ -43,18 +43,13 @@ impl<D: Disk> CommitJob<D> {
         let mut tx = self.db.write().map_err(storage_error)?;
         tx.set_fill_percent(Bucket::Key.name(), KEY_FILL_PERCENT)
             .map_err(storage_error)?;
-        let mut created = None;
-        for (bucket, key, value) in self.tables.changes() {
-            if created != Some(bucket) && !Bucket::REQUIRED.contains(&bucket) {
+        for bucket in Bucket::ALL {
+            let mut changes = self.tables.of(bucket).iter_from(b"").peekable();
+            if changes.peek().is_some() {
                 tx.create_bucket(bucket.name()).map_err(storage_error)?;
+                tx.write_all(bucket.name(), changes.map(|(key, value)| (key.clone(), value.clone())))
+                    .map_err(storage_error)?;
             }
-            created = Some(bucket);
-            match value {
-                Some(value) => tx
-                    .put_bytes(bucket.name(), key.clone(), value.clone())
-                    .map_err(storage_error)?,
-                None => tx.delete(bucket.name(), key).map_err(storage_error)?,
-            };
         }
         tx.commit().map_err(storage_error)?;
         Ok(CommitResult {

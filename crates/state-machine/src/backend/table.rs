@@ -47,13 +47,4 @@ impl Tables {
             None => Some((key, value)),
         });
     }
-
-    /// All changes, sorted by bucket and key.
-    pub(crate) fn changes(&self) -> impl Iterator<Item = (Bucket, &Bytes, &Option<Bytes>)> {
-        Bucket::ALL.into_iter().flat_map(|bucket| {
-            self.of(bucket)
-                .iter_from(b"")
-                .map(move |(key, value)| (bucket, key, value))
-        })
-    }
 }

@@ -10,12 +10,14 @@
 //!   revision is therefore O(log n), and counting at an older one only visits subtrees that have changed since.
 //! - The index copies keys instead of keeping slices of larger buffers, which would keep values in memory.
 
+mod history;
+
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use mutant::Bug;
 
+use self::history::History;
 use super::revision::Revision;
 use crate::tree::{Summary, Tree, Visitor};
 
@@ -30,67 +32,26 @@ pub(crate) struct Modification {
     pub(crate) tombstone: bool,
 }
 
-/// The changes of a key, oldest first. Most keys have one, which needs no memory of its own.
-#[derive(Debug, Clone)]
-pub(crate) enum History {
-    One(Modification),
-    Many(Arc<Vec<Modification>>),
-}
-
 impl History {
-    fn modifications(&self) -> &[Modification] {
-        match self {
-            History::One(modification) => std::slice::from_ref(modification),
-            History::Many(modifications) => modifications,
-        }
-    }
-
-    fn push(&mut self, modification: Modification) {
-        match self {
-            History::One(first) => *self = History::Many(Arc::new(vec![*first, modification])),
-            History::Many(modifications) => Arc::make_mut(modifications).push(modification),
-        }
-    }
-
-    /// Removes the oldest changes. Returns `false` if none is left.
-    fn remove_oldest(&mut self, count: usize) -> bool {
-        let only = match self.modifications().get(count..) {
-            None | Some([]) => return false,
-            Some([only]) => Some(*only),
-            Some(_) => None,
-        };
-        if let Some(only) = only {
-            *self = History::One(only);
-        } else if let History::Many(modifications) = self {
-            let modifications = Arc::make_mut(modifications);
-            modifications.drain(..count);
-            modifications.shrink_to(modifications.len() * 2);
-        }
-        true
-    }
-
     /// The latest change visible at revision `at`; `None` if the key does not exist there.
-    fn visible_at(&self, at: i64) -> Option<&Modification> {
+    fn visible_at(&self, at: i64) -> Option<Modification> {
         // Fast path: most reads use the latest revision.
-        let modifications = self.modifications();
-        let newest = modifications.last()?;
+        let newest = self.newest();
         let modification = if newest.revision.main <= at {
             newest
         } else {
-            let after = modifications.partition_point(|modification| modification.revision.main <= at);
-            &modifications[after.checked_sub(1)?]
+            self.get(self.count_until(at).checked_sub(1)?)
         };
         (!modification.tombstone).then_some(modification)
     }
 
     /// The number of changes that a compaction at `at` removes, and the change ≤ `at` that it keeps.
-    fn compact_at(&self, at: i64) -> (usize, Option<&Modification>) {
-        let modifications = self.modifications();
-        let after = modifications.partition_point(|modification| modification.revision.main <= at);
+    fn compact_at(&self, at: i64) -> (usize, Option<Modification>) {
+        let after = self.count_until(at);
         let Some(last) = after.checked_sub(1) else {
             return (0, None);
         };
-        let modification = &modifications[last];
+        let modification = self.get(last);
         if !modification.tombstone && mutant::planted(Bug::CompactLiveRevisions) {
             return (after, None);
         }
@@ -113,15 +74,10 @@ impl History {
 
     /// The change that a hash at `at` covers. As in etcd, whose hashes must be equal, this excludes keys deleted at
     /// `at`, even if the same transaction wrote them again.
-    fn hashed_at(&self, at: i64) -> Option<&Modification> {
-        let modifications = self.modifications();
-        let after = modifications.partition_point(|modification| modification.revision.main <= at);
-        let until = &modifications[..after];
-        let mut changes_at = until
-            .iter()
-            .rev()
-            .take_while(|modification| modification.revision.main == at);
-        let newest = until.last()?;
+    fn hashed_at(&self, at: i64) -> Option<Modification> {
+        let mut until = (0..self.count_until(at)).rev().map(|position| self.get(position));
+        let newest = until.next()?;
+        let mut changes_at = until.take_while(|modification| modification.revision.main == at);
         (!newest.tombstone && !changes_at.any(|modification| modification.tombstone)).then_some(newest)
     }
 }
@@ -137,12 +93,10 @@ impl Summary for LiveKeys {
     type Value = History;
 
     fn of(history: &History) -> Self {
-        match history.modifications().last() {
-            Some(modification) => LiveKeys {
-                keys: usize::from(!modification.tombstone),
-                newest: modification.revision.main,
-            },
-            None => LiveKeys::default(),
+        let newest = history.newest();
+        LiveKeys {
+            keys: usize::from(!newest.tombstone),
+            newest: newest.revision.main,
         }
     }
 
@@ -209,14 +163,14 @@ impl Index {
 
     /// The latest change of a key visible at revision `at`.
     pub(crate) fn get(&self, key: &[u8], at: i64) -> Option<Modification> {
-        self.tree.get(key)?.visible_at(at).copied()
+        self.tree.get(key)?.visible_at(at)
     }
 
     /// Adds a write, which `create` derives from the key's last change. Its revision must be greater than all others.
     pub(crate) fn put(&mut self, key: &[u8], create: impl FnOnce(Option<&Modification>) -> Modification) {
         self.tree.upsert(key, |key, history| match history {
             Some(history) => {
-                history.push(create(history.modifications().last()));
+                history.push(create(Some(&history.newest())));
                 None
             }
             None => Some((Bytes::copy_from_slice(key), History::One(create(None)))),
@@ -231,9 +185,8 @@ impl Index {
             let Some(history) = history else {
                 return Some((Bytes::copy_from_slice(key), History::One(modification)));
             };
-            grows = history.modifications().last().is_none_or(|newest| {
-                newest.revision < modification.revision && !(newest.tombstone && modification.tombstone)
-            });
+            let newest = history.newest();
+            grows = newest.revision < modification.revision && !(newest.tombstone && modification.tombstone);
             if grows {
                 history.push(modification);
             }
@@ -357,7 +310,7 @@ impl Visitor<LiveKeys> for Collector {
             if !full {
                 self.found.push(IndexEntry {
                     key: key.clone(),
-                    modification: *modification,
+                    modification,
                 });
             }
         }
@@ -487,7 +440,6 @@ mod tests {
                 .tree
                 .get(b"foo")
                 .unwrap()
-                .modifications()
                 .iter()
                 .map(|modification| modification.revision.main)
                 .collect();

@@ -111,8 +111,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
             value,
             lease,
         };
-        let record = Bytes::from(kv.encode_to_vec());
-        self.backend.put(Bucket::Key, revision.encode(), record);
+        self.backend.put_message(Bucket::Key, &revision.to_bytes(), &kv);
         self.changes.push(Change { kv, deleted: false });
         revision.main
     }

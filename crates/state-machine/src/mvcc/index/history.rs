@@ -1,0 +1,173 @@
+//! The changes of one key. They take most of a member's memory between two compactions.
+//!
+//! Invariant: a history is never empty, and returns exactly the changes that it was given, however it stores them.
+
+use std::sync::Arc;
+
+use super::Modification;
+use crate::mvcc::revision::Revision;
+
+/// Oldest first.
+#[derive(Debug, Clone)]
+pub(crate) enum History {
+    /// Most keys. Needs no memory of its own.
+    One(Modification),
+    /// Consecutive writes, which differ only in their revisions: their versions count up.
+    Writes {
+        created: i64,
+        first_version: i64,
+        revisions: Arc<Vec<PackedRevision>>,
+    },
+    /// Anything else, such as deletions.
+    Mixed(Arc<Vec<Modification>>),
+}
+
+/// Half the size of a [`Revision`]. Those of all but huge transactions fit.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PackedRevision(i64);
+
+impl PackedRevision {
+    const SUB_BITS: u32 = 12;
+
+    fn new(revision: Revision) -> Option<PackedRevision> {
+        let packed = PackedRevision(revision.main << Self::SUB_BITS | revision.sub);
+        (packed.unpack() == revision).then_some(packed)
+    }
+
+    fn unpack(self) -> Revision {
+        Revision {
+            main: self.0 >> Self::SUB_BITS,
+            sub: self.0 & ((1 << Self::SUB_BITS) - 1),
+        }
+    }
+}
+
+impl History {
+    pub(super) fn len(&self) -> usize {
+        match self {
+            History::One(_) => 1,
+            History::Writes { revisions, .. } => revisions.len(),
+            History::Mixed(all) => all.len(),
+        }
+    }
+
+    pub(super) fn get(&self, position: usize) -> Modification {
+        match self {
+            History::One(only) => *only,
+            History::Writes {
+                created,
+                first_version,
+                revisions,
+            } => Modification {
+                revision: revisions[position].unpack(),
+                created: *created,
+                version: first_version + position as i64,
+                tombstone: false,
+            },
+            History::Mixed(all) => all[position],
+        }
+    }
+
+    pub(super) fn newest(&self) -> Modification {
+        self.get(self.len() - 1)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = Modification> {
+        (0..self.len()).map(|position| self.get(position))
+    }
+
+    /// The number of changes up to and including the main revision `at`.
+    pub(super) fn count_until(&self, at: i64) -> usize {
+        match self {
+            History::One(only) => usize::from(only.revision.main <= at),
+            History::Writes { revisions, .. } => revisions.partition_point(|revision| revision.unpack().main <= at),
+            History::Mixed(all) => all.partition_point(|change| change.revision.main <= at),
+        }
+    }
+
+    pub(super) fn push(&mut self, next: Modification) {
+        let newest = self.newest();
+        let is_next_write = !newest.tombstone
+            && !next.tombstone
+            && newest.created == next.created
+            && newest.version.checked_add(1) == Some(next.version);
+        let packed = PackedRevision::new(newest.revision).zip(PackedRevision::new(next.revision));
+        match (&mut *self, packed.filter(|_| is_next_write)) {
+            (History::One(_), Some((first, second))) => {
+                *self = History::Writes {
+                    created: newest.created,
+                    first_version: newest.version,
+                    revisions: Arc::new(vec![first, second]),
+                };
+            }
+            (History::Writes { revisions, .. }, Some((_, revision))) => append(revisions, revision),
+            (History::Mixed(all), _) => append(all, next),
+            _ => *self = History::Mixed(Arc::new(self.iter().chain([next]).collect())),
+        }
+    }
+
+    /// Removes the oldest changes. Returns `false` if none is left.
+    pub(super) fn remove_oldest(&mut self, count: usize) -> bool {
+        if count >= self.len() {
+            return false;
+        }
+        let mut rest = History::One(self.get(count));
+        (count + 1..self.len()).for_each(|position| rest.push(self.get(position)));
+        *self = rest;
+        true
+    }
+}
+
+/// Grows by half, where `Vec` would double.
+fn append<T: Clone>(list: &mut Arc<Vec<T>>, item: T) {
+    let list = Arc::make_mut(list);
+    if list.len() == list.capacity() {
+        list.reserve_exact((list.len() / 2).max(2));
+    }
+    list.push(item);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packs_only_revisions_that_fit() {
+        let fits = |main, sub| PackedRevision::new(Revision { main, sub }).is_some();
+        assert!(fits(2, 0) && fits((1 << 51) - 1, 4095));
+        assert!(!fits(3, 4096) && !fits(1 << 51, 0) && !fits(i64::MAX, i64::MAX));
+    }
+
+    #[test]
+    fn returns_every_sequence_of_changes_as_it_was_given() {
+        const LEN: usize = 5;
+        for choices in 0..4_i64.pow(LEN as u32) {
+            let mut all = vec![Modification {
+                revision: Revision::start_of(0),
+                created: 0,
+                version: 7,
+                tombstone: false,
+            }];
+            let mut history = History::One(all[0]);
+            for n in 0..LEN {
+                // The next write, a deletion, or what only a damaged file has: another creation, or a gap between versions.
+                let choice = choices >> (2 * n) & 3;
+                all.push(Modification {
+                    revision: Revision::start_of(n as i64 + 1),
+                    created: all[n].created + i64::from(choice == 2),
+                    version: all[n].version + 1 + i64::from(choice == 3),
+                    tombstone: choice == 1,
+                });
+                history.push(all[n + 1]);
+            }
+            assert_eq!(matches!(history, History::Writes { .. }), choices == 0);
+            for count in 0..all.len() {
+                assert_eq!(history.count_until(count as i64), count + 1);
+                let mut rest = history.clone();
+                assert!(rest.remove_oldest(count));
+                assert_eq!(rest.iter().collect::<Vec<_>>(), all[count..]);
+            }
+            assert!(!history.remove_oldest(all.len()));
+        }
+    }
+}
