@@ -13,6 +13,7 @@
 //!   background  what a member proposes by itself                 overload   disks that hang or are too slow
 //! ```
 
+mod acks;
 mod bootstrap;
 mod compactor;
 mod config;

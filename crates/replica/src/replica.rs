@@ -32,6 +32,7 @@ use self::background::{BackgroundTasks, InternalProposal};
 use self::overload::Overload;
 use self::round::Stage;
 use self::snapshots::Snapshots;
+use crate::acks::AckFilter;
 use crate::bootstrap::{self, MemberStorage};
 use crate::compactor::Compactor;
 use crate::config::{Config, Identity, Incarnation};
@@ -89,6 +90,7 @@ pub struct Replica<D: Disk> {
     internal_proposals: BTreeMap<u64, InternalProposal>,
     /// Messages that leave at the end of [`Replica::decide`].
     messages: Vec<Message>,
+    acks: AckFilter,
 }
 
 impl<D: Disk> Replica<D> {
@@ -150,6 +152,7 @@ impl<D: Disk> Replica<D> {
             results: Vec::new(),
             internal_proposals: BTreeMap::new(),
             messages: Vec::new(),
+            acks: AckFilter::default(),
             config,
             raft,
             state,
@@ -229,6 +232,7 @@ impl<D: Disk> Replica<D> {
             self.raft.tick()?;
         }
         self.reads.tick(now);
+        self.acks.tick(self.raft.term(), &mut self.messages);
         self.proposals_blocked = false;
         let limit = self.config.request_timeout();
         // Their clients have timed out.

@@ -187,24 +187,7 @@ impl<D: Disk> Replica<D> {
         let cluster = self.state.membership();
         let mut messages = std::mem::take(&mut self.messages);
         messages.retain(|message| message.to != self.identity.member_id && !cluster.is_removed(message.to));
-        // Of several acknowledgements to one leader only the last matters.
-        if messages.len() > 1 {
-            let is_ack = |m: &Message| m.r#type() == MessageType::MsgAppResp && !m.reject;
-            let mut later: Vec<(u64, u64)> = Vec::new();
-            let mut keep: Vec<bool> = messages
-                .iter()
-                .rev()
-                .map(|m| {
-                    let key = (m.to, m.term);
-                    let superseded = is_ack(m) && later.contains(&key);
-                    if is_ack(m) {
-                        later.push(key);
-                    }
-                    !superseded
-                })
-                .collect();
-            messages.retain(|_| keep.pop().unwrap_or(true));
-        }
+        self.acks.apply(&mut messages);
         if !messages.is_empty() {
             self.outputs.push_back(Output::Send(messages));
         }
