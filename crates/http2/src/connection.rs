@@ -24,6 +24,9 @@ const SETTING_WINDOW: u16 = 4;
 const SETTING_HEADER_LIST_MAX: u16 = 6;
 /// Identifies the ping that ends the first part of a shutdown.
 const SHUTDOWN_PING: [u8; 8] = *b"shutdown";
+/// grpc-go pings to estimate the bandwidth whenever it receives data and no such ping is outstanding. Answering at once doubles the system
+/// calls of a small request on both sides. Like TCP, we wait this long instead, unless much data is sent.
+const ACK_DELAY: Duration = Duration::from_millis(40);
 /// "All streams", in the first GOAWAY of a shutdown.
 const STREAM_MAX: u32 = u32::MAX >> 1;
 
@@ -81,6 +84,8 @@ pub struct Connection {
     sent: Vec<(u32, usize)>,
     output: BytesMut,
     pings: PingLimit,
+    /// A ping whose acknowledgement is delayed, and until when.
+    delayed_ack: Option<([u8; 8], Duration)>,
     /// The current second, and the streams that were reset in it.
     resets: (u64, u32),
     shutdown: Shutdown,
@@ -122,6 +127,7 @@ impl Connection {
         frame::write(&mut output, frame::WINDOW_UPDATE, 0, 0, &window);
         Connection {
             pings: PingLimit::new(config.ping_interval_min),
+            delayed_ack: None,
             config,
             decoder: Decoder::default(),
             encoder: Encoder::default(),
@@ -173,6 +179,17 @@ impl Connection {
     /// Checks that the client is alive: any response counts.
     pub fn ping(&mut self) {
         frame::write(&mut self.output, frame::PING, 0, 0, &[0; 8]);
+    }
+
+    /// When [`Connection::send_delayed_ack`] has to be called.
+    pub fn ack_deadline(&self) -> Option<Duration> {
+        self.delayed_ack.map(|(_, deadline)| deadline)
+    }
+
+    pub fn send_delayed_ack(&mut self) {
+        if let Some((payload, _)) = self.delayed_ack.take() {
+            frame::write(&mut self.output, frame::PING, frame::ACK, 0, &payload);
+        }
     }
 
     fn write_goaway(&mut self, last_stream: u32, code: ErrorCode, reason: &str) {

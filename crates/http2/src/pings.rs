@@ -11,6 +11,7 @@ pub struct PingLimit {
     interval_min: Option<Duration>,
     last_ping: Option<Duration>,
     strikes: u32,
+    follows_response: bool,
 }
 
 impl PingLimit {
@@ -19,11 +20,18 @@ impl PingLimit {
             interval_min,
             last_ping: None,
             strikes: 0,
+            follows_response: false,
         }
+    }
+
+    /// Whether headers or data were sent since the last ping.
+    pub fn follows_response(&self) -> bool {
+        self.follows_response
     }
 
     /// Returns whether the client pings too often.
     pub fn on_ping(&mut self, now: Duration) -> bool {
+        self.follows_response = false;
         let Some(interval_min) = self.interval_min else {
             return false;
         };
@@ -39,6 +47,7 @@ impl PingLimit {
 
     /// Headers or data were sent: a client that uses the connection is never disconnected.
     pub fn on_response(&mut self) {
+        self.follows_response = true;
         self.strikes = 0;
         self.last_ping = None;
     }

@@ -287,6 +287,38 @@ fn shuts_down_in_two_steps() {
 }
 
 #[test]
+fn delays_the_acknowledgement_of_a_ping_after_a_small_response() {
+    let ping = frame(PING, 0, 0, b"12345678");
+    let ack = (PING, 1, 0, b"12345678".to_vec());
+    let delayed = || {
+        let mut client = Client::new();
+        client
+            .send(&[request(1, END_STREAM), request(3, END_STREAM)].concat())
+            .expect("valid");
+        client.respond(1, b"small");
+        client.send(&ping).expect("allowed");
+        assert!(!client.frames().contains(&ack));
+        assert_eq!(client.connection.ack_deadline(), Some(Duration::from_millis(40)));
+        client
+    };
+    let mut client = delayed();
+    client.connection.send_delayed_ack();
+    assert_eq!(
+        (client.frames(), client.connection.ack_deadline()),
+        (vec![ack.clone()], None)
+    );
+
+    let mut client = delayed();
+    client.send(&ping).expect("allowed");
+    assert_eq!(client.frames(), [ack.clone(), ack.clone()]);
+
+    // The client enlarges its windows only after the acknowledgement.
+    let mut client = delayed();
+    client.respond(3, &[0; 100_000]);
+    assert!(client.frames().contains(&ack));
+}
+
+#[test]
 fn limits_streams_resets_and_pings() {
     let mut client = Client::new();
     for stream in [1, 3, 5] {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{CONNECTION_WINDOW, Connection, Event, SHUTDOWN_PING, Shutdown, UnfinishedHeaders};
+use super::{ACK_DELAY, CONNECTION_WINDOW, Connection, Event, SHUTDOWN_PING, Shutdown, UnfinishedHeaders};
 use crate::PREFACE;
 use crate::error::{ConnectionError, ErrorCode};
 use crate::frame::{self, Head};
@@ -330,9 +330,7 @@ impl Connection {
     }
 
     fn on_ping(&mut self, head: &Head, payload: &[u8], now: Duration) -> Result<()> {
-        if payload.len() != 8 {
-            return Err(frame_size());
-        }
+        let payload: [u8; 8] = payload.try_into().map_err(|_| frame_size())?;
         if head.has(frame::ACK) {
             if payload == SHUTDOWN_PING && self.shutdown == Shutdown::Announced {
                 self.shutdown = Shutdown::Final;
@@ -340,11 +338,16 @@ impl Connection {
             }
             return Ok(());
         }
+        self.send_delayed_ack();
+        let follows_response = self.pings.follows_response();
         if self.pings.on_ping(now) {
             // Clients check this text.
             return Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, "too_many_pings"));
         }
-        frame::write(&mut self.output, frame::PING, frame::ACK, 0, payload);
+        self.delayed_ack = Some((payload, now + ACK_DELAY));
+        if !follows_response {
+            self.send_delayed_ack();
+        }
         Ok(())
     }
 

@@ -41,14 +41,27 @@ impl Connection {
         } else {
             let mut data = BytesMut::with_capacity(len);
             write(&mut data);
-            self.send_head(stream, head.iter().copied(), false);
-            self.send_data(stream, data.freeze(), false);
-            let owned = |(name, value): &(&[u8], &[u8])| Field {
-                name: Bytes::copy_from_slice(name),
-                value: Bytes::copy_from_slice(value),
-            };
-            self.send_trailers(stream, trailers.iter().map(owned).collect());
+            self.queue_response(stream, head, [data.freeze()], trailers);
         }
+    }
+
+    /// Sends a whole response as the client's windows allow.
+    pub fn queue_response(
+        &mut self,
+        stream: u32,
+        head: Fields<'_>,
+        body: impl IntoIterator<Item = Bytes>,
+        trailers: Fields<'_>,
+    ) {
+        self.send_head(stream, head.iter().copied(), false);
+        for data in body {
+            self.send_data(stream, data, false);
+        }
+        let owned = |(name, value): &(&[u8], &[u8])| Field {
+            name: Bytes::copy_from_slice(name),
+            value: Bytes::copy_from_slice(value),
+        };
+        self.send_trailers(stream, trailers.iter().map(owned).collect());
     }
 
     /// Starts a response.
@@ -90,6 +103,9 @@ impl Connection {
 
     /// Moves queued data to the output until that has `limit` bytes. Streams take turns, a frame each.
     pub fn fill_output(&mut self, limit: usize) {
+        if !self.scheduled.is_empty() {
+            self.send_delayed_ack();
+        }
         // Streams that wait for the connection's window keep their turn.
         let mut blocked = 0;
         while self.output.len() < limit

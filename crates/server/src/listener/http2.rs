@@ -3,7 +3,7 @@
 //! Invariants:
 //! - All responses that are ready leave with one write. While a client does not read, nothing more is read from it.
 //! - Requests that may wait for long, and streams, have a task of their own. It ends with its stream.
-//! - A connection has one timer, for the keepalive and the oldest call.
+//! - A connection has one timer, for the keepalive, the oldest call and a delayed acknowledgement.
 
 mod calls;
 mod request;
@@ -314,7 +314,8 @@ where
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         loop {
             let call = self.calls.as_ref().and_then(|calls| calls.deadline());
-            let Some(next) = call.into_iter().chain(self.keepalive.deadline()).min() else {
+            let ack = self.http.ack_deadline().map(|uptime| self.started + uptime);
+            let Some(next) = [call, ack, self.keepalive.deadline()].into_iter().flatten().min() else {
                 return Ok(());
             };
             // The timer is moved only when it is too late: deadlines move with each call.
@@ -326,6 +327,7 @@ where
                 return Ok(());
             }
             let now = Instant::now();
+            self.http.send_delayed_ack();
             if self.keepalive.on_timer(now)? {
                 self.http.ping();
             }
