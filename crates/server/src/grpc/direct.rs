@@ -5,6 +5,7 @@
 //!   decides and words the result.
 //! - Everything that arrives with one read of the socket is given to the run loop at once. Linearizable reads share a confirmation.
 
+mod encode;
 mod keep_alive;
 mod pending;
 mod write;
@@ -37,6 +38,8 @@ use crate::metrics::{Counter, Metrics};
 
 /// A message follows a byte for its compression and four for its length.
 const PREFIX_BYTES: usize = 5;
+/// The most that the prefix can announce.
+const RESPONSE_BYTES_MAX: usize = u32::MAX as usize;
 const HEAD: [(&[u8], &[u8]); 2] = [(b":status", b"200"), (b"content-type", b"application/grpc")];
 const TRAILERS: [(&[u8], &[u8]); 1] = [(b"grpc-status", b"0")];
 
@@ -102,7 +105,7 @@ impl ClientCounter {
 /// The result of a call that was passed on: the encoded response.
 struct Finished {
     stream: u32,
-    result: Result<Vec<u8>, Status>,
+    result: Result<Vec<Bytes>, Status>,
 }
 
 impl DirectCalls {
@@ -353,13 +356,7 @@ impl Calls for DirectCalls {
                 continue;
             }
             match result {
-                Ok(message) => {
-                    let write = |output: &mut BytesMut| {
-                        write_prefix(message.len(), output);
-                        output.put_slice(&message);
-                    };
-                    http.respond(stream, &HEAD, PREFIX_BYTES + message.len(), write, &TRAILERS);
-                }
+                Ok(parts) => send_parts(stream, parts, http),
                 Err(status) => fail(stream, &status, http),
             }
         }
@@ -432,6 +429,18 @@ fn check_size(body: &[u8], bytes_max: usize) -> Result<(), Status> {
         Some((_, len, message)) if message.len() > len => Err(Status::internal("a unary call has exactly one message")),
         _ => Ok(()),
     }
+}
+
+/// Sends an encoded response without copying it.
+fn send_parts(stream: u32, parts: Vec<Bytes>, http: &mut Connection) {
+    let len: usize = parts.iter().map(Bytes::len).sum();
+    if len > RESPONSE_BYTES_MAX {
+        let text = format!("grpc: trying to send message larger than max ({len} vs. {RESPONSE_BYTES_MAX})");
+        return fail(stream, &Status::resource_exhausted(text), http);
+    }
+    let mut prefix = BytesMut::new();
+    write_prefix(len, &mut prefix);
+    http.queue_response(stream, &HEAD, std::iter::once(prefix.freeze()).chain(parts), &TRAILERS);
 }
 
 /// Sends a status without a message.

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use http2::Connection;
 use prost::Message;
 use proto::etcdserverpb::kv_server::Kv;
@@ -11,7 +12,7 @@ use replica::state_machine::quota::{put_cost, txn_cost};
 use replica::state_machine::txn;
 use tonic::{Request, Status};
 
-use super::{Api, DirectCalls};
+use super::{Api, DirectCalls, encode};
 use crate::grpc::call::Call;
 use crate::grpc::method::Method;
 use crate::grpc::propose::unexpected;
@@ -27,7 +28,7 @@ pub(super) trait Unary: Message + Default + Send + 'static {
     fn is_plain_write(&self, member: &Member) -> bool;
 
     /// Calls the service, and encodes the response.
-    fn call(api: &Arc<Api>, request: Request<Self>) -> impl Future<Output = Result<Vec<u8>, Status>> + Send;
+    fn call(api: &Arc<Api>, request: Request<Self>) -> impl Future<Output = Result<Vec<Bytes>, Status>> + Send;
 }
 
 impl Unary for PutRequest {
@@ -38,8 +39,8 @@ impl Unary for PutRequest {
         member.fits_quota(put_cost(self)) && txn::check_put(self).is_ok()
     }
 
-    async fn call(api: &Arc<Api>, request: Request<PutRequest>) -> Result<Vec<u8>, Status> {
-        Ok(api.put(request).await?.into_inner().encode_to_vec())
+    async fn call(api: &Arc<Api>, request: Request<PutRequest>) -> Result<Vec<Bytes>, Status> {
+        Ok(encode::whole(api.put(request).await?.get_ref()))
     }
 }
 
@@ -51,8 +52,8 @@ impl Unary for DeleteRangeRequest {
         txn::check_delete_range(self).is_ok()
     }
 
-    async fn call(api: &Arc<Api>, request: Request<DeleteRangeRequest>) -> Result<Vec<u8>, Status> {
-        Ok(api.delete_range(request).await?.into_inner().encode_to_vec())
+    async fn call(api: &Arc<Api>, request: Request<DeleteRangeRequest>) -> Result<Vec<Bytes>, Status> {
+        Ok(encode::whole(api.delete_range(request).await?.get_ref()))
     }
 }
 
@@ -65,8 +66,8 @@ impl Unary for TxnRequest {
         !txn::is_read_only(self) && member.fits_quota(txn_cost(self)) && txn::check_txn(self, ops_max).is_ok()
     }
 
-    async fn call(api: &Arc<Api>, request: Request<TxnRequest>) -> Result<Vec<u8>, Status> {
-        Ok(api.txn(request).await?.into_inner().encode_to_vec())
+    async fn call(api: &Arc<Api>, request: Request<TxnRequest>) -> Result<Vec<Bytes>, Status> {
+        Ok(encode::whole(api.txn(request).await?.get_ref()))
     }
 }
 
@@ -78,8 +79,8 @@ impl Unary for RangeRequest {
         false
     }
 
-    async fn call(api: &Arc<Api>, request: Request<RangeRequest>) -> Result<Vec<u8>, Status> {
-        Ok(api.range(request).await?.into_inner().encode_to_vec())
+    async fn call(api: &Arc<Api>, request: Request<RangeRequest>) -> Result<Vec<Bytes>, Status> {
+        Ok(encode::range(api.range(request).await?.into_inner()).await)
     }
 }
 
