@@ -96,12 +96,12 @@ chaos: release ## 50 kills, 10 stalls and 10 blackouts under load
 
 bench: ## benchmark etcd and our server in turn, fully optimised
 	e2e/tools/build.sh $(TOOLS) etcd benchmark
-	cargo build --profile dist $(PACKAGES)
+	cargo build --profile dist -p quorate-server -p e2e --bins
 	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench
 
 bench-size: ## lists, watchers, defragmentation, restarts and new members with 2 GiB, etcd and our server in turn
 	e2e/tools/build.sh $(TOOLS) etcd
-	cargo build --profile dist $(PACKAGES)
+	cargo build --profile dist -p quorate-server -p e2e --bins
 	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench-size
 
 conformance: release tools ## run etcd's own tests against our server, with its etcdctl and with ours (REFERENCE=all: against etcd too)
