@@ -483,6 +483,11 @@ fn other_mistakes_end_the_connection() {
             ErrorCode::Protocol,
         ),
         (
+            "window of nothing for a closed stream",
+            [request(9, END_STREAM), frame(WINDOW_UPDATE, 0, 7, &[0; 4])].concat(),
+            ErrorCode::Protocol,
+        ),
+        (
             "window overflow",
             frame(WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff]),
             ErrorCode::FlowControl,

@@ -354,12 +354,16 @@ impl Connection {
     fn on_window_update<'a>(&mut self, stream: u32, payload: &[u8]) -> Result<Option<Event<'a>>> {
         let increment = payload.try_into().map_err(|_| frame_size())?;
         let increment = i64::from(u32::from_be_bytes(increment) & (u32::MAX >> 1));
+        // Only an open stream can be reset instead.
+        if increment == 0 && !self.streams.contains_key(&stream) {
+            return Err(ConnectionError::protocol("a window is increased by nothing"));
+        }
         if stream == 0 {
             self.send_window += increment;
-            return match (increment, self.send_window) {
-                (0, _) => Err(ConnectionError::protocol("a window is increased by nothing")),
-                (_, window) if window > WINDOW_MAX => Err(window_overflow()),
-                _ => Ok(None),
+            return if self.send_window > WINDOW_MAX {
+                Err(window_overflow())
+            } else {
+                Ok(None)
             };
         }
         let Some(state) = self.streams.get_mut(&stream) else {

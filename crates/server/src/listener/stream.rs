@@ -45,7 +45,7 @@ impl ClientStream {
         loop {
             let len = self.first.len().min(http2::PREFACE.len());
             if self.first[..len] != http2::PREFACE[..len] {
-                return Ok(false);
+                return check_request_line(&self.first).map(|()| false);
             }
             if len == http2::PREFACE.len() {
                 return Ok(true);
@@ -55,6 +55,20 @@ impl ClientStream {
             }
         }
     }
+}
+
+/// Like etcd, closes a connection that speaks neither version of HTTP: its client could not read a response. An empty or incomplete line
+/// is left to the server for HTTP/1.
+fn check_request_line(first: &[u8]) -> io::Result<()> {
+    let end = first.iter().position(|byte| *byte == b'\n').unwrap_or(0);
+    let line = first[..end].trim_ascii();
+    if line.is_empty() || line.ends_with(b"HTTP/1.1") || line.ends_with(b"HTTP/1.0") {
+        return Ok(());
+    }
+    Err(io::Error::new(
+        io::ErrorKind::InvalidData,
+        "the client uses neither HTTP/1 nor HTTP/2",
+    ))
 }
 
 impl AsyncRead for ClientStream {
@@ -134,6 +148,16 @@ mod tests {
             (is_http2, received)
         };
         tokio::join!(read, write).0
+    }
+
+    #[test]
+    fn rejects_other_protocols() {
+        for first in ["GET / HTTP/1.0\n", "GET /hea", "\r\nGET / HTTP/1.1\r\n"] {
+            assert!(check_request_line(first.as_bytes()).is_ok(), "{first}");
+        }
+        for first in ["SSH-2.0-OpenSSH\r\n", "PRI * HTTP/2.0\r\n\r\nXX"] {
+            assert!(check_request_line(first.as_bytes()).is_err(), "{first}");
+        }
     }
 
     #[tokio::test]
