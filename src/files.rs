@@ -42,30 +42,57 @@ pub fn make_directory(path: &Path) -> Result<(), Error> {
 
 /// Replaces the content of `path` in one step that survives a power cut. Returns whether the content changed.
 pub fn write(path: &Path, content: &[u8]) -> Result<bool, Error> {
-    if fs::read(path).is_ok_and(|old| old == content) {
-        return Ok(false);
-    }
-    let directory = path.parent().unwrap_or(Path::new("."));
-    make_directory(directory)?;
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let temporary = directory.join(format!(".{name}.{}", std::process::id()));
+    write_together(&[(path, content)])
+}
+
+/// [`write`] for files that belong together, such as a key and its certificate. All are on disk before the first one is replaced,
+/// so neither a slow nor a full disk leaves readers with a mix of old and new.
+pub fn write_together(files: &[(&Path, &[u8])]) -> Result<bool, Error> {
+    let changed: Vec<_> = files
+        .iter()
+        .filter(|(path, content)| !fs::read(path).is_ok_and(|old| old == *content))
+        .collect();
     let written = (|| {
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        File::open(directory)?.sync_all()
+        for (path, content) in &changed {
+            make_directory(parent(path))?;
+            create_synced(&temporary(path), content).map_err(failed("write", path))?;
+        }
+        for (path, _) in &changed {
+            fs::rename(temporary(path), path).map_err(failed("write", path))?;
+        }
+        for (path, _) in &changed {
+            let synced = File::open(parent(path)).and_then(|directory| directory.sync_all());
+            synced.map_err(failed("write", path))?;
+        }
+        Ok(!changed.is_empty())
     })();
     if written.is_err() {
-        // Best effort: the error that is reported is the one that matters.
-        let _ = fs::remove_file(&temporary);
+        for (path, _) in &changed {
+            // Best effort: the error that is reported is the one that matters.
+            let _ = fs::remove_file(temporary(path));
+        }
     }
-    written.map_err(failed("write", path)).map(|()| true)
+    written
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().unwrap_or(Path::new("."))
+}
+
+fn temporary(path: &Path) -> PathBuf {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    parent(path).join(format!(".{name}.{}", std::process::id()))
+}
+
+fn create_synced(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)?;
+    file.write_all(content)?;
+    file.sync_all()
 }
 
 /// Moves a file or directory, and syncs the directory that it moves to.
@@ -166,6 +193,17 @@ mod tests {
         assert_eq!(fs::metadata(&path).expect("meta").permissions().mode() & 0o777, 0o600);
         let names: Vec<_> = fs::read_dir(path.parent().expect("parent")).expect("list").collect();
         assert_eq!(names.len(), 1);
+    }
+
+    #[test]
+    fn a_key_stays_if_its_certificate_cannot_be_written() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let (key, certificate) = (dir.path().join("tls.key"), dir.path().join("tls.crt"));
+        write_together(&[(&key, b"old"), (&certificate, b"old")]).expect("writes");
+        fs::create_dir(temporary(&certificate)).expect("creates");
+        write_together(&[(&key, b"new"), (&certificate, b"new")]).expect_err("a directory is in the way");
+        assert_eq!(fs::read(&key).expect("reads"), b"old");
+        assert!(!temporary(&key).exists());
     }
 
     #[test]

@@ -239,7 +239,13 @@ impl EtcdctlLoad {
             let mut failed = Vec::new();
             while !stopped.load(Ordering::Relaxed) {
                 let n = count.fetch_add(1, Ordering::Relaxed).to_string();
-                match local.etcdctl(&["put", "etcdctl", &n]).await {
+                let put = ["put", "etcdctl", &n];
+                let mut result = local.etcdctl(&put).await;
+                // Both files can be replaced after etcdctl has read the certificate and before it reads the key.
+                if matches!(&result, Ok(output) if output.stderr.contains("private key does not match")) {
+                    result = local.etcdctl(&put).await;
+                }
+                match result {
                     Ok(output) if output.code == Some(0) => {}
                     Ok(output) => failed.push(output.stderr),
                     Err(error) => failed.push(format!("{error:#}")),

@@ -40,8 +40,8 @@ impl LocalRuntime {
         if let (Credentials::Other(Some(access)), Some(_), false) = (&credentials, &wanted.external, self.read_only) {
             // For users, as for other clusters.
             let tls = self.layout.file("tls");
-            files::write(&tls.join("client.key"), access.identity.key.as_bytes())?;
-            files::write(&tls.join("client.crt"), access.identity.certificate.as_bytes())?;
+            let Identity { certificate, key } = &access.identity;
+            super::secure::write_pair(&tls, "client", certificate.as_bytes(), key.as_bytes())?;
             files::write(&tls.join("ca.crt"), access.authorities.as_bytes())?;
         }
         let adopts = wanted.migration.is_some() && external.is_some();

@@ -151,10 +151,14 @@ fn leaf(
         directory.join(format!("{stem}.key")),
     );
     let (pair, replaced) = signer.renew(pair(&certificate, &key)?, subject, names, usage)?;
-    // Unchanged files are not written.
-    files::write(&key, pair.key.as_bytes())?;
-    files::write(&certificate, pair.certificate.as_bytes())?;
+    write_pair(directory, stem, pair.certificate.as_bytes(), pair.key.as_bytes())?;
     Ok(replaced)
+}
+
+/// Writes `<stem>.crt` and `<stem>.key`, unless they are unchanged.
+pub fn write_pair(directory: &Path, stem: &str, certificate: &[u8], key: &[u8]) -> Result<bool, files::Error> {
+    let path = |extension: &str| directory.join(format!("{stem}.{extension}"));
+    files::write_together(&[(&path("key"), key), (&path("crt"), certificate)])
 }
 
 /// Copies the user's certificates: `from` for the members, `clients` for their clients. The files are named as in a Secret of type
@@ -172,15 +176,13 @@ fn copy_from(layout: &Layout, side: Side, from: &Path, clients: &Path, members: 
     }
     for member in members {
         let tls = layout.of(member, "tls");
-        files::write(&tls.join(format!("{}.key", side.leaf)), &key)?;
-        files::write(&tls.join(format!("{}.crt", side.leaf)), &certificate)?;
+        write_pair(&tls, side.leaf, &certificate, &key)?;
         files::write(&tls.join(side.bundle), &authorities)?;
     }
     if side == CLIENT {
         for (directory, stem) in [("pki", "operator"), ("tls", "client")] {
             let directory = layout.file(directory);
-            files::write(&directory.join(format!("{stem}.key")), &client_key)?;
-            files::write(&directory.join(format!("{stem}.crt")), &client_certificate)?;
+            write_pair(&directory, stem, &client_certificate, &client_key)?;
             files::write(&directory.join("ca.crt"), &authorities)?;
         }
     }
