@@ -237,10 +237,7 @@ fn s3_location(s3: &parts::S3, secrets: &dyn Secrets) -> Result<Location, store:
     let field = "destination.s3.credentialsSecretRef";
     let ca = s3.ca_secret_ref.as_ref();
     let ca_pem = ca.map(|ca| entry(s3::CA_FIELD, &ca.name, &["ca.crt"])).transpose()?;
-    let region = s3.region.clone().or_else(|| std::env::var("AWS_REGION").ok());
-    let region = region
-        .filter(|region| !region.is_empty())
-        .unwrap_or_else(|| "us-east-1".into());
+    let region = region(s3.region.clone(), std::env::var("AWS_REGION").ok());
     let credentials = match &s3.credentials_secret_ref {
         Some(secret) => static_credentials(
             // Secrets that were made for other tools have the names of their environment variables.
@@ -272,9 +269,22 @@ fn s3_location(s3: &parts::S3, secrets: &dyn Secrets) -> Result<Location, store:
     })
 }
 
+fn region(of_spec: Option<String>, of_environment: Option<String>) -> String {
+    let region = of_spec.or(of_environment).filter(|region| !region.is_empty());
+    region.unwrap_or_else(|| "us-east-1".into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn region_comes_from_the_spec_or_the_environment() {
+        let named = |name: &str| Some(name.to_owned());
+        assert_eq!(region(named("eu-west-1"), named("eu-north-1")), "eu-west-1");
+        assert_eq!(region(None, named("eu-north-1")), "eu-north-1");
+        assert_eq!(region(None, named("")), "us-east-1");
+    }
 
     #[test]
     fn artifact_key_round_trips() {
