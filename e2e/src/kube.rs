@@ -155,6 +155,8 @@ enum Case {
     Names,
     /// Volumes are expanded
     VolumesGrow,
+    /// A ResourceQuota refuses new pods during a rollout
+    ResourceQuota,
     /// A namespace is deleted, and the same cluster created again
     NamespaceDeleted,
     /// Every deletionPolicy
@@ -312,6 +314,7 @@ impl Suite {
             Case::BadSpecs => invalid_specs::bad_specs(k8s).await,
             Case::UnhealthyNeighbors => invalid_specs::unhealthy_neighbors(k8s).await,
             Case::VolumesGrow => invalid_specs::volumes_grow(k8s).await,
+            Case::ResourceQuota => invalid_specs::resource_quota(k8s).await,
             Case::Names => names::names(k8s).await,
             Case::Tenants => tenants::two_api_servers(k8s).await,
             Case::Clients => clients::clients(k8s).await,

@@ -221,3 +221,35 @@ pub async fn volumes_grow(k8s: &Kubernetes) -> anyhow::Result<String> {
         "expanded after {expanded:.1} s without a restart; the other one after its class was changed; replaced in {replaced:.0} s"
     ))
 }
+
+/// A member is not stopped for a rollout while a ResourceQuota would refuse its new pod.
+pub async fn resource_quota(k8s: &Kubernetes) -> anyhow::Result<String> {
+    let namespace = "e2e-quota";
+    let cluster = Cluster::create(k8s, namespace, "db", &small_cluster("db", SMALL), 1).await?;
+    let before = cluster.wait_settled(1, TIMEOUT).await?;
+    k8s.kubectl(&["-n", namespace, "create", "quota", "cpu", "--hard=limits.cpu=10"])
+        .await?;
+    // It is enforced once it has a status.
+    k8s.kubectl(&[
+        "-n",
+        namespace,
+        "wait",
+        "quota/cpu",
+        "--for=jsonpath={.status.hard.limits\\.cpu}=10",
+    ])
+    .await?;
+    cluster
+        .patch(r#"{"spec":{"options":{"heartbeatInterval":"150ms"}}}"#)
+        .await?;
+    wait_reported(&cluster, &["limits.cpu"], TIMEOUT).await?;
+    let during = cluster.pods().await?;
+    if during != before {
+        bail!("{before:?}, then {during:?}");
+    }
+    k8s.kubectl(&["-n", namespace, "delete", "quota", "cpu"]).await?;
+    if cluster.wait_settled(1, TIMEOUT).await?[0].uid == before[0].uid {
+        bail!("the member was not restarted after the quota was deleted");
+    }
+    k8s.delete_namespace(namespace).await?;
+    Ok("the member kept running, and the status named the quota".to_owned())
+}
