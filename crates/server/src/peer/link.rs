@@ -91,6 +91,11 @@ impl Link {
         }
     }
 
+    /// The peer has dialled a stream. As in etcd, it counts as connected from now on, not from our next attempt to dial it.
+    pub fn set_active(&self) {
+        self.state.set_active();
+    }
+
     pub fn set_urls(&self, urls: Vec<String>) {
         self.state.set_urls(urls);
     }

@@ -186,6 +186,26 @@ async fn stream_preserves_message_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn peer_is_active_once_it_has_dialled() {
+    let (a, b) = (start_node(1).await, start_node(2).await);
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let silent_url = format!("http://{}", silent.local_addr().unwrap());
+    let members = [(a.id, a.url.clone()), (b.id, silent_url)].map(|(id, url)| Member {
+        id,
+        peer_ur_ls: vec![url],
+        ..Member::default()
+    });
+    a.transport.set_peers(&members, &[]);
+    b.transport.set_peers(&members, &[]);
+    let active = async {
+        while a.transport.active_since(b.id).is_none() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, active).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sends_a_snapshot_and_reports_success() {
     let (a, b) = start_pair().await;
     let snapshot = Snapshot {

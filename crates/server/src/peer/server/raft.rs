@@ -40,6 +40,7 @@ impl Transport {
             return Err(HttpError(StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
         }
         tracing::debug!(peer = format!("{from:x}"), stream = kind.path(), "attached a stream");
+        link.set_active();
         Ok(Response::new(link.queue(kind).attach().boxed_unsync()))
     }
 
