@@ -5,7 +5,7 @@ use crate::api::schedule::{parse_rfc3339, rfc3339};
 use crate::planner::Timestamp;
 use crate::runtime::kubernetes::names::{CLUSTER, RELEASE};
 use crate::runtime::local::lock;
-use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
@@ -23,6 +23,8 @@ pub enum Operator {
     /// It only writes changes, so the status of a cluster holds until the last renewal of its Lease.
     Kubernetes {
         renewed: Timestamp,
+        /// An operator that shuts down releases its Lease.
+        is_held: bool,
     },
     Unknown,
 }
@@ -33,9 +35,9 @@ impl Operator {
             Target::Directory(directory) => Operator::Local {
                 pid: lock::holder(directory),
             },
-            Target::Kubernetes { client, namespace, .. } => last_renewal(client, namespace)
-                .await
-                .map_or(Operator::Unknown, |renewed| Operator::Kubernetes { renewed }),
+            Target::Kubernetes { client, namespace, .. } => {
+                on_kubernetes(client, namespace).await.unwrap_or(Operator::Unknown)
+            }
             Target::Endpoints { .. } => Operator::Unknown,
         }
     }
@@ -45,8 +47,10 @@ impl Operator {
         match self {
             Operator::Local { pid: Some(pid) } => format!("operator: pid {pid}"),
             Operator::Local { pid: None } => "operator: not running; showing the last known state".to_owned(),
-            Operator::Kubernetes { renewed } if now.since(*renewed) < LEASE_MAX_AGE => "operator: running".to_owned(),
-            Operator::Kubernetes { renewed } => format!(
+            Operator::Kubernetes { renewed, is_held: true } if now.since(*renewed) < LEASE_MAX_AGE => {
+                "operator: running".to_owned()
+            }
+            Operator::Kubernetes { renewed, .. } => format!(
                 "operator: not running since {}; showing the last known state",
                 rfc3339(*renewed)
             ),
@@ -58,7 +62,7 @@ impl Operator {
     pub fn observed_at(&self, known: &KnownCluster) -> Option<Timestamp> {
         let written = known.observed_at().and_then(parse_rfc3339);
         match self {
-            Operator::Kubernetes { renewed } => written.map(|written| written.max(*renewed)),
+            Operator::Kubernetes { renewed, .. } => written.map(|written| written.max(*renewed)),
             Operator::Local { .. } | Operator::Unknown => written,
         }
     }
@@ -75,14 +79,39 @@ pub async fn releases(client: &Client, namespace: &str) -> Result<BTreeSet<(Stri
         .collect())
 }
 
-/// The last renewal by the operators of the namespace's clusters; of several, the earliest.
-async fn last_renewal(client: &Client, namespace: &str) -> Option<Timestamp> {
-    let mut earliest = None;
+async fn on_kubernetes(client: &Client, namespace: &str) -> Option<Operator> {
+    let mut specs = Vec::new();
     for (namespace, lease) in releases(client, namespace).await.ok()? {
         let leases: Api<Lease> = Api::namespaced(client.clone(), &namespace);
-        let renewed = leases.get(&lease).await.ok()?.spec?.renew_time?;
-        let renewed = Timestamp(u64::try_from(renewed.0.as_millisecond()).ok()?);
-        earliest = Some(earliest.map_or(renewed, |earlier: Timestamp| earlier.min(renewed)));
+        specs.push(leases.get(&lease).await.ok()?.spec?);
     }
-    earliest
+    of_leases(specs)
+}
+
+/// Of several operators, the one that renewed its Lease longest ago counts.
+fn of_leases(leases: Vec<LeaseSpec>) -> Option<Operator> {
+    let oldest = leases.into_iter().min_by_key(|lease| lease.renew_time.clone())?;
+    Some(Operator::Kubernetes {
+        renewed: Timestamp(u64::try_from(oldest.renew_time?.0.as_millisecond()).ok()?),
+        is_held: oldest.holder_identity.is_some_and(|holder| !holder.is_empty()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_operator_runs_while_it_holds_and_renews_its_lease() {
+        for (holder, seconds, expected) in [
+            ("pod", 2, "operator: running"),
+            ("pod", 61, "operator: not running since"),
+            ("", 2, "operator: not running since"),
+        ] {
+            let lease = serde_json::json!({"holderIdentity": holder, "renewTime": "1970-01-01T00:00:00.000000Z"});
+            let operator = of_leases(vec![serde_json::from_value(lease).expect("a Lease")]).expect("known");
+            let line = operator.describe(Timestamp(seconds * 1000));
+            assert!(line.starts_with(expected), "{line}");
+        }
+    }
 }
