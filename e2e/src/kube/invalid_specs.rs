@@ -2,6 +2,7 @@
 
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
+use super::maintenance::events;
 use anyhow::{Context, bail};
 use std::time::{Duration, Instant};
 
@@ -73,6 +74,12 @@ pub async fn bad_specs(k8s: &Kubernetes) -> anyhow::Result<String> {
     for spec in &specs {
         k8s.apply(namespace, &small_cluster(spec.name, &spec.bad)).await?;
     }
+    k8s.wait_until(TIMEOUT, "an event names the missing StorageClass", || async {
+        let events = events(&Cluster::new(k8s, namespace, "no-class")).await?;
+        let warning = events.iter().position(|(_, note)| note.starts_with("StorageClass"));
+        warning.with_context(|| format!("{events:?}"))
+    })
+    .await?;
     let mut fixed = Vec::new();
     for spec in &specs {
         let cluster = Cluster::new(k8s, namespace, spec.name);

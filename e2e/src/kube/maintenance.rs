@@ -115,7 +115,7 @@ pub async fn defragment(cluster: &Cluster, load: &Load) -> anyhow::Result<String
 }
 
 /// Reason and note of each event of a cluster.
-async fn events(cluster: &Cluster) -> anyhow::Result<Vec<(String, String)>> {
+pub async fn events(cluster: &Cluster) -> anyhow::Result<Vec<(String, String)>> {
     let selector = format!("regarding.kind=EtcdCluster,regarding.name={}", cluster.name);
     let arguments = [
         "-n",

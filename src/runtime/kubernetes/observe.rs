@@ -90,7 +90,16 @@ impl KubernetesRuntime {
                 .get(name)
                 .filter(|claim| claim.uid().as_deref() == Some(&volume.uid));
             let pod = pods.get(name);
-            let member = self.observe_member(name, claim, volume, pod, at).await;
+            let mut member = self.observe_member(name, claim, volume, pod, at).await;
+            if let Process::Pending { reason, .. } = &mut member.process
+                && let Some(claim) = claim.filter(|claim| is_unbound(claim))
+                && let Some(cause) = self.why_unbound(claim).await
+            {
+                if !complaints.contains(&cause) {
+                    complaints.push(cause.clone());
+                }
+                *reason = cause;
+            }
             let address = pod.and_then(pods::address);
             let endpoint = address.as_ref().map(|address| render.client_url(address));
             if member.may_run() {
@@ -227,13 +236,7 @@ impl KubernetesRuntime {
             .unwrap_or_default();
         let node = self.node_state(&node_name, at).await;
         let certificate = self.certificate_of(name).await;
-        let mut process = pods::process_of(pod, node, at);
-        if let (Process::Pending { reason: why, .. }, Some(claim)) =
-            (&mut process, claim.filter(|claim| is_unbound(claim)))
-            && let Some(cause) = self.why_unbound(claim).await
-        {
-            *why = cause;
-        }
+        let process = pods::process_of(pod, node, at);
         let state = &volume.state;
         let data = match (&state.refused, state.lost) {
             (_, true) if mutant::planted(Bug::TreatLostVolumeAsPresent) => Data::Present,
