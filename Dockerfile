@@ -2,6 +2,7 @@
 #   make images           builds both with buildah, podman or docker from static binaries that cargo made
 # The context is target/images/context, which images/build.sh fills: a folder per image that holds its whole file system.
 # There is no builder stage: the binaries need nothing of an image, not even a C library (docs/decisions/0008).
+# No instruction runs a program, so any machine builds for amd64 and arm64 without emulation: BINARIES=DIR images/build.sh
 
 # The operator.
 FROM scratch AS quorate

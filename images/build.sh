@@ -3,7 +3,8 @@
 #   images/build.sh [DIR]     default: target/images
 # Environment:
 #   PROFILE     cargo profile (default: dist; release builds sooner)
-#   BINARIES    directory of quorate and quorate-server, linked with images/rustc-static; nothing is compiled then
+#   BINARIES    directory of static quorate and quorate-server, such as those of a release; nothing is compiled then. The images
+#               get their architecture, amd64 or arm64, whatever this machine has
 #   BUILDER     buildah, podman or docker (default: the first that is installed)
 #   CA_BUNDLE   PEM file with the public authorities (default: Debian's package ca-certificates)
 #   TAG         default: dev
@@ -35,13 +36,22 @@ else
   build
 fi
 
+platform_of() {
+  case $(LC_ALL=C readelf -h "$programs/$1") in
+    *X86-64*) echo linux/amd64 ;;
+    *AArch64*) echo linux/arm64 ;;
+    *) echo "images/build.sh: $programs/$1 is not a Linux program for amd64 or arm64" >&2; return 1 ;;
+  esac
+}
+
 authorities=${CA_BUNDLE:-}
 context=$out/context
 rm -rf "$context"
 for image in quorate quorate-server; do
   mkdir -p "$context/$image"/{etc,usr/local/bin}
   install -m 0755 "$programs/$image" "$context/$image/usr/local/bin/"
-  strip -g "$context/$image/usr/local/bin/$image"
+  # strip knows only this machine's architecture, and the programs of a release do not need it.
+  [ "$(readelf -SW "$programs/$image" | grep -c '\.debug_')" = 0 ] || strip -g "$context/$image/usr/local/bin/$image"
   if is_dynamic "$image"; then
     echo "images/build.sh: $programs/$image is not static, and the image has no loader: build it with images/rustc-static" >&2
     exit 1
@@ -64,12 +74,14 @@ fi
 for image in quorate quorate-server; do
   name=localhost/$image:$tag
   rm -f "$out/$image.tar"
+  platform=$(platform_of "$image")
+  options=(-q --platform "$platform" --target "$image" -t "$name" -f Dockerfile "$context")
   case $builder in
     *buildah)
-      "$builder" bud --isolation chroot --timestamp 0 -q --target "$image" -t "$name" -f Dockerfile "$context" > /dev/null
+      "$builder" bud --isolation chroot --timestamp 0 "${options[@]}" > /dev/null
       "$builder" push -q "$name" "docker-archive:$out/$image.tar:$name"
       ;;
-    *) "$builder" build -q --target "$image" -t "$name" -f Dockerfile "$context" > /dev/null && "$builder" save -o "$out/$image.tar" "$name" ;;
+    *) "$builder" build "${options[@]}" > /dev/null && "$builder" save -o "$out/$image.tar" "$name" ;;
   esac
   listed=$(sed -n "s#^$image: ##p" images/contents.txt | sort)
   # Both layouts of archives: a layer is a .tar, or a file that the manifest names.
@@ -81,6 +93,6 @@ for image in quorate quorate-server; do
     diff <(echo "$listed") <(echo "$held") >&2 || true
     exit 1
   fi
-  echo "$name: $(stat -c %s "$out/$image.tar" | numfmt --to=iec-i --suffix=B) in $out/$image.tar," \
+  echo "$name ($platform): $(stat -c %s "$out/$image.tar" | numfmt --to=iec-i --suffix=B) in $out/$image.tar," \
     "the program $(stat -c %s "$context/$image/usr/local/bin/$image" | numfmt --to=iec-i --suffix=B), $(echo "$held" | wc -l) files"
 done
