@@ -37,6 +37,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if !view.quorate {
         return None;
     }
+    placement::end_pause_without_room(view, journal);
     let voter_set = VoterSet::new(view);
     if mutant::planted(Bug::AddMemberBeforeLastJoined) {
         return unlisted(view, &voter_set).or_else(|| start_next_change(view, journal, &voter_set));

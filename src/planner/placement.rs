@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - A move starts only while all members are healthy and caught up, and it is carried out like any replacement.
-//! - A move that finds no node is abandoned, and retried after [`RETRY_INTERVAL`] at the earliest.
+//! - A move that finds no node is abandoned. While a node seems to have room, it is retried after [`RETRY_INTERVAL`] at the earliest.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,14 +45,23 @@ pub(super) fn critical_nodes(view: &ClusterView<'_>) -> Vec<String> {
         .collect()
 }
 
+/// Whether the nodes would be more evenly used if a voter of the fullest one moved to this one.
+fn improves(nodes: &BTreeMap<&str, Vec<&ListedMember>>, target: &str) -> bool {
+    let most = nodes.values().map(Vec::len).max().unwrap_or(0);
+    nodes.get(target).map_or(0, Vec::len) + 1 < most
+}
+
+fn has_room(view: &ClusterView<'_>) -> bool {
+    let nodes = voters_by_node(view);
+    view.state.usable_nodes.iter().any(|target| improves(&nodes, target))
+}
+
 /// A voter that shares its node although another node has room, or a new member has taken it.
 pub(super) fn voter_to_move<'a>(view: &'a ClusterView<'_>) -> Option<(&'a ListedMember, Cause)> {
     let nodes = voters_by_node(view);
     let (node, here) = nodes
         .iter()
         .max_by_key(|(node, here)| (here.len(), std::cmp::Reverse(*node)))?;
-    let improves = |other: &str| nodes.get(other).map_or(0, Vec::len) + 1 < here.len();
-    let has_room = || view.state.usable_nodes.iter().any(|other| improves(other));
     let (listed, member) = here
         .iter()
         .filter_map(|listed| Some((*listed, view.member_for(listed)?)))
@@ -67,11 +76,11 @@ pub(super) fn voter_to_move<'a>(view: &'a ClusterView<'_>) -> Option<(&'a Listed
         .iter()
         .find(|m| view.listed_for(m).is_none_or(|l| l.learner));
     let moves = match joining {
-        Some(new) if !new.node.name.is_empty() => improves(&new.node.name),
-        Some(_) => since_start.is_some_and(|time| time < SCHEDULING_MAX) && has_room(),
+        Some(new) if !new.node.name.is_empty() => improves(&nodes, &new.node.name),
+        Some(_) => since_start.is_some_and(|time| time < SCHEDULING_MAX) && has_room(view),
         None => {
             since_start.is_none_or(|time| time >= RETRY_INTERVAL)
-                && has_room()
+                && has_room(view)
                 && safety::reason_unsafe_to_disrupt(view, member, SETTLED_FOR).is_none()
         }
     };
@@ -82,5 +91,12 @@ pub(super) fn voter_to_move<'a>(view: &'a ClusterView<'_>) -> Option<(&'a Listed
 pub(super) fn note_start(view: &ClusterView<'_>, journal: &mut Journal, cause: Option<&Cause>) {
     if let Some(Cause::SharesNode(_)) = cause {
         journal.move_started = Some(view.now);
+    }
+}
+
+/// Ends the pause after a failed move once no node has room: the next one that has is worth an attempt.
+pub(super) fn end_pause_without_room(view: &ClusterView<'_>, journal: &mut Journal) {
+    if journal.move_started.is_some() && !has_room(view) {
+        journal.move_started = None;
     }
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// The state of a node is read again after this long.
 const NODE_INTERVAL: Duration = Duration::from_secs(3);
-/// Which nodes could run another member is determined again after this long.
+/// Which nodes could run another member is determined again after this long, and when a member changes its node.
 const USABLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Label with the host name of a node.
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -32,12 +32,20 @@ pub struct NodeCache {
     nodes: BTreeMap<String, (NodeState, Instant)>,
     /// The only host of a volume, by the volume's name.
     hosts: BTreeMap<String, Option<String>>,
-    /// Nodes that could run another member.
-    usable: Option<(Vec<String>, Instant)>,
+    usable: Option<UsableNodes>,
     /// StorageClasses that exist.
     classes: BTreeSet<String>,
     /// Why something cannot be read.
     pub error: Option<String>,
+}
+
+/// Nodes that could run another member.
+#[derive(Debug)]
+struct UsableNodes {
+    names: Vec<String>,
+    listed: Instant,
+    /// The nodes of the members at that time. A member that has left one may have done so because it failed.
+    occupied: Vec<String>,
 }
 
 impl KubernetesRuntime {
@@ -122,18 +130,19 @@ impl KubernetesRuntime {
 
     /// The nodes that could run another member, if two members share one. Whether there are enough resources is up to the scheduler.
     pub(super) async fn usable_nodes(&mut self, members: &[Member]) -> Vec<String> {
-        let names: Vec<&String> = members.iter().map(|member| &member.node.name).collect();
-        let is_shared = |name: &&String| !name.is_empty() && names.iter().filter(|other| *other == name).count() > 1;
+        let occupied: Vec<String> = members.iter().map(|member| member.node.name.clone()).collect();
+        let is_shared = |name: &String| !name.is_empty() && occupied.iter().filter(|other| *other == name).count() > 1;
         let template = self.render.object.spec.pod_template.clone().unwrap_or_default();
         let template = template.spec.unwrap_or_default();
         // With an affinity of their own, users decide on the placement.
-        if !names.iter().any(is_shared) || template.affinity.is_some() {
+        if !occupied.iter().any(is_shared) || template.affinity.is_some() {
             return Vec::new();
         }
-        if let Some((usable, seen)) = &self.nodes.usable
-            && clock::since(*seen) < USABLE_INTERVAL
+        if let Some(usable) = &self.nodes.usable
+            && clock::since(usable.listed) < USABLE_INTERVAL
+            && usable.occupied == occupied
         {
-            return usable.clone();
+            return usable.names.clone();
         }
         let listed = Api::<Node>::all(self.client.clone()).list(&ListParams::default()).await;
         let usable: Vec<String> = match listed {
@@ -147,7 +156,11 @@ impl KubernetesRuntime {
                 Vec::new()
             }
         };
-        self.nodes.usable = Some((usable.clone(), clock::now()));
+        self.nodes.usable = Some(UsableNodes {
+            names: usable.clone(),
+            listed: clock::now(),
+            occupied,
+        });
         usable
     }
 
