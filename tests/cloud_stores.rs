@@ -185,15 +185,32 @@ async fn errors_name_the_field() {
 
     let keys = Entries(&[("accountKey", "c2VjcmV0"), ("key.json", GOOGLE_KEY)]);
     let context = context(&keys, &none);
-    for (status, field, retryable) in [
-        (403, "credentialsSecretRef", false),
-        (404, "container", false),
-        (409, "azure:", true),
+    for (status, code, field, remedy, retryable) in [
+        (
+            403,
+            "AuthenticationFailed",
+            "credentialsSecretRef",
+            "check the credentials",
+            false,
+        ),
+        (
+            403,
+            "AuthorizationPermissionMismatch",
+            "credentialsSecretRef",
+            "needs the role",
+            false,
+        ),
+        (404, "ContainerNotFound", "container", "create the container", false),
+        (409, "AccountBeingCreated", "azure:", "see its response", true),
     ] {
-        server.refuse(status);
+        server.refuse(status, code);
         let store = open(context.azure(&azure(&server, WITH_SECRET)).unwrap());
         let (text, may_pass) = message(store.list("").await.unwrap_err());
         assert!(text.contains(field) && !text.contains("c2VjcmV0"), "{text}");
+        assert!(
+            text.contains(&format!(": {code} (Refused); ")) && text.contains(remedy),
+            "{text}"
+        );
         assert_eq!(may_pass, retryable, "{text}");
     }
     let mut plain = google(&server, WITH_SECRET);

@@ -158,9 +158,14 @@ impl Container {
                 credentials,
                 "the identity is valid but lacks permissions: it needs the role Storage Object User on the bucket",
             ),
-            (Some(403), Service::Azure) => (
+            (Some(403), Service::Azure) if reason.contains("AuthorizationPermissionMismatch") => (
                 credentials,
                 "the identity is valid but lacks permissions: it needs the role Storage Blob Data Contributor on the container",
+            ),
+            // Azure answers a wrong key or signature with 403 too.
+            (Some(403), Service::Azure) => (
+                credentials,
+                "check the credentials, the expiry of a signature, and the firewall of the storage account",
             ),
             (Some(404), Service::Google) => ("destination.gcs.bucket", "create the bucket; Quorate does not"),
             (Some(404), Service::Azure) => ("destination.azure.container", "create the container; Quorate does not"),
@@ -179,13 +184,24 @@ impl Container {
     }
 }
 
-/// The innermost error: the others only say which layer failed.
+/// The innermost error on one line: the others only say which layer failed.
 fn root_cause(error: &object_store::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(source) = cause.source() {
         cause = source;
     }
-    cause.to_string()
+    let text = cause.to_string();
+    let reason = summarize_response(&text).unwrap_or(text);
+    reason.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Replaces the XML document at the end of an error by its code and the first line of its message.
+fn summarize_response(text: &str) -> Option<String> {
+    let element = |name: &str| text.split_once(&format!("<{name}>"))?.1.split(['<', '\n']).next();
+    let (status, _) = text.split_once('<')?;
+    let status = status.trim_end_matches('\u{feff}');
+    let message = element("Message").map_or(String::new(), |message| format!(" ({})", message.trim_end_matches('.')));
+    Some(format!("{status}{}{message}", element("Code")?))
 }
 
 fn path(key: &str) -> Result<Path, Error> {

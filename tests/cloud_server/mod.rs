@@ -24,8 +24,8 @@ struct State {
     /// Parts of unfinished uploads, by their number or id.
     parts: BTreeMap<String, Vec<u8>>,
     requests: Vec<Recorded>,
-    /// The status of every response, if set.
-    refused: Option<u16>,
+    /// The status and error code of every response, if set.
+    refused: Option<(u16, &'static str)>,
 }
 
 pub struct CloudServer {
@@ -62,9 +62,9 @@ impl CloudServer {
         lock(&self.state).requests.clone()
     }
 
-    /// Answers every further request with this status.
-    pub fn refuse(&self, status: u16) {
-        lock(&self.state).refused = Some(status);
+    /// Answers every further request with this status and error code.
+    pub fn refuse(&self, status: u16, code: &'static str) {
+        lock(&self.state).refused = Some((status, code));
     }
 }
 
@@ -97,7 +97,10 @@ async fn respond(state: Arc<Mutex<State>>, request: Request<Incoming>) -> Result
         body: String::from_utf8(body.clone()).unwrap_or_default(),
     });
     let (status, content) = match state.refused {
-        Some(status) => (status, b"<Error><Code>Refused</Code></Error>".to_vec()),
+        Some((status, code)) => {
+            let error = format!("<Error><Code>{code}</Code><Message>Refused.\nRequestId:1</Message></Error>");
+            (status, format!("\u{feff}<?xml version=\"1.0\"?>\n{error}").into_bytes())
+        }
         None => state.answer(&head.method, head.uri.path(), &query, body),
     };
     Ok(Response::builder()
