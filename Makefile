@@ -15,7 +15,7 @@ KUBE_SHORT = crds invalid-manifests samples kustomize install quick-start pod-de
   all-pods-deleted flag-changed scale certificates no-space plugin operator-killed hibernate bad-specs acknowledged quorum-lost rbac
 
 .PHONY: help release images dist package tools kube-tools test-images simulate simulate-operator mutants fuzz powercuts \
-  e2e-local e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bench bench-size conformance
+  e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bench bench-size conformance
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:[^#]*## /\t/' | expand -t 24
@@ -69,6 +69,10 @@ e2e-local: release tools ## run every suite that needs only local processes
 	$(E2E) rotation
 	$(E2E) bad-input
 	$(E2E) chaos --kills 10 --stalls 3 --blackouts 3
+
+e2e-stores: release ## back up to and restore from S3, Azure and Google servers of others (needs Node.js and curl)
+	e2e/tools/build.sh $(TOOLS) s3 clouds
+	$(E2E) stores
 
 # The programs of `release`, linked statically: they are built sooner than those of `images`.
 test-images: release

@@ -30,6 +30,7 @@ mod repair;
 mod report;
 mod rotation;
 mod servers;
+mod stores;
 mod tmpfs;
 mod watcher;
 
@@ -81,6 +82,8 @@ enum Suite {
     },
     /// Quorum or all data lost: approval of recoveries, and backups found by their manifests
     Recovery,
+    /// Backups, retention and restores with S3, Azure and Google servers of others
+    Stores,
     /// CAs and certificates rotated under load
     Rotation,
     /// User errors and broken environments: errors name field, file and remedy. Full disks need root
@@ -166,6 +169,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
             repair::suite(&programs, parts).await
         }
         Suite::Recovery => recovery::suite(&programs).await,
+        Suite::Stores => stores::suite(&programs).await,
         Suite::Rotation => rotation::suite(&programs).await,
         Suite::BadInput => bad_input::suite(&programs).await,
         Suite::Doctor => doctor::suite(&programs).await,

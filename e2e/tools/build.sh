@@ -7,12 +7,13 @@
 #   benchmark   etcd's benchmark tool
 #   previous    the server of etcd's previous minor version, as bin/etcd-3.6
 #   kube        Kubernetes, CoreDNS and local-path-provisioner
+#   clouds      fake-gcs-server and Azurite (needs Node.js 20)
 #   helm, s3 (versitygw), prom (promtool), all
 # Without caches on two cores, kube takes about 6 minutes, prom 4, the others 1 each. Go's caches make later calls quick, and a stamp of
 # the versions skips a target that is up to date.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|suite|benchmark|previous|kube|helm|s3|prom|all]...}" && cd "$1" && pwd)
+dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|suite|benchmark|previous|kube|helm|s3|clouds|prom|all]...}" && cd "$1" && pwd)
 shift
 bin=$dir/bin
 mkdir -p "$bin"
@@ -26,6 +27,9 @@ COREDNS=v1.14.7
 LOCAL_PATH=v0.0.30
 HELM=v3.22.0
 VERSITYGW=v1.8.0
+FAKE_GCS=v1.56.1
+AZURITE=3.35.0
+AZURE_CLIENT=12.26.0
 PROMETHEUS=v0.316.0
 
 up_to_date() { # target versions
@@ -152,6 +156,21 @@ build_s3() {
   finished s3 "$VERSITYGW"
 }
 
+build_clouds() {
+  local versions
+  versions="$FAKE_GCS $AZURITE $AZURE_CLIENT $(cat "$here"/stores/* | sha256sum)"
+  up_to_date clouds "$versions" && return
+  mkdir -p "$dir/clouds" && cd "$dir/clouds"
+  cp "$here"/stores/* .
+  [ -f go.mod ] || printf 'module tools\n\ngo 1.26\n' > go.mod
+  go get "github.com/fsouza/fake-gcs-server@$FAKE_GCS"
+  go build -mod=mod -trimpath -buildvcs=false -ldflags '-s -w' -o "$bin/fake-gcs" fake-gcs.go
+  npm install --prefix . --no-audit --no-fund --ignore-scripts "azurite@$AZURITE" "@azure/storage-blob@$AZURE_CLIENT"
+  ln -sf "$PWD/node_modules/.bin/azurite-blob" "$bin/azurite-blob"
+  ln -sf "$PWD/azure-container.js" "$bin/azure-container"
+  finished clouds "$versions"
+}
+
 build_prom() {
   up_to_date prom "$PROMETHEUS" && return
   # Without service discovery, which promtool does not need: its cloud clients are most of the build.
@@ -161,11 +180,11 @@ build_prom() {
 }
 
 [ $# -gt 0 ] || set -- etcd
-[ "$*" != all ] || set -- etcd suite benchmark previous kube helm s3 prom
+[ "$*" != all ] || set -- etcd suite benchmark previous kube helm s3 clouds prom
 for target in "$@"; do
   case $target in
-    etcd | suite | benchmark | previous | kube | helm | s3 | prom) "build_$target" ;;
-    *) echo "build.sh: unknown target $target: use etcd, suite, benchmark, previous, kube, helm, s3, prom or all" >&2; exit 2 ;;
+    etcd | suite | benchmark | previous | kube | helm | s3 | clouds | prom) "build_$target" ;;
+    *) echo "build.sh: unknown target $target: use etcd, suite, benchmark, previous, kube, helm, s3, clouds, prom or all" >&2; exit 2 ;;
   esac
 done
 ls "$bin"
