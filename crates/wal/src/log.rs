@@ -4,6 +4,7 @@
 //! - A new log gets its final name only once its first segment is durable.
 //! - Space for the next segment is reserved if there is enough. The log needs the reserve only on a full disk.
 //! - If a write fails because the disk is full, the records stay in memory, and a later [`Wal::sync`] writes them.
+//! - The index in a segment's name is above those of all snapshots recorded before it, because a start at a snapshot finds its segment by name.
 //! - All segments that may still be read are locked, and so is the preallocated one.
 
 use std::io;
@@ -17,7 +18,7 @@ use proto::walpb;
 
 use crate::error::is_full;
 use crate::names::{pair_name, parse_pair, segments};
-use crate::read::{Contents, check, open_segments, scan};
+use crate::read::{Contents, check, scan_from};
 use crate::record::{Encoder, Kind, Segment};
 use crate::repair::lock;
 use crate::{Error, repair};
@@ -54,6 +55,8 @@ pub struct Wal<D: Disk> {
     /// End of the header of the last segment; 0 if unknown.
     header_end: u64,
     last_entry: u64,
+    /// The highest index of a snapshot record. It is beyond the entries after a snapshot from the leader.
+    last_snapshot: u64,
     /// Locked segments, oldest first. The last one is written to.
     segments: Vec<Segment<D::File>>,
     /// The preallocated next segment, with a `.tmp` name.
@@ -119,6 +122,7 @@ impl<D: Disk> Wal<D> {
             offset: 0,
             header_end: 0,
             last_entry: 0,
+            last_snapshot: 0,
             segments: vec![new_segment(disk, temporary.join(&name), segment_bytes)?],
             next_segment: None,
             preallocated: 0,
@@ -164,11 +168,7 @@ impl<D: Disk> Wal<D> {
                 disk.remove(&path).map_err(Error::io("removing", &path))?;
             }
         }
-        let segments = open_segments(disk, dir, start.index(), Open::Write)?;
-        for segment in &segments {
-            lock(&segment.file, &segment.path)?;
-        }
-        let mut scan = scan(&segments, start.index())?;
+        let (segments, mut scan) = scan_from(disk, dir, start, Open::Write)?;
         if let Some(torn) = scan.torn.take() {
             return Err(torn);
         }
@@ -195,6 +195,7 @@ impl<D: Disk> Wal<D> {
             offset: scan.end,
             header_end: 0,
             last_entry: scan.last_entry,
+            last_snapshot: scan.snapshots.iter().map(walpb::Snapshot::index).max().unwrap_or(0),
             segments,
             next_segment: None,
             preallocated: 0,
@@ -292,7 +293,7 @@ impl<D: Disk> Wal<D> {
         }
         self.make_room(snapshot.encoded_len() + RECORD_BYTES)?;
         self.encoder.message(&mut self.pending, Kind::Snapshot, snapshot);
-        self.last_entry = self.last_entry.max(snapshot.index());
+        self.last_snapshot = self.last_snapshot.max(snapshot.index());
         self.sync()
     }
 
@@ -431,7 +432,8 @@ impl<D: Disk> Wal<D> {
             .map_err(Error::io("truncating", &tail.path))?;
         let name = tail.path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let sequence = parse_pair(name, ".wal").map_or(0, |(sequence, _)| sequence);
-        let path = self.dir.join(pair_name(sequence + 1, self.last_entry + 1, ".wal"));
+        let first = self.last_entry.max(self.last_snapshot) + 1;
+        let path = self.dir.join(pair_name(sequence + 1, first, ".wal"));
         self.sync()?;
         self.segments.push(next);
         (self.offset, self.header_end) = (header_len, header_len);

@@ -36,7 +36,11 @@ pub(crate) fn segments_from<D: Disk>(disk: &D, dir: &Path, index: u64) -> Result
         dir: dir.to_owned(),
         index,
     })?;
-    let needed = all.split_off(start);
+    consecutive(dir, all.split_off(start))
+}
+
+/// Returns the segments unless one is missing between them.
+pub(crate) fn consecutive(dir: &Path, needed: Vec<(u64, u64)>) -> Result<Vec<(u64, u64)>, Error> {
     for pair in needed.windows(2) {
         if pair[0].0.checked_add(1) != Some(pair[1].0) {
             return Err(Error::SequenceGap {

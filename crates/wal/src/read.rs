@@ -14,8 +14,9 @@ use proto::raftpb::{Entry, EntryType, HardState};
 use proto::walpb;
 
 use crate::Error;
-use crate::names::{pair_name, segments, segments_from};
+use crate::names::{consecutive, pair_name, segments, segments_from};
 use crate::record::{Decoder, Kind, Segment};
+use crate::repair::lock;
 
 /// The contents of a log after the snapshot that it was opened at.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -40,6 +41,13 @@ pub(crate) struct Scan {
     pub crc: u32,
     /// Set if the record at `end` is incomplete.
     pub torn: Option<Error>,
+}
+
+impl Scan {
+    fn has_record_of(&self, snapshot: &walpb::Snapshot) -> bool {
+        let mut records = self.snapshots.iter();
+        records.any(|record| record.index() == snapshot.index() && record.term() == snapshot.term())
+    }
 }
 
 /// Reads all records. An incomplete tail is reported in the result, any other problem is an error.
@@ -115,11 +123,7 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
 /// Checks that the snapshot `start` has a record and that the commit index is within the log.
 pub(crate) fn check(scan: &Scan, dir: &Path, start: &walpb::Snapshot) -> Result<(), Error> {
     let (index, term) = (start.index(), start.term());
-    if !scan
-        .snapshots
-        .iter()
-        .any(|record| record.index() == index && record.term() == term)
-    {
+    if !scan.has_record_of(start) {
         return Err(Error::SnapshotMissing {
             dir: dir.to_owned(),
             index,
@@ -138,14 +142,33 @@ pub(crate) fn check(scan: &Scan, dir: &Path, start: &walpb::Snapshot) -> Result<
     Ok(())
 }
 
-/// Opens the segments needed to read from the entry after `index`.
-pub(crate) fn open_segments<D: Disk>(
+/// Open segments, and their records.
+type Scanned<F> = (Vec<Segment<F>>, Scan);
+
+/// Opens and reads the segments from the one with the record of `start` on. Those opened for writing are locked.
+pub(crate) fn scan_from<D: Disk>(
     disk: &D,
     dir: &Path,
-    index: u64,
+    start: &walpb::Snapshot,
     mode: Open,
-) -> Result<Vec<Segment<D::File>>, Error> {
-    open_named(disk, dir, segments_from(disk, dir, index)?, mode)
+) -> Result<Scanned<D::File>, Error> {
+    let read = |names| {
+        let segments = open_named(disk, dir, names, mode)?;
+        if mode == Open::Write {
+            segments
+                .iter()
+                .try_for_each(|segment| lock(&segment.file, &segment.path))?;
+        }
+        let scan = scan(&segments, start.index())?;
+        Ok::<_, Error>((segments, scan))
+    };
+    let (opened, scan) = read(segments_from(disk, dir, start.index())?)?;
+    if scan.has_record_of(start) {
+        return Ok((opened, scan));
+    }
+    // Earlier releases could name a segment after an index below that of a snapshot in the one before.
+    drop((opened, scan));
+    read(consecutive(dir, segments(disk, dir)?)?)
 }
 
 fn open_named<D: Disk>(
@@ -164,8 +187,7 @@ fn open_named<D: Disk>(
 
 /// Reads a log without locking or changing it. Like `etcdutl`, it ignores an incomplete tail.
 pub fn read<D: Disk>(disk: &D, dir: &Path, start: &walpb::Snapshot) -> Result<Contents, Error> {
-    let segments = open_segments(disk, dir, start.index(), Open::Read)?;
-    let scan = scan(&segments, start.index())?;
+    let (_, scan) = scan_from(disk, dir, start, Open::Read)?;
     check(&scan, dir, start)?;
     Ok(scan.contents)
 }

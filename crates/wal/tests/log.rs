@@ -509,3 +509,44 @@ fn failed_sync_is_never_repeated() {
     assert!(!error.is_no_space(), "{error}");
     assert!(matches!(wal.sync(), Err(Error::Poisoned { .. })));
 }
+
+/// A log whose first segment ends with a snapshot from the leader at index 61. After a restart, `next` starts the second one.
+fn log_cut_after_snapshot(dir: &Path, committed: bool, next: &[Entry]) {
+    let mut wal = Wal::create(&RealDisk, dir, b"meta").unwrap();
+    wal.save(&state(1, 1), &[entry(1, 1, 10)]).unwrap();
+    wal.save_snapshot(&record(61, 1)).unwrap();
+    if committed {
+        wal.save(&state(1, 61), &[]).unwrap();
+    }
+    wal.close().unwrap();
+    let newest = wal::valid_snapshots(&RealDisk, dir).unwrap().pop().unwrap();
+    let (mut wal, _) = Wal::open(&RealDisk, dir, &newest).unwrap();
+    wal.set_segment_bytes(512);
+    wal.save(&state(1, 62), next).unwrap();
+    wal.close().unwrap();
+}
+
+#[test]
+fn segments_are_named_after_earlier_snapshots() {
+    // Without its commit index the snapshot is ignored at first, and the member gets the entries instead.
+    for (committed, first) in [(true, 62), (false, 2)] {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("wal");
+        let next: Vec<Entry> = (first..=62).map(|index| entry(index, 1, 600)).collect();
+        log_cut_after_snapshot(&dir, committed, &next);
+        assert_eq!(files(&dir)[1], dir.join("0000000000000001-000000000000003e.wal"));
+        let (_, contents) = Wal::open(&RealDisk, &dir, &record(61, 1)).unwrap();
+        assert_eq!(contents.entries, [entry(62, 1, 600)]);
+    }
+}
+
+#[test]
+fn finds_snapshot_before_a_segment_with_a_lower_name() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path().join("wal");
+    let next = [entry(62, 1, 600)];
+    log_cut_after_snapshot(&dir, true, &next);
+    fs::rename(&files(&dir)[1], dir.join("0000000000000001-0000000000000002.wal")).unwrap();
+    assert_eq!(wal::read(&RealDisk, &dir, &record(61, 1)).unwrap().entries, next);
+    assert_eq!(Wal::open(&RealDisk, &dir, &record(61, 1)).unwrap().1.entries, next);
+}
