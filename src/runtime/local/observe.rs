@@ -277,7 +277,8 @@ fn exited_process(record: &ProcessRecord, at: Timestamp) -> Seen {
 
 /// How a process ended. Its last log lines explain an exit, not a kill.
 fn exit_message(how: Option<String>, lines: &[String]) -> String {
-    let how = how.unwrap_or_else(|| "exited (it was not started by this operator)".to_owned());
+    // An earlier operator started it, or it has only just ended.
+    let how = how.unwrap_or_else(|| "exit status unknown".to_owned());
     let lines = if how.starts_with("was killed") { &[] } else { lines };
     exit_log::describe(&how, lines.iter().map(String::as_str))
 }
