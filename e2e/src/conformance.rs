@@ -20,6 +20,9 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use workspace::{Outcome, Workspace};
 
+/// These tests allow a delay of 150 ms under a load that needs all processors, so they run alone.
+const MEASURES_LATENCY: &str = "TestWatchDelay";
+
 /// A package of etcd's tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Package {
@@ -177,7 +180,8 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     let skip = |name: &String| options.skip.iter().any(|skip| name.starts_with(skip.as_str()));
     let selected = |name: &String| !skip(name) && !exceptions::is_excluded(name);
     for name in names.into_iter().filter(selected) {
-        let slot = Arc::clone(&slots).acquire_owned().await?;
+        let needed = if name.starts_with(MEASURES_LATENCY) { jobs } else { 1 };
+        let slot = Arc::clone(&slots).acquire_many_owned(u32::try_from(needed)?).await?;
         if options.budget.is_some_and(|budget| start.elapsed() > budget) {
             break;
         }
