@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::process::{Child, Command};
 
 /// Clock ticks of /proc/PID/stat per second: fixed at 100 for user space on every Linux architecture (proc(5)).
@@ -98,6 +98,18 @@ impl BackgroundProcess {
             Ok(status) => status.map(drop).map_err(Into::into),
             Err(_) => bail!("still running after {timeout:?}\n{}", self.log_tail(5)),
         }
+    }
+
+    /// Waits until an address accepts connections.
+    pub async fn wait_listening(&self, address: &str, timeout: Duration) -> anyhow::Result<()> {
+        let end = Instant::now() + timeout;
+        while tokio::net::TcpStream::connect(address).await.is_err() {
+            if Instant::now() > end {
+                bail!("nothing listens on {address}: {}", self.log_tail(5));
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        Ok(())
     }
 
     /// Everything printed so far.

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::process::Command;
 
 const ACCESS_KEY: &str = "quorate-e2e";
@@ -37,26 +37,21 @@ impl S3Server {
         let directory = tempfile::tempdir()?;
         let root = directory.path().join("objects");
         std::fs::create_dir_all(root.join(BUCKET))?;
+        let listen = format!("{address}:{}", port.number);
         let mut command = Command::new(k8s.program("versitygw")?);
         command
             .env("ROOT_ACCESS_KEY", ACCESS_KEY)
             .env("ROOT_SECRET_KEY", SECRET_KEY)
             .arg("--port")
-            .arg(format!("{address}:{}", port.number))
+            .arg(&listen)
             .arg("posix")
             .arg(&root);
         let process = BackgroundProcess::start(command, &directory.path().join("versitygw.log"))?;
-        let end = Instant::now() + Duration::from_secs(60);
-        while tokio::net::TcpStream::connect((address, port.number)).await.is_err() {
-            if Instant::now() > end {
-                bail!("versitygw does not listen: {}", process.log_tail(5));
-            }
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
+        process.wait_listening(&listen, Duration::from_secs(60)).await?;
         Ok(S3Server {
             process,
             root,
-            endpoint: format!("http://{address}:{}", port.number),
+            endpoint: format!("http://{listen}"),
             _port: port,
             _directory: directory,
         })

@@ -2,8 +2,7 @@
 
 use crate::ports::ReservedPort;
 use crate::process::{BackgroundProcess, Programs, run};
-use anyhow::ensure;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::process::Command;
 
 pub const BUCKET: &str = "backups";
@@ -87,15 +86,8 @@ impl Server {
         let arguments = arguments.replace("PORT", &port.number.to_string());
         command.current_dir(directory.path()).args(arguments.split(' '));
         let process = BackgroundProcess::start(command, &directory.path().join("log"))?;
-        let (address, end) = (format!("127.0.0.1:{}", port.number), Instant::now() + TIMEOUT);
-        while tokio::net::TcpStream::connect(&address).await.is_err() {
-            ensure!(
-                Instant::now() < end,
-                "the store does not listen: {}",
-                process.log_tail(5)
-            );
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        let address = format!("127.0.0.1:{}", port.number);
+        process.wait_listening(&address, TIMEOUT).await?;
         Ok(Server {
             _process: process,
             _directory: directory,
