@@ -7,7 +7,7 @@
 #   benchmark   etcd's benchmark tool
 #   previous    the server of etcd's previous minor version, as bin/etcd-3.6
 #   kube        Kubernetes, CoreDNS and local-path-provisioner
-#   clouds      fake-gcs-server and Azurite (needs Node.js 20)
+#   clouds      fake-gcs-server and Azurite (needs Node.js 20, so it is not part of all)
 #   helm, s3 (versitygw), prom (promtool), all
 # Without caches on two cores, kube takes about 6 minutes, prom 4, the others 1 each. Go's caches make later calls quick, and a stamp of
 # the versions skips a target that is up to date.
@@ -180,7 +180,7 @@ build_prom() {
 }
 
 [ $# -gt 0 ] || set -- etcd
-[ "$*" != all ] || set -- etcd suite benchmark previous kube helm s3 clouds prom
+[ "$*" != all ] || set -- etcd suite benchmark previous kube helm s3 prom
 for target in "$@"; do
   case $target in
     etcd | suite | benchmark | previous | kube | helm | s3 | clouds | prom) "build_$target" ;;
