@@ -38,6 +38,11 @@ const MIN_SLACK_PAGES: u64 = 3;
 fn slack(high_water: u64) -> u64 {
     (high_water / 16).clamp(MIN_SLACK_PAGES, SLACK_PAGES)
 }
+
+/// In a file of up to this many pages, a few small pages can leave no gap for a large value at its end. While too much
+/// is free, such a file gets more rounds, in which all of its pages move down.
+const SMALL_FILE_PAGES: u64 = 256;
+const SMALL_FILE_ROUNDS: u32 = 6;
 /// A step ends after reading this many pages per page in its budget, even if it wrote little.
 const READS_PER_WRITE: u64 = 16;
 /// The most that one step truncates. While a file system frees and discards blocks, syncs of the log wait.
@@ -58,6 +63,8 @@ pub struct Progress {
 #[derive(Debug, Clone)]
 pub(crate) struct Compaction {
     stage: Stage,
+    /// How often pages were moved and the file was trimmed.
+    rounds: u32,
     /// The bucket and key to continue with. The root tree comes last.
     bucket: Option<Bytes>,
     key: Bytes,
@@ -95,7 +102,8 @@ impl<D: Disk> Db<D> {
     pub fn compact_step(&self, budget_pages: u64) -> Result<Progress, Error> {
         let tx = WriteTx::begin(&self.shared)?;
         let (mut writer, base) = tx.into_parts();
-        let compaction = writer.compaction.take().unwrap_or(Compaction::new(Stage::Merge));
+        let compaction = writer.compaction.take().unwrap_or(Compaction::new(Stage::Merge, 0));
+        let rounds = compaction.rounds;
         let budget = budget_pages.max(1);
         let mut progress = Progress {
             moved_pages: 0,
@@ -109,10 +117,13 @@ impl<D: Disk> Db<D> {
                 match (remaining, compaction.stage) {
                     (Some(remaining), _) => Some(remaining),
                     // The limit depends on the number of free pages after merging.
-                    (None, Stage::Merge) => Some(Compaction::new(Stage::Move { limit: u64::MAX })),
-                    (None, _) => Some(Compaction::new(Stage::Trim {
-                        high_water: base.high_water,
-                    })),
+                    (None, Stage::Merge) => Some(Compaction::new(Stage::Move { limit: u64::MAX }, rounds)),
+                    (None, _) => Some(Compaction::new(
+                        Stage::Trim {
+                            high_water: base.high_water,
+                        },
+                        rounds,
+                    )),
                 }
             }
             Stage::Trim { high_water } => {
@@ -122,14 +133,9 @@ impl<D: Disk> Db<D> {
                     store_freelist: true,
                 };
                 CommitBuilder::new(&self.shared, &mut writer, base).finish(base.root, options)?;
-                let state = self.shared.state();
-                let free = writer.freelist.free().pages();
-                // Large values may not have found space in the first round.
-                let again = state.meta.high_water < high_water - high_water / 64 && free > state.meta.high_water / 8;
-                Some(Compaction::new(match again && free > 2 * slack(high_water) {
-                    true => Stage::Move { limit: u64::MAX },
-                    false => Stage::Release,
-                }))
+                let trimmed = self.shared.state().meta.high_water;
+                let stage = stage_after_trim(high_water, trimmed, writer.freelist.free().pages(), rounds);
+                Some(Compaction::new(stage, rounds + 1))
             }
             Stage::Release => {
                 progress.released_bytes = self.truncate()?;
@@ -141,9 +147,8 @@ impl<D: Disk> Db<D> {
             Stage::Move { limit: u64::MAX } => {
                 let high_water = self.shared.state().meta.high_water;
                 let unused = writer.freelist.free().pages() + writer.freelist.pending_pages();
-                Compaction::new(Stage::Move {
-                    limit: (high_water + slack(high_water)).saturating_sub(unused),
-                })
+                let limit = (high_water + slack(high_water)).saturating_sub(unused);
+                Compaction::new(Stage::Move { limit }, compaction.rounds)
             }
             Stage::Merge | Stage::Move { .. } | Stage::Trim { .. } | Stage::Release => compaction,
         });
@@ -167,10 +172,23 @@ impl<D: Disk> Db<D> {
     }
 }
 
+/// Another round or the end, after a round that took the high-water mark from `before` to `after`.
+fn stage_after_trim(before: u64, after: u64, free: u64, rounds: u32) -> Stage {
+    // Large values may not have found space in the last round.
+    if after < before - before / 64 && free > after / 8 && free > 2 * slack(before) {
+        Stage::Move { limit: u64::MAX }
+    } else if after <= SMALL_FILE_PAGES && free >= slack(after) && rounds < SMALL_FILE_ROUNDS {
+        Stage::Move { limit: 0 }
+    } else {
+        Stage::Release
+    }
+}
+
 impl Compaction {
-    fn new(stage: Stage) -> Compaction {
+    fn new(stage: Stage, rounds: u32) -> Compaction {
         Compaction {
             stage,
+            rounds,
             bucket: None,
             key: Bytes::new(),
         }
@@ -216,9 +234,9 @@ impl<D: Disk> CommitBuilder<'_, D> {
             }
             if let Some(key) = walk.next_key.take() {
                 remaining = Some(Compaction {
-                    stage: position.stage,
                     bucket: Some(name),
                     key,
+                    ..*position
                 });
                 break;
             }

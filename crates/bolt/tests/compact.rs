@@ -4,7 +4,7 @@ mod support;
 
 use std::path::Path;
 
-use bolt::{Db, Options, Progress};
+use bolt::{Db, Options, Progress, WriteTx};
 use disk::{Disk, MemoryDisk};
 use support::{Model, Random, assert_consistent, contents, file_len};
 
@@ -128,4 +128,46 @@ fn writers_run_between_steps() {
     });
     assert_consistent(&db, "compacted with a concurrent writer");
     assert_eq!(contents(&db.read().unwrap()), model);
+}
+
+/// etcd's TestAlarm: a quota of 13 pages is exceeded, and must have room again after a compaction and a defragmentation.
+#[test]
+fn small_file_shrinks_whatever_its_layout() {
+    for seed in 0..200 {
+        let db = open(&MemoryDisk::new(1));
+        let mut random = Random::new(seed);
+        let mut index = 0_u64;
+        let mut commit = |change: &dyn Fn(&mut WriteTx<'_, MemoryDisk>)| {
+            let mut tx = db.write().unwrap();
+            tx.create_bucket(b"key").unwrap();
+            tx.set_fill_percent(b"key", 0.9).unwrap();
+            tx.create_bucket(b"meta").unwrap();
+            index += 1;
+            tx.put(b"meta", b"index", &index.to_be_bytes()).unwrap();
+            change(&mut tx);
+            tx.commit().unwrap();
+        };
+        commit(&|tx| tx.put(b"key", &0_u64.to_be_bytes(), &[1; 64]).unwrap());
+        let mut revisions = 1_u64;
+        while db.size() < 12 * 4096 {
+            let batch = revisions..revisions + 1 + random.below(6) as u64;
+            revisions = batch.end;
+            commit(&|tx| {
+                for revision in batch.clone() {
+                    tx.put(b"key", &revision.to_be_bytes(), &[2; 4096]).unwrap();
+                }
+            });
+        }
+        (0..random.below(3)).for_each(|_| commit(&|_| ()));
+        commit(&|tx| (1..revisions - 1).for_each(|revision| tx.delete(b"key", &revision.to_be_bytes()).unwrap()));
+        let before = contents(&db.read().unwrap());
+        finish(&db, 64, || ());
+        assert_consistent(&db, "compacted");
+        assert_eq!(contents(&db.read().unwrap()), before);
+        // The alarm is disarmed by a commit of its own.
+        for _ in 0..3 {
+            assert!(db.size() < 13 * 4096, "seed {seed}: {} pages", db.size() / 4096);
+            commit(&|_| ());
+        }
+    }
 }
