@@ -230,7 +230,11 @@ async fn run(workspace: &Workspace, name: &str, ctl: Ctl, reference: Reference) 
         (_, Some(etcd)) => format!("etcd: {etcd:?}"),
         _ => String::new(),
     };
-    println!("  {label:<7} {name:<68} {seconds:>6.1} s  {note}");
+    let failure = match outcomes.verdict(exception) {
+        Verdict::Failed => workspace.failure(name),
+        _ => String::new(),
+    };
+    println!("  {label:<7} {name:<68} {seconds:>6.1} s  {note}{failure}");
     Ok(outcomes)
 }
 

@@ -142,17 +142,33 @@ impl Workspace {
         Ok(names)
     }
 
+    fn log(&self, name: &str, server: Server) -> PathBuf {
+        let log = match server {
+            Server::Ours => format!("{name}-{:?}.log", self.ctl),
+            Server::Etcd => format!("{name}-etcd.log"),
+        };
+        self.logs.join(log.to_lowercase())
+    }
+
+    /// Why a test failed with our server: its first failed assertion, or its last lines. CI keeps no files.
+    pub fn failure(&self, name: &str) -> String {
+        const LINES: usize = 15;
+        let log = std::fs::read(self.log(name, Server::Ours)).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        let lines: Vec<&str> = log.lines().collect();
+        let assertion = lines.iter().position(|line| line.contains("Error Trace:"));
+        let from = assertion.unwrap_or(lines.len().saturating_sub(LINES));
+        let excerpt = lines[from..].iter().take(LINES);
+        excerpt.map(|line| format!("\n      {line:.300}")).collect()
+    }
+
     /// Runs one test. Its log, with the output of all servers, is kept if it fails.
     pub async fn run(&self, name: &str, server: Server) -> anyhow::Result<Outcome> {
         let root = tempfile::Builder::new().prefix("quorate-conformance-").tempdir()?;
         let directory = self.checkout(root.path())?;
         let data = root.path().join("data");
         std::fs::create_dir(&data)?;
-        let log = match server {
-            Server::Ours => format!("{name}-{:?}.log", self.ctl),
-            Server::Etcd => format!("{name}-etcd.log"),
-        };
-        let log = self.logs.join(log.to_lowercase());
+        let log = self.log(name, server);
         let mut file = std::fs::File::create(&log).with_context(|| format!("create {}", log.display()))?;
         let mut command = self.isolation.command(&self.test);
         command
