@@ -426,7 +426,10 @@ impl Runtime for KubernetesRuntime {
         self.has_finalizer = true;
         let api = self.api();
         let Some(record) = &mut self.record else {
-            return Err(Error::runtime("the record of the cluster has not been read yet"));
+            return Err(Error::runtime(format!(
+                "ConfigMap {} with the state of the cluster must be read again first; the operator does so by itself",
+                render.names.record()
+            )));
         };
         if let Err(failure) = record
             .write(

@@ -73,7 +73,10 @@ impl KubernetesRuntime {
             let ended = matches!(phase, Some("Failed" | "Succeeded"));
             // The job of an abandoned recovery is deleted; a member's pod is in use.
             if !ended && !is_data_job(&pod) {
-                return Err(Error::refused(format!("pod {} uses its volume", pod.name_any())));
+                return Err(Error::refused(format!(
+                    "pod {} has not ended, and two processes must not share a volume; the member starts when that pod is gone",
+                    pod.name_any()
+                )));
             }
             apply::delete(&pods, &pod, ended.then_some(0)).await?;
             self.wait_until_gone(&pod, REPORT_DELAY * 2).await?;
