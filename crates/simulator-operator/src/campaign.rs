@@ -8,7 +8,7 @@ use crate::script::Script;
 use mutant::Bug;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 /// HTTP statuses that side effects are refused with; 0: a timeout.
@@ -144,15 +144,33 @@ fn possible_faults(baseline: &Outcome, every: u64) -> Vec<Fault> {
         .collect()
 }
 
-/// The scenario and the fault that a seed selects.
-pub fn random_run(scripts: &[Script], seed: u64) -> Option<(Script, Fault)> {
-    let mut random = Random::new(seed);
-    let mut script = scripts.get(random.index(scripts.len()))?.clone();
-    script.seed = seed;
-    let faults = possible_faults(&run(&script, seed, Fault::None, IdleCheck::Short), 1);
-    let fault = faults.get(random.index(faults.len())).copied().unwrap_or(Fault::None);
-    script.fault = fault.to_string();
-    Some((script, fault))
+/// Selects a scenario and a fault for each seed.
+#[derive(Debug)]
+pub struct RandomRuns {
+    /// The faults are those of a run with the script's own seed. They hardly depend on the seed, and finding them costs a whole run.
+    scripts: Vec<(Script, OnceLock<Vec<Fault>>)>,
+}
+
+impl RandomRuns {
+    pub fn new(scripts: Vec<Script>) -> RandomRuns {
+        let scripts = scripts.into_iter().map(|script| (script, OnceLock::new())).collect();
+        RandomRuns { scripts }
+    }
+
+    /// `None` without scripts.
+    pub fn select(&self, seed: u64) -> Option<(Script, Fault)> {
+        let mut random = Random::new(seed);
+        let (script, faults) = self.scripts.get(random.index(self.scripts.len()))?;
+        let faults =
+            faults.get_or_init(|| possible_faults(&run(script, script.seed, Fault::None, IdleCheck::Short), 1));
+        let fault = faults.get(random.index(faults.len())).copied().unwrap_or(Fault::None);
+        let script = Script {
+            seed,
+            fault: fault.to_string(),
+            ..script.clone()
+        };
+        Some((script, fault))
+    }
 }
 
 /// A scenario, its statistics so far, and the faults to run.

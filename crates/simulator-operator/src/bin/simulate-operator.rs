@@ -2,7 +2,7 @@
 //! statistics, a scenario by its name, or every fault of every scenario.
 
 use clap::{Parser, Subcommand};
-use simulator_operator::campaign::{CampaignConfig, Failure, explore, random_run, scenarios};
+use simulator_operator::campaign::{CampaignConfig, Failure, RandomRuns, explore, scenarios};
 use simulator_operator::faults::Fault;
 use simulator_operator::report;
 use simulator_operator::run::{IdleCheck, run};
@@ -129,7 +129,7 @@ fn run_named(name: &str, fault: Fault) -> bool {
 }
 
 fn run_seed(seed: u64, quiet: bool) -> bool {
-    let Some((script, fault)) = random_run(&scenarios(), seed) else {
+    let Some((script, fault)) = RandomRuns::new(scenarios()).select(seed) else {
         return usage_error("no scenarios in testdata/scenarios");
     };
     println!("# seed {seed}: {}\n{}", script.name, script.text());
@@ -147,7 +147,7 @@ struct SeedStats {
 /// Runs many seeds on several threads, and prints failures as they occur.
 fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
     std::panic::set_hook(Box::new(|_| {}));
-    let (scripts, start, next) = (scenarios(), Instant::now(), AtomicU64::new(0));
+    let (runs, start, next) = (RandomRuns::new(scenarios()), Instant::now(), AtomicU64::new(0));
     let stats = Mutex::new(SeedStats::default());
     let lock = || stats.lock().unwrap_or_else(PoisonError::into_inner);
     let limit = arguments.minutes.map_or(f64::INFINITY, |minutes| minutes * 60.0);
@@ -161,7 +161,7 @@ fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
                         return;
                     }
                     let seed = arguments.from + index;
-                    let Some((script, fault)) = random_run(&scripts, seed) else {
+                    let Some((script, fault)) = runs.select(seed) else {
                         return;
                     };
                     let outcome = run(&script, seed, fault, IdleCheck::Short);
