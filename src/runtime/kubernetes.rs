@@ -34,6 +34,7 @@ pub mod data_command;
 mod data_jobs;
 pub mod events;
 mod external;
+mod late_pods;
 mod members;
 pub mod names;
 mod network_policy;
@@ -198,6 +199,8 @@ pub struct KubernetesRuntime {
     ensure_errors: BTreeMap<&'static str, String>,
     /// Results of the pods that searched for backups, by pod.
     searches: BTreeMap<String, backup_search::Search>,
+    /// Whether the last observation led to a search.
+    is_searching: bool,
     /// The namespace is being deleted, so nothing can be created in it.
     namespace_terminating: bool,
     /// Nothing is written.
@@ -243,6 +246,7 @@ impl KubernetesRuntime {
             published: status::Published::default(),
             ensure_errors: BTreeMap::new(),
             searches: BTreeMap::new(),
+            is_searching: false,
             namespace_terminating: false,
             read_only: false,
         }

@@ -69,6 +69,7 @@ impl KubernetesRuntime {
 
     /// Returns what the search pods have found so far.
     pub(super) async fn search_stores(&mut self, id: ClusterId) -> Result<Vec<FoundBackup>, Failure> {
+        self.is_searching = true;
         let cluster = self.render.wanted.name.clone();
         let own = self.backups.iter().filter(|backup| backup.is_of(&cluster));
         let destinations: Vec<(String, Store)> = own.map(|b| (b.name_any(), b.spec.destination.clone())).collect();
@@ -99,7 +100,7 @@ impl KubernetesRuntime {
         let pods: Api<Pod> = self.api();
         let Some(live) = pods.get_opt(name).await? else {
             let pod = self.render.work_pod(name, None, arguments, Some(destination));
-            return self.create_job(&pod).await;
+            return self.create_job(&pod).await.map(drop);
         };
         self.must_be_ours(&live)?;
         let Some(result) = pods::job_result(&live) else {

@@ -4,7 +4,7 @@
 //! for the pod that exists.
 
 use super::names::Names;
-use super::{Failure, KubernetesRuntime, account, apply, pods};
+use super::{Failure, KubernetesRuntime, account, apply, late_pods, pods};
 use crate::api::parts::Store;
 use crate::clock;
 use crate::planner::step::CreateMode;
@@ -69,10 +69,9 @@ impl KubernetesRuntime {
             .map(drop)
     }
 
-    pub(super) async fn create_job(&self, pod: &Pod) -> Result<(), Failure> {
+    pub(super) async fn create_job(&self, pod: &Pod) -> Result<Pod, Failure> {
         account::ensure(&self.api(), pod).await?;
-        self.api().create(&apply::post(), pod).await?;
-        Ok(())
+        Ok(self.api().create(&apply::post(), pod).await?)
     }
 
     /// Runs a pod to completion and returns its termination message.
@@ -91,9 +90,10 @@ impl KubernetesRuntime {
         let mut all = vec!["volume".to_owned(), work.to_owned()];
         all.extend(arguments);
         let name = Names::work_pod(member, work);
-        let pod = self.render.work_pod(&name, Some(member), all, store);
+        let mut pod = self.render.work_pod(&name, Some(member), all, store);
+        late_pods::add_gate(&mut pod);
         let pods: Api<Pod> = self.api();
-        match pods.get_opt(&name).await? {
+        let job = match pods.get_opt(&name).await? {
             Some(live) => {
                 self.must_be_ours(&live)?;
                 let arguments = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.containers.first()?.args.clone());
@@ -103,9 +103,11 @@ impl KubernetesRuntime {
                         "pod {name} did other work and is being deleted"
                     )));
                 }
+                live
             }
             None => self.create_job(&pod).await?,
-        }
+        };
+        late_pods::remove_gate(&pods, &job).await?;
         let end = clock::now() + timeout;
         let (live, result) = loop {
             let live = pods.get(&name).await?;

@@ -53,6 +53,9 @@ impl KubernetesRuntime {
         let mut claims: BTreeMap<String, PersistentVolumeClaim> =
             claims.into_iter().map(|claim| (claim.name_any(), claim)).collect();
         let predecessor = self.observe_predecessor(&claims, &pods.items).await?;
+        if !self.read_only {
+            complaints.extend(self.delete_late_pods(&pods.items, &claims).await);
+        }
         let pods: BTreeMap<String, Pod> = pods
             .into_iter()
             .filter(|pod| self.is_ours(pod) && pod.labels().get(ROLE).is_some_and(|role| role == "member"))

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 /// Assigns one pod to a node. The next tick sees where it went.
 pub fn schedule(state: &mut State) {
     for (key, pod) in state.store.list("pods", None) {
-        if !text(&pod, "/spec/nodeName").is_empty() || is_deleting(&pod) {
+        let is_gated = field(&pod, "/spec/schedulingGates/0").is_some();
+        if !text(&pod, "/spec/nodeName").is_empty() || is_deleting(&pod) || is_gated {
             continue;
         }
         let claim = claim_of(&pod).map(|name| Key::new("persistentvolumeclaims", &key.namespace, name));
