@@ -56,6 +56,13 @@ fn has_room(view: &ClusterView<'_>) -> bool {
     view.state.usable_nodes.iter().any(|target| improves(&nodes, target))
 }
 
+/// Whether a recent move never created its member, as after a crash of the operator. One that failed has left a retired volume.
+fn was_interrupted(view: &ClusterView<'_>) -> bool {
+    view.state.journal.move_started.is_some_and(|started| {
+        view.now.since(started) < SCHEDULING_MAX && view.state.retired.iter().all(|volume| volume.at < started)
+    })
+}
+
 /// A voter that shares its node although another node has room, or a new member has taken it.
 pub(super) fn voter_to_move<'a>(view: &'a ClusterView<'_>) -> Option<(&'a ListedMember, Cause)> {
     let nodes = voters_by_node(view);
@@ -79,7 +86,7 @@ pub(super) fn voter_to_move<'a>(view: &'a ClusterView<'_>) -> Option<(&'a Listed
         Some(new) if !new.node.name.is_empty() => improves(&nodes, &new.node.name),
         Some(_) => since_start.is_some_and(|time| time < SCHEDULING_MAX) && has_room(view),
         None => {
-            since_start.is_none_or(|time| time >= RETRY_INTERVAL)
+            (since_start.is_none_or(|time| time >= RETRY_INTERVAL) || was_interrupted(view))
                 && has_room(view)
                 && safety::reason_unsafe_to_disrupt(view, member, SETTLED_FOR).is_none()
         }
@@ -89,7 +96,7 @@ pub(super) fn voter_to_move<'a>(view: &'a ClusterView<'_>) -> Option<(&'a Listed
 
 /// Records the start of a move, so that it is not repeated at once if it fails.
 pub(super) fn note_start(view: &ClusterView<'_>, journal: &mut Journal, cause: Option<&Cause>) {
-    if let Some(Cause::SharesNode(_)) = cause {
+    if matches!(cause, Some(Cause::SharesNode(_))) && !was_interrupted(view) {
         journal.move_started = Some(view.now);
     }
 }
