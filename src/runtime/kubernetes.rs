@@ -34,7 +34,6 @@ pub mod data_command;
 mod data_jobs;
 pub mod events;
 mod external;
-mod late_pods;
 mod members;
 pub mod names;
 mod network_policy;
@@ -48,6 +47,7 @@ mod record;
 mod releases;
 pub mod render;
 mod resources;
+mod stale_pods;
 pub mod status;
 mod volumes;
 

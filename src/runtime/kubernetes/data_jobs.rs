@@ -4,7 +4,7 @@
 //! for the pod that exists.
 
 use super::names::Names;
-use super::{Failure, KubernetesRuntime, account, apply, late_pods, pods};
+use super::{Failure, KubernetesRuntime, account, apply, pods, stale_pods};
 use crate::api::parts::Store;
 use crate::clock;
 use crate::planner::step::CreateMode;
@@ -91,7 +91,7 @@ impl KubernetesRuntime {
         all.extend(arguments);
         let name = Names::work_pod(member, work);
         let mut pod = self.render.work_pod(&name, Some(member), all, store);
-        late_pods::add_gate(&mut pod);
+        stale_pods::add_gate(&mut pod);
         let pods: Api<Pod> = self.api();
         let job = match pods.get_opt(&name).await? {
             Some(live) => {
@@ -107,7 +107,7 @@ impl KubernetesRuntime {
             }
             None => self.create_job(&pod).await?,
         };
-        late_pods::remove_gate(&pods, &job).await?;
+        stale_pods::remove_gate(&pods, &job).await?;
         let end = clock::now() + timeout;
         let (live, result) = loop {
             let live = pods.get(&name).await?;

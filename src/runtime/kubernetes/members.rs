@@ -5,7 +5,7 @@
 //! 2. A member is started only when no other pod uses its volume.
 //! 3. A member on a silent node is not waited for: its name and its volume are never used again.
 
-use super::names::{CLUSTER_UID, Names, ROLE, SHAPE, TEMPLATE, WORK};
+use super::names::{CLUSTER_UID, Names, SHAPE, TEMPLATE};
 use super::record::VolumeRecord;
 use super::{Failure, KubernetesRuntime, apply, pods, resources};
 use crate::clock;
@@ -24,11 +24,6 @@ use std::time::Duration;
 const REPORT_DELAY: Duration = Duration::from_secs(30);
 /// A pod that is not resized within this time is restarted.
 const RESIZE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Whether a pod works on a volume instead of running the member.
-fn is_data_job(pod: &Pod) -> bool {
-    pod.labels().get(ROLE).is_some_and(|role| role == WORK)
-}
 
 impl KubernetesRuntime {
     pub(super) async fn create(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {
@@ -72,7 +67,7 @@ impl KubernetesRuntime {
             let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
             let ended = matches!(phase, Some("Failed" | "Succeeded"));
             // The job of an abandoned recovery is deleted; a member's pod is in use.
-            if !ended && !is_data_job(&pod) {
+            if !ended && !pods::is_data_job(&pod) {
                 return Err(Error::refused(format!(
                     "pod {} has not ended, and two processes must not share a volume; the member starts when that pod is gone",
                     pod.name_any()
@@ -218,7 +213,7 @@ impl KubernetesRuntime {
         };
         let pods: Api<Pod> = self.api();
         for pod in pods.list(&pods::of_member(member)).await? {
-            if self.is_ours(&pod) && is_data_job(&pod) {
+            if self.is_ours(&pod) && pods::is_data_job(&pod) {
                 apply::delete(&pods, &pod, None).await?;
             }
         }

@@ -30,7 +30,7 @@ pub const MEMBER: &str = "quorate.dev/member";
 pub const ROLE: &str = "quorate.dev/role";
 /// The role of a pod that works on a member's volume, or on a store.
 pub const WORK: &str = "volume-work";
-/// The scheduling gate that such a pod is created with.
+/// The scheduling gate of a new job on a volume.
 pub const WORK_GATE: &str = "quorate.dev/confirmation";
 /// Label of a retired volume.
 pub const RETIRED: &str = "quorate.dev/retired";

@@ -5,7 +5,7 @@
 //! 2. All members are queried concurrently: an observation takes as long as the slowest, not as their sum.
 //! 3. A recorded volume that does not exist any more is reported as deleted, whatever is running.
 
-use super::names::{CLUSTER_UID, INITIAL_STATE, INSTANCE, ROLE, TEMPLATE};
+use super::names::{CLUSTER_UID, INITIAL_STATE, INSTANCE, TEMPLATE};
 use super::record::{Record, VolumeRecord, state_of};
 use super::volumes::{self, is_unbound};
 use super::{Failure, KubernetesRuntime, apply, pods};
@@ -54,11 +54,11 @@ impl KubernetesRuntime {
             claims.into_iter().map(|claim| (claim.name_any(), claim)).collect();
         let predecessor = self.observe_predecessor(&claims, &pods.items).await?;
         if !self.read_only {
-            complaints.extend(self.delete_late_pods(&pods.items, &claims).await);
+            complaints.extend(self.delete_stale_pods(&pods.items, &claims).await);
         }
         let pods: BTreeMap<String, Pod> = pods
             .into_iter()
-            .filter(|pod| self.is_ours(pod) && pod.labels().get(ROLE).is_some_and(|role| role == "member"))
+            .filter(|pod| self.is_ours(pod) && pods::is_member(pod))
             .map(|pod| (pod.name_any(), pod))
             .collect();
         // Labels are for people. A volume without them is not lost.

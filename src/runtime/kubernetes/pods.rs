@@ -1,6 +1,6 @@
 //! What a pod shows about the member or job that runs in it. Pure.
 
-use super::names::MEMBER;
+use super::names::{MEMBER, ROLE, WORK};
 use crate::planner::Timestamp;
 use crate::planner::state::{NodeState, Process};
 use crate::reconciler::exit_log;
@@ -187,6 +187,15 @@ pub fn is_resized(pod: &Pod, resources: &ResourceRequirements) -> bool {
         .as_ref()
         .and_then(|all| all.first()?.resources.as_ref());
     !resizing && allocated.is_some_and(|has| super::resources::equal(has, resources))
+}
+
+pub fn is_member(pod: &Pod) -> bool {
+    pod.labels().get(ROLE).is_some_and(|role| role == "member")
+}
+
+/// Whether a pod works on a volume or a store instead of running a member.
+pub fn is_data_job(pod: &Pod) -> bool {
+    pod.labels().get(ROLE).is_some_and(|role| role == WORK)
 }
 
 /// The termination message of a job's pod once it has ended; an error if it failed.

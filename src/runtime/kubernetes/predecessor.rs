@@ -2,9 +2,9 @@
 //!
 //! Invariant: an object without an owner was restored. Those of a cluster that was deleted still name it, until they are gone.
 
-use super::names::{CLUSTER_UID, MEMBER, ROLE};
+use super::names::{CLUSTER_UID, MEMBER};
 use super::record::state_of;
-use super::{Failure, KubernetesRuntime};
+use super::{Failure, KubernetesRuntime, pods};
 use crate::planner::state::Predecessor;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::api::Api;
@@ -33,7 +33,7 @@ impl KubernetesRuntime {
         claims: &BTreeMap<String, PersistentVolumeClaim>,
         pods: &[Pod],
     ) -> Result<Predecessor, Failure> {
-        let is_member = |pod: &&Pod| has_no_owner(*pod) && pod.labels().get(ROLE).is_some_and(|role| role == "member");
+        let is_member = |pod: &&Pod| has_no_owner(*pod) && pods::is_member(pod);
         let running = pods.iter().filter(is_member);
         let running = running.filter_map(|pod| pod.labels().get(MEMBER).cloned()).collect();
         let volumes = volumes_of_others(claims, &self.render.wanted.uid);

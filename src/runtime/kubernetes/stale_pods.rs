@@ -1,13 +1,13 @@
-//! Pods whose creation reaches the API server after the operator that requested it has lost its lease.
+//! Guards against stale pods: create requests of a previous leader that reach the API server after it has lost its lease.
 //!
-//! A creation has no precondition, and the next operator may have moved on by then.
+//! A create request has no precondition, so the API server cannot reject it.
 //!
 //! Invariants:
-//! 1. A pod that works on a volume is created behind a scheduling gate. Only a second write, which names its resource version, lets it run.
-//! 2. Between two steps, pods are deleted that wait behind that gate, belong to a former member, or have a result that nobody reads.
+//! 1. A job on a volume is created with a scheduling gate. The patch that removes the gate requires the pod's resource version.
+//! 2. Each observation deletes gated pods, pods of retired members, and finished search pods that are no longer needed.
 
-use super::names::{MEMBER, ROLE, WORK, WORK_GATE};
-use super::pods::job_result;
+use super::names::{MEMBER, WORK_GATE};
+use super::pods::{is_data_job, is_member, job_result};
 use super::{Failure, KubernetesRuntime, apply};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSchedulingGate};
 use kube::ResourceExt;
@@ -42,15 +42,14 @@ fn is_gated(pod: &Pod) -> bool {
     gates(pod).any(|gate| gate.name == WORK_GATE)
 }
 
-/// Searches are the only work without a member.
+/// Search pods are the only jobs without a member label.
 fn is_finished_search(pod: &Pod) -> bool {
-    let labels = pod.labels();
-    labels.get(ROLE).is_some_and(|role| role == WORK) && !labels.contains_key(MEMBER) && job_result(pod).is_some()
+    is_data_job(pod) && !pod.labels().contains_key(MEMBER) && job_result(pod).is_some()
 }
 
 impl KubernetesRuntime {
     /// Returns a complaint for each pod that could not be deleted.
-    pub(super) async fn delete_late_pods(
+    pub(super) async fn delete_stale_pods(
         &mut self,
         pods: &[Pod],
         claims: &BTreeMap<String, PersistentVolumeClaim>,
@@ -60,7 +59,7 @@ impl KubernetesRuntime {
         for pod in pods {
             let is_live = self.is_ours(pod) && pod.metadata.deletion_timestamp.is_none();
             let is_unneeded =
-                is_gated(pod) || self.is_of_former_member(pod, claims) || !was_searching && is_finished_search(pod);
+                is_gated(pod) || self.is_of_retired_member(pod, claims) || !was_searching && is_finished_search(pod);
             if is_live
                 && is_unneeded
                 && let Err(error) = apply::delete(&self.api::<Pod>(), pod, None).await
@@ -71,14 +70,14 @@ impl KubernetesRuntime {
         complaints
     }
 
-    fn is_of_former_member(&self, pod: &Pod, claims: &BTreeMap<String, PersistentVolumeClaim>) -> bool {
-        if pod.labels().get(ROLE).is_none_or(|role| role != "member") {
+    fn is_of_retired_member(&self, pod: &Pod, claims: &BTreeMap<String, PersistentVolumeClaim>) -> bool {
+        if !is_member(pod) {
             return false;
         }
         let name = pod.name_any();
         match self.recorded_volume(&name) {
             Some(volume) => volume.state.retired.is_some(),
-            // The record may be lost, and the claim without its labels. Then the pod has a node.
+            // A scheduled pod is kept: the record may be lost, and its claim may lack the labels.
             None => !claims.contains_key(&name) && pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_none()),
         }
     }
