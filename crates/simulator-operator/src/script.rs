@@ -7,7 +7,7 @@
 //! backup NAME CLUSTER          an EtcdBackup                 upgrade IMAGE VERSION  of all members
 //! create-object PLURAL {...}   any other object              delete-object PLURAL NAME
 //! settle [SECONDS]             until all is up to date       until NAME TEXT ...  until the status contains the text
-//! wait SECONDS
+//! wait SECONDS                                               until-object PLURAL NAME [TEXT]  until it exists and contains the text
 //! kill N ...                   processes exit                delete-pod N ...
 //! wipe N ...                   volumes lose their data       delete-claim N ...   with their pods
 //! label-claim N KEY VALUE      another tool labels a volume
@@ -127,6 +127,16 @@ pub async fn execute(line: &str, world: &World, operators: &OperatorDeployment) 
         }
         ["wait", duration] => clock::sleep(seconds(Some(duration), Duration::ZERO)).await,
         ["until", name, text @ ..] => return wait_for_status(world, name, &text.join(" ")).await,
+        ["until-object", plural, name, text @ ..] => {
+            let kind = Kind::from_plural(plural).ok_or_else(|| script_error(format!("{line}: unknown resource")))?;
+            let (key, text) = (Key::new(kind.plural, NAMESPACE, name), text.join(" "));
+            let contains_text = |object: Arc<Value>| object.to_string().contains(&text);
+            let condition = format!("{key} exists and contains {text:?}");
+            return wait_for(world, &condition, |state| {
+                state.store.get(&key).is_some_and(contains_text)
+            })
+            .await;
+        }
         ["namespace", "create"] => {
             let key = Key::new("namespaces", "", NAMESPACE);
             wait_for(world, "the namespace is deleted", |state| {
