@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::hpack::{Field, Fields};
+use crate::hpack::{self, Decoder, Field, Fields};
 
 /// The head of the newest request.
 #[derive(Debug, Default)]
@@ -12,7 +12,9 @@ pub struct RequestHead {
     /// Empty if the client has sent a `host` field instead.
     pub authority: Bytes,
     pub path: Bytes,
-    pub(crate) fields: Fields,
+    fields: Fields,
+    /// [`RequestHead::read`] has accepted these fields.
+    is_read: bool,
     /// The number of pseudo-header fields, which come first.
     pseudo: usize,
     pub(crate) content_length: Option<u64>,
@@ -30,6 +32,17 @@ impl RequestHead {
         field.map(|field| &field.value)
     }
 
+    /// Replaces the fields with those of a header block.
+    pub(crate) fn decode(&mut self, decoder: &mut Decoder, block: &[u8], size_max: usize) -> Result<(), hpack::Error> {
+        let result = decoder.decode(block, size_max, &mut self.fields);
+        self.is_read &= self.fields.is_repeated;
+        result
+    }
+
+    pub(crate) fn is_truncated(&self) -> bool {
+        self.fields.is_truncated
+    }
+
     pub(crate) fn starts_with_pseudo_field(&self) -> bool {
         self.fields.list.first().is_some_and(is_pseudo)
     }
@@ -39,6 +52,9 @@ impl RequestHead {
     /// # Errors
     /// The fields are no request.
     pub(crate) fn read(&mut self) -> Result<(), &'static str> {
+        if self.is_read {
+            return Ok(());
+        }
         for text in [&mut self.method, &mut self.scheme, &mut self.authority, &mut self.path] {
             text.clear();
         }
@@ -61,6 +77,7 @@ impl RequestHead {
             return Err("a request lacks its method, scheme or path");
         }
         self.content_length = check_fields(&fields[self.pseudo..])?;
+        self.is_read = true;
         Ok(())
     }
 

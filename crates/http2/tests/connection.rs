@@ -147,6 +147,31 @@ fn input_may_come_in_pieces_of_any_size() {
 }
 
 #[test]
+fn each_request_has_its_own_head_when_fields_repeat() {
+    // Indices of the static table.
+    let (post, http, root, index, status) = (0x83, 0x86, 0x84, 0x85, 0x88);
+    let cases: [(&[u8], Option<&str>); 9] = [
+        (&[post, http, root], Some("/")),
+        (&[post, http, root], Some("/")),
+        (&[post, http, index], Some("/index.html")),
+        (&[post, http], None),
+        (&[post, http], None),
+        (&[post, http, root], Some("/")),
+        (&[post, http, root, status], None),
+        (&[post, http, root, status], None),
+        (&[post, http, root], Some("/")),
+    ];
+    let mut client = Client::new();
+    for (stream, (block, path)) in (1..).step_by(2).zip(cases) {
+        let request = frame(HEADERS, END_HEADERS | END_STREAM, stream, block);
+        let is_accepted = !client.send(&request).expect("valid").is_empty();
+        let seen = is_accepted.then(|| client.connection.request().path.clone());
+        assert_eq!(seen, path.map(Bytes::from), "stream {stream}");
+        client.respond(stream, b"");
+    }
+}
+
+#[test]
 fn a_response_is_one_piece() {
     let mut client = Client::new();
     client.send(&request(1, END_STREAM)).expect("valid");

@@ -179,7 +179,7 @@ impl Connection {
 
     fn on_header_block<'a>(&mut self, stream: u32, is_last: bool, block: &[u8]) -> Result<Option<Event<'a>>> {
         let size_max = self.config.header_list_bytes_max as usize;
-        let decoded = self.decoder.decode(block, size_max, &mut self.request.fields);
+        let decoded = self.request.decode(&mut self.decoder, block, size_max);
         if decoded.is_err() {
             return Err(ConnectionError::new(
                 ErrorCode::Compression,
@@ -228,7 +228,7 @@ impl Connection {
         self.newest = stream;
         let error = if self.streams.len() >= self.config.streams_max as usize {
             Some(ErrorCode::RefusedStream)
-        } else if self.request.fields.is_truncated {
+        } else if self.request.is_truncated() {
             // As grpc-go.
             Some(ErrorCode::FrameSize)
         } else {

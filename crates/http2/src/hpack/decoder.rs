@@ -1,5 +1,7 @@
 //! Decodes header blocks.
 
+use std::ptr;
+
 use bytes::Bytes;
 
 use super::table::{SIZE_DEFAULT, Table};
@@ -25,6 +27,21 @@ pub struct Fields {
     pub list: Vec<Field>,
     /// More fields followed, but the list has reached its limit.
     pub is_truncated: bool,
+    /// The list equals the one before it. May be `false` for equal lists.
+    pub is_repeated: bool,
+}
+
+impl Fields {
+    /// The requests of a client have mostly the same fields, which need not be cloned again.
+    fn set(&mut self, at: usize, field: &Field) {
+        let is_same = |old: &Field| ptr::eq(&*old.name, &*field.name) && ptr::eq(&*old.value, &*field.value);
+        match self.list.get_mut(at) {
+            Some(old) if is_same(old) => return,
+            Some(old) => *old = field.clone(),
+            None => self.list.push(field.clone()),
+        }
+        self.is_repeated = false;
+    }
 }
 
 #[derive(Debug, Default)]
@@ -35,26 +52,27 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Decodes a complete header block into `fields`, which is emptied before. Fields beyond `size_max` are decoded, because they may change
+    /// Decodes a complete header block and replaces `fields` with it. Fields beyond `size_max` are decoded, because they may change
     /// the table, but not kept.
     ///
     /// # Errors
     /// The table is unusable from then on: close the connection.
     pub fn decode(&mut self, block: &[u8], size_max: usize, fields: &mut Fields) -> Result<(), Error> {
-        fields.list.clear();
         fields.is_truncated = false;
-        let (mut input, mut size) = (block, 0);
+        fields.is_repeated = true;
+        let (mut input, mut size, mut count) = (block, 0, 0);
         let mut can_resize = true;
         while let Some(&first) = input.first() {
+            let literal;
             let field = match first {
                 0x80.. => {
                     let index = integer(&mut input, 7)?;
-                    self.table.get(index).ok_or(Error::Index)?.clone()
+                    self.table.get(index).ok_or(Error::Index)?
                 }
                 0x40..0x80 => {
-                    let field = self.literal(&mut input, 6)?;
-                    self.table.insert(field.clone());
-                    field
+                    literal = self.literal(&mut input, 6)?;
+                    self.table.insert(literal.clone());
+                    &literal
                 }
                 0x20..0x40 => {
                     let size_max = integer(&mut input, 5)?;
@@ -64,16 +82,22 @@ impl Decoder {
                     self.table.resize(size_max);
                     continue;
                 }
-                0..0x20 => self.literal(&mut input, 4)?,
+                0..0x20 => {
+                    literal = self.literal(&mut input, 4)?;
+                    &literal
+                }
             };
             can_resize = false;
             size += field.size();
             if size <= size_max {
-                fields.list.push(field);
+                fields.set(count, field);
+                count += 1;
             } else {
                 fields.is_truncated = true;
             }
         }
+        fields.is_repeated &= count == fields.list.len();
+        fields.list.truncate(count);
         Ok(())
     }
 
