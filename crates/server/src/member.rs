@@ -126,15 +126,15 @@ impl Member {
         });
         let started = Instant::now();
         let result = self.handle.propose(request).await;
-        self.observe_request(kind, started, result.is_ok());
+        self.observe_request(kind, started.elapsed(), result.is_ok());
         result
     }
 
-    pub fn observe_request(&self, kind: &str, started: Instant, success: bool) {
+    pub fn observe_request(&self, kind: &str, took: Duration, success: bool) {
         self.metrics
             .request_duration
             .with(&[kind, if success { "true" } else { "false" }])
-            .observe_duration(started.elapsed());
+            .observe_duration(took);
     }
 
     pub fn fits_quota(&self, cost_bytes: u64) -> bool {

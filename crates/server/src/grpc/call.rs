@@ -4,7 +4,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use replica::state_machine::Error as Refusal;
 use tonic::metadata::MetadataMap;
@@ -85,9 +85,12 @@ impl Call {
         self.metrics().sent();
     }
 
-    pub fn finish(mut self, code: Code) {
+    /// Returns the duration of the call.
+    pub fn finish(mut self, code: Code) -> Duration {
         self.finished = true;
-        self.metrics().handled(code as i32, self.started.elapsed());
+        let duration = self.started.elapsed();
+        self.metrics().handled(code as i32, duration);
+        duration
     }
 
     /// Finishes the call with an error and returns its status.
@@ -120,19 +123,29 @@ impl Api {
             Ok((_, caller)) => handler(caller).await,
             Err(error) => Err(error),
         };
-        self.warn_if_slow(&call);
         match result {
             Ok(response) => {
-                call.sent();
-                call.finish(Code::Ok);
+                self.finish_unary(call);
                 Ok(Response::new(response))
             }
-            Err(error) => Err(call.fail(error)),
+            Err(error) => Err(self.fail_unary(call, error)),
         }
     }
 
-    pub(super) fn warn_if_slow(&self, call: &Call) {
-        let duration = call.started.elapsed();
+    /// Finishes a unary call that has a response.
+    pub(super) fn finish_unary(&self, call: Call) {
+        call.sent();
+        self.warn_if_slow(call.method, call.finish(Code::Ok));
+    }
+
+    /// Finishes a unary call with an error and returns its status.
+    pub(super) fn fail_unary(&self, call: Call, error: Error) -> Status {
+        let status = status(error);
+        self.warn_if_slow(call.method, call.finish(status.code()));
+        status
+    }
+
+    fn warn_if_slow(&self, method: Method, duration: Duration) {
         let limit = self.member.config.warning_unary_request_duration.positive();
         if limit.is_none_or(|limit| duration <= limit) {
             return;
@@ -144,7 +157,7 @@ impl Api {
         tracing::warn!(
             "time spent" = ?duration,
             remote,
-            "response type" = format!("/{}/{}", call.method.service(), call.method.name()),
+            "response type" = format!("/{}/{}", method.service(), method.name()),
             "request stats"
         );
     }

@@ -21,8 +21,8 @@ use prost::Message;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use replica::state_machine::txn;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
 use tonic::metadata::{AsciiMetadataKey, MetadataMap, MetadataValue};
-use tonic::{Code, Status};
 
 use self::keep_alive::KeepAlives;
 use self::pending::{Pending, PendingCall, PendingRead};
@@ -202,9 +202,7 @@ impl DirectCalls {
     }
 
     fn respond(&self, stream: u32, call: Call, message: &impl Message, http: &mut Connection) {
-        self.api.warn_if_slow(&call);
-        call.sent();
-        call.finish(Code::Ok);
+        self.api.finish_unary(call);
         let len = message.encoded_len();
         let write = |output: &mut BytesMut| {
             write_prefix(len, output);
@@ -214,8 +212,7 @@ impl DirectCalls {
     }
 
     fn reject(&self, stream: u32, call: Call, error: Error, http: &mut Connection) {
-        self.api.warn_if_slow(&call);
-        fail(stream, &call.fail(error), http);
+        fail(stream, &self.api.fail_unary(call, error), http);
     }
 
     /// Lets the service handle a call, on a task of its own.
@@ -239,7 +236,7 @@ impl DirectCalls {
                 drop(permit);
                 self.api
                     .member
-                    .observe_request(call.method().name(), call.started(), result.is_ok());
+                    .observe_request(call.method().name(), call.started().elapsed(), result.is_ok());
                 match result {
                     Ok(response) => write::respond(self, stream, call, response, http),
                     Err(error) => self.reject(stream, call, error, http),
@@ -453,6 +450,8 @@ fn fail(stream: u32, status: &Status, http: &mut Connection) {
 
 #[cfg(test)]
 mod tests {
+    use tonic::Code;
+
     use super::*;
 
     #[test]

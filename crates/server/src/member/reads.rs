@@ -3,7 +3,7 @@
 //! Invariant: reads that may take long run on threads of their own, never on the async threads.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use proto::etcdserverpb::{HashKvResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse};
 use replica::state_machine::Error as Refusal;
@@ -26,8 +26,9 @@ impl Member {
     pub async fn range(&self, caller: &Caller, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let started = Instant::now();
         let result = self.authorized_range(Some(caller), request).await;
-        self.warn_if_range_slow(started, request, &result);
-        self.observe_request("Range", started, result.is_ok());
+        let took = started.elapsed();
+        self.warn_if_range_slow(took, request, &result);
+        self.observe_request("Range", took, result.is_ok());
         result
     }
 
@@ -35,20 +36,18 @@ impl Member {
     pub fn range_now(&self, started: Instant, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let read = Instant::now();
         let result = self.kv.range(request);
-        self.observe_range(read, result.is_ok());
-        self.warn_if_range_slow(started, request, &result);
-        self.observe_request("Range", started, result.is_ok());
+        let end = Instant::now();
+        self.observe_range(end - read, result.is_ok());
+        self.warn_if_range_slow(end - started, request, &result);
+        self.observe_request("Range", end - started, result.is_ok());
         let mut response = result?;
         self.fill_header(&mut response.header);
         Ok(response)
     }
 
-    fn observe_range(&self, started: Instant, success: bool) {
+    fn observe_range(&self, took: Duration, success: bool) {
         let success = if success { "true" } else { "false" };
-        self.metrics
-            .range_duration
-            .with(&[success])
-            .observe_duration(started.elapsed());
+        self.metrics.range_duration.with(&[success]).observe_duration(took);
     }
 
     /// For health checks: reads one key without a permission check and discards it.
@@ -79,7 +78,7 @@ impl Member {
             let (kv, request) = (self.kv.clone(), request.clone());
             self.long_reads.run(move || kv.range(&request)).await?
         };
-        self.observe_range(started, result.is_ok());
+        self.observe_range(started.elapsed(), result.is_ok());
         self.check_auth_revision(auth_info.map_or(0, |info| info.revision))?;
         Ok(result?)
     }
@@ -95,8 +94,9 @@ impl Member {
         let request = Arc::new(request);
         let (kv, txn) = (self.kv.clone(), request.clone());
         let result = self.long_reads.run(move || kv.txn_read_only(&txn)).await?;
-        self.warn_if_txn_slow(started, &request, &result);
-        self.observe_request("ReadonlyTxn", started, result.is_ok());
+        let took = started.elapsed();
+        self.warn_if_txn_slow(took, &request, &result);
+        self.observe_request("ReadonlyTxn", took, result.is_ok());
         self.check_auth_revision(auth_info.revision)?;
         Ok(result?)
     }

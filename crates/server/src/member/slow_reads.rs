@@ -1,7 +1,7 @@
 //! Log warnings about slow reads, as in etcd (server/etcdserver/txn/util.go).
 
 use std::fmt::Display;
-use std::time::Instant;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -15,11 +15,11 @@ use crate::grpc::descriptors::POOL;
 impl Member {
     pub(super) fn warn_if_range_slow<E: Display>(
         &self,
-        started: Instant,
+        took: Duration,
         request: &RangeRequest,
         result: &Result<RangeResponse, E>,
     ) {
-        self.warn_if_slow(started, "range", "RangeRequest", request, result, |response| {
+        self.warn_if_slow(took, "range", "RangeRequest", request, result, |response| {
             let (count, size) = (response.kvs.len(), response.encoded_len());
             format!("range_response_count:{count} size:{size}")
         });
@@ -27,11 +27,11 @@ impl Member {
 
     pub(super) fn warn_if_txn_slow<E: Display>(
         &self,
-        started: Instant,
+        took: Duration,
         request: &TxnRequest,
         result: &Result<TxnResponse, E>,
     ) {
-        self.warn_if_slow(started, "txn", "TxnRequest", request, result, |response| {
+        self.warn_if_slow(took, "txn", "TxnRequest", request, result, |response| {
             let counts = response.responses.iter().filter_map(|op| match &op.response {
                 Some(Response::ResponseRange(range)) => Some(format!("range_response_count:{}", range.kvs.len())),
                 _ => None,
@@ -43,14 +43,13 @@ impl Member {
 
     fn warn_if_slow<T, E: Display>(
         &self,
-        started: Instant,
+        took: Duration,
         kind: &str,
         message_name: &str,
         request: &impl Message,
         result: &Result<T, E>,
         describe: impl FnOnce(&T) -> String,
     ) {
-        let took = started.elapsed();
         let expected = self.config.warning_apply_duration.positive();
         let Some(expected) = expected.filter(|expected| took > *expected) else {
             return;
