@@ -275,6 +275,9 @@ impl<D: Disk> ReadView<D> {
 
     /// Loads the records of many keys. They are read in the order of the file, so that each page is read once.
     fn load_all(&self, found: &[IndexEntry]) -> Result<Vec<KeyValue>, Error> {
+        if let [only] = found {
+            return Ok(vec![self.load(only.modification.revision)?]);
+        }
         let revision_of = |at: &usize| found[*at].modification.revision;
         let mut order: Vec<usize> = (0..found.len()).collect();
         order.sort_unstable_by_key(revision_of);

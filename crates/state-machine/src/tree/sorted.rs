@@ -9,6 +9,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::NODE_MAX;
+
 pub(super) trait Keyed {
     fn key(&self) -> &Bytes;
 }
@@ -109,6 +111,10 @@ impl<T: Keyed> Sorted<T> {
             Some(first) if shares_prefix(first) => Some(head(&key[self.prefix_len..])),
             _ => None,
         };
+        // Room up to the split, so that a node grows only once.
+        let room = (NODE_MAX + 1).saturating_sub(self.len());
+        self.items.reserve_exact(room);
+        self.heads.reserve_exact(room);
         self.items.insert(at, item);
         match head {
             Some(head) => self.heads.insert(at, head),
@@ -125,7 +131,7 @@ impl<T: Keyed> Sorted<T> {
     pub fn split_off(&mut self, at: usize) -> Sorted<T> {
         let right = Sorted::new(self.items.split_off(at));
         self.heads.truncate(at);
-        // Growing by doubling leaves room for as many items again.
+        // Many nodes never grow again.
         self.items.shrink_to_fit();
         self.heads.shrink_to_fit();
         if self.common_prefix() > self.prefix_len {

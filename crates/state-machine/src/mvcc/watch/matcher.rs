@@ -125,10 +125,12 @@ impl Matcher {
         if let Some(watchers) = self.keys.get(key) {
             watchers.iter().copied().for_each(&mut visit);
         }
-        // All ranges that start at or before the key.
-        let end = [key, b"\0"].concat();
-        self.ranges
-            .walk(b"", Some(&end), &mut StabbingQuery { key, visit: &mut visit });
+        // All ranges that start before the key, then those that start at it.
+        let mut query = StabbingQuery { key, visit: &mut visit };
+        self.ranges.walk(b"", Some(key), &mut query);
+        if let Some(ranges) = self.ranges.get(key) {
+            query.visit_covering(ranges);
+        }
     }
 }
 
@@ -137,15 +139,22 @@ struct StabbingQuery<'a, F> {
     visit: &'a mut F,
 }
 
+impl<F: FnMut(WatcherId)> StabbingQuery<'_, F> {
+    /// `ranges` have the same start, which is not after the key.
+    fn visit_covering(&mut self, ranges: &<RangeEnd as Summary>::Value) {
+        for (_, watchers) in ranges.iter().rev().take_while(|(end, _)| end.covers(self.key)) {
+            watchers.iter().copied().for_each(&mut *self.visit);
+        }
+    }
+}
+
 impl<F: FnMut(WatcherId)> Visitor<RangeEnd> for StabbingQuery<'_, F> {
     fn subtree(&mut self, end: &RangeEnd) -> bool {
         !end.covers(self.key)
     }
 
     fn entry(&mut self, _: &Bytes, ranges: &<RangeEnd as Summary>::Value) -> ControlFlow<()> {
-        for (_, watchers) in ranges.iter().rev().take_while(|(end, _)| end.covers(self.key)) {
-            watchers.iter().copied().for_each(&mut *self.visit);
-        }
+        self.visit_covering(ranges);
         ControlFlow::Continue(())
     }
 }
