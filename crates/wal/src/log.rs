@@ -31,8 +31,9 @@ const MAX_PENDING_BYTES: usize = 8 << 20;
 /// The most that a record adds to its data, and the size of a record with a hard state.
 const RECORD_BYTES: usize = 32;
 const STATE_BYTES: usize = 72;
-/// Capacity of the write buffer that is kept between writes.
-const MIN_PENDING_CAPACITY: usize = 64 << 10;
+/// Capacity of the write buffer that is kept between writes. Batches under load vary below this size, and each change of
+/// the capacity costs page faults.
+const MIN_PENDING_CAPACITY: usize = 1 << 20;
 
 /// Whether a directory contains a log.
 pub fn exists<D: Disk>(disk: &D, dir: &Path) -> Result<bool, Error> {
