@@ -19,6 +19,8 @@ const KEYS: usize = 64;
 const MAX_IN_FLIGHT: usize = 1024;
 /// Clients back off before a retry. One sent at once would meet the same transfer of the leadership.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// An etcd leader drops all proposals while it transfers the leadership, which may take an election timeout.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(1);
 
 /// How the load reaches the cluster.
 #[derive(Debug, Clone)]
@@ -304,11 +306,12 @@ async fn send(
             let mut endpoints: Vec<String> = access.endpoints.clone();
             let first = n % endpoints.len().max(1);
             endpoints.rotate_left(first);
-            let mut errors = Vec::new();
+            let mut errors: Vec<String> = Vec::new();
             for (attempt, endpoint) in endpoints.iter().cycle().take(2).enumerate() {
-                if attempt == 1 {
+                if let Some(error) = errors.first() {
                     shared.retried.fetch_add(1, Ordering::Relaxed);
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    let was_dropped = error.contains("raft proposal dropped");
+                    tokio::time::sleep(if was_dropped { TRANSFER_PAUSE } else { RETRY_PAUSE }).await;
                 }
                 match put(&shared, &access, endpoint, &key, format!("{n}.{attempt}"), timeout).await {
                     Ok(()) => break,
