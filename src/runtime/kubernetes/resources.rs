@@ -41,6 +41,11 @@ pub fn of_pod(pod: &Pod) -> Option<ResourceRequirements> {
     pod.spec.as_ref()?.containers.first()?.resources.clone()
 }
 
+/// Whether an error of a dry run also applies once the old pod is gone. A quota may only have no room for a second pod.
+fn refuses_replacement(code: u16, message: &str) -> bool {
+    [403, 422].contains(&code) && !message.contains("exceeded quota")
+}
+
 impl KubernetesRuntime {
     /// The resources that the API server would give a new pod. Fails if it would refuse the pod, so that a member is not stopped
     /// that could not start again.
@@ -56,10 +61,7 @@ impl KubernetesRuntime {
         let rendered = with_defaults(of_pod(pod).unwrap_or_default());
         match api.create(&dry, &probe).await {
             Ok(admitted) => Ok(of_pod(&admitted).map_or(rendered, with_defaults)),
-            // A quota may have no room for a second pod. The new one takes the place of the old one.
-            Err(kube::Error::Api(refused))
-                if [403, 422].contains(&refused.code) && !refused.message.contains("exceeded quota") =>
-            {
+            Err(kube::Error::Api(refused)) if refuses_replacement(refused.code, &refused.message) => {
                 Err(Failure::Other(format!(
                     "it keeps running with its previous settings, because the API server would refuse its new pod: {}",
                     refused.message
@@ -76,6 +78,17 @@ mod tests {
 
     fn resources(text: &str) -> ResourceRequirements {
         serde_yaml::from_str(text).unwrap()
+    }
+
+    /// The messages are those of kube-apiserver's ResourceQuota admission.
+    #[test]
+    fn a_quota_that_requires_limits_prevents_a_restart_and_a_full_one_does_not() {
+        let requires_limits = "pods \"db-probe\" is forbidden: failed quota: cpu: must specify limits.cpu for: etcd";
+        let is_full =
+            "pods \"db-probe\" is forbidden: exceeded quota: pods, requested: pods=1, used: pods=3, limited: pods=3";
+        assert!(refuses_replacement(403, requires_limits));
+        assert!(!refuses_replacement(403, is_full));
+        assert!(!refuses_replacement(429, "too many requests"));
     }
 
     #[test]
