@@ -136,6 +136,9 @@ fn run_seed(seed: u64, quiet: bool) -> bool {
     run_script(&script, fault, !quiet)
 }
 
+/// Runs between two lines of progress.
+const PROGRESS_RUNS: u64 = 500;
+
 #[derive(Default)]
 struct SeedStats {
     runs: u64,
@@ -174,6 +177,10 @@ fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
                         let violations = outcome.violations;
                         let failure = Failure { script, violations };
                         print!("# seed {seed}\n{}", report::failure(&failure));
+                    }
+                    if stats.runs.is_multiple_of(PROGRESS_RUNS) {
+                        let (seconds, failed) = (start.elapsed().as_secs(), stats.failed_seeds.len());
+                        eprintln!("# {} runs after {seconds} s, {failed} failed", stats.runs);
                     }
                 }
             });
