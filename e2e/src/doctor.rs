@@ -5,15 +5,13 @@ use crate::ports::ReservedPort;
 use crate::process::{BackgroundProcess, Programs, run};
 use crate::report::Report;
 use crate::servers::{Servers, Tls};
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use etcd_client::{AlarmAction, AlarmType};
+use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::process::Command;
-
-/// Quota of the open cluster in bytes. It is filled to 80%; on a slow disk, etcd commits more often and needs some MB more.
-const OPEN_QUOTA: i64 = 64 << 20;
 
 /// Part of a finding's name, and of its remedy.
 type Expected = (&'static str, &'static str);
@@ -161,34 +159,39 @@ async fn open(programs: &Programs, directory: &Path, report: &mut Report) -> any
     let (client, peer) = (client_port.number, peer_port.number);
     let file = |name: &str| directory.join("tls").join(name).display().to_string();
     let url = format!("https://127.0.0.1:{client}");
-    let mut command = Command::new(programs.upstream("etcd")?);
-    command
-        .args(["--name=open", "--log-level=warn", "--auto-compaction-retention=1h"])
-        .arg(format!("--quota-backend-bytes={OPEN_QUOTA}"))
-        .arg(format!("--data-dir={}", directory.join("data").display()))
-        .arg(format!("--listen-client-urls=https://0.0.0.0:{client}"))
-        .arg(format!("--advertise-client-urls={url}"))
-        .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
-        .arg(format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"))
-        .arg(format!("--initial-cluster=open=http://127.0.0.1:{peer}"))
-        .arg(format!("--cert-file={}", file("cert.pem")))
-        .arg(format!("--key-file={}", file("key.pem")));
-    let mut etcd = BackgroundProcess::start(command, &directory.join("open.log"))?;
     let access = tls.access(vec![url.clone()]);
-    access
-        .wait_for_leader(1, Duration::from_secs(30))
-        .await
-        .with_context(|| etcd.log_tail(5))?;
-    let mut client = access.client().await?;
-    for number in 0..55 {
-        client.put(format!("key-{number}"), vec![b'x'; 1_000_000], None).await?;
+    let start = async |quota: i64| {
+        let mut command = Command::new(programs.upstream("etcd")?);
+        command
+            .args(["--name=open", "--log-level=warn", "--auto-compaction-retention=1h"])
+            .arg(format!("--quota-backend-bytes={quota}"))
+            .arg(format!("--data-dir={}", directory.join("data").display()))
+            .arg(format!("--listen-client-urls=https://0.0.0.0:{client}"))
+            .arg(format!("--advertise-client-urls={url}"))
+            .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
+            .arg(format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"))
+            .arg(format!("--initial-cluster=open=http://127.0.0.1:{peer}"))
+            .arg(format!("--cert-file={}", file("cert.pem")))
+            .arg(format!("--key-file={}", file("key.pem")));
+        let etcd = BackgroundProcess::start(command, &directory.join("open.log"))?;
+        access
+            .wait_for_leader(1, Duration::from_secs(30))
+            .await
+            .with_context(|| etcd.log_tail(5))?;
+        anyhow::Ok(etcd)
+    };
+    // The size of the file depends on how often etcd commits, and so on the machine. The quota is set once the size is known.
+    let mut etcd = start(1 << 30).await?;
+    let mut writer = access.client().await?;
+    for number in 0..100 {
+        writer.put(format!("key-{number}"), vec![b'x'; 100_000], None).await?;
     }
-    // etcd reports the size as of its last commit, up to 0.1 s ago.
-    let end = Instant::now() + Duration::from_secs(10);
-    while client.status().await?.db_size() * 100 < OPEN_QUOTA * 80 {
-        ensure!(Instant::now() < end, "55 MB are less than 80% of the quota of 64 MiB");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    // etcd reports the size as of its last commit, and commits before it computes a hash.
+    writer.hash().await?;
+    let size = writer.status().await?.db_size();
+    drop(writer);
+    etcd.stop(Signal::SIGTERM, Duration::from_secs(10)).await?;
+    let mut etcd = start(size * 100 / 88).await?;
     let arguments = [
         format!("--endpoints={url}"),
         format!("--cacert={}", file("ca.pem")),
@@ -206,6 +209,5 @@ async fn open(programs: &Programs, directory: &Path, report: &mut Report) -> any
         ("port 2379", "firewall"),
     ];
     check_findings(report, "open", &findings, &planted);
-    etcd.stop(nix::sys::signal::Signal::SIGTERM, Duration::from_secs(10))
-        .await
+    etcd.stop(Signal::SIGTERM, Duration::from_secs(10)).await
 }
