@@ -51,6 +51,7 @@ mod stale_pods;
 pub mod status;
 mod volumes;
 
+use self::apply::Creation;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::clock::{self, Instant};
 use crate::environment::Environment;
@@ -175,6 +176,8 @@ pub struct KubernetesRuntime {
     connections: Arc<Connections>,
     /// `None` before the first observation, and after another client wrote it.
     record: Option<record::Record>,
+    /// The stored record may have changed, for example by a late write of the previous leader.
+    record_may_differ: bool,
     other_release: releases::OtherRelease,
     has_finalizer: bool,
     /// Names of the PersistentVolumeClaims that were last listed.
@@ -228,6 +231,7 @@ impl KubernetesRuntime {
             restart_permit: None,
             backups: Vec::new(),
             record: None,
+            record_may_differ: false,
             other_release: releases::OtherRelease::default(),
             has_finalizer: false,
             claims: BTreeSet::new(),
@@ -274,6 +278,7 @@ impl KubernetesRuntime {
         self.applied.invalidate();
         self.secrets.invalidate();
         self.client_service.invalidate();
+        self.record_may_differ = true;
         self.has_finalizer = false;
     }
 
@@ -298,10 +303,20 @@ impl KubernetesRuntime {
         Ok(found.filter(|object| self.is_ours(object)))
     }
 
+    fn record_version(&self) -> Option<&str> {
+        self.record.as_ref()?.resource_version()
+    }
+
+    async fn stored_record_version(&self) -> Result<Option<String>, Failure> {
+        let api = self.api::<ConfigMap>();
+        let stored = api.get_metadata_opt(&self.render.names.record()).await?;
+        Ok(stored.and_then(|stored| stored.metadata.resource_version))
+    }
+
     /// Creates or updates an object that this cluster owns.
     async fn apply<K: apply::Object>(&mut self, object: &K) -> Result<(), Failure> {
-        let api = self.api();
-        self.applied.apply(&api, object, &self.render.wanted.uid).await
+        let (api, owner) = (self.api(), &self.render.wanted.uid);
+        self.applied.apply(&api, object, owner, Creation::Apply).await
     }
 
     /// Deletes the object with this name if this cluster owns it.
@@ -369,7 +384,11 @@ impl KubernetesRuntime {
             Ensure::PeerService => self.apply(&render.peer_service()).await,
             Ensure::ClientService(settings) => self.apply(&render.client_service(settings)).await,
             Ensure::DisruptionBudget { min_available, .. } => {
-                self.apply(&render.disruption_budget(*min_available)).await
+                // A budget that is too low even for a moment lets a drain evict the quorum.
+                let (api, budget) = (self.api(), render.disruption_budget(*min_available));
+                self.applied
+                    .apply(&api, &budget, &render.wanted.uid, Creation::Exclusive)
+                    .await
             }
             Ensure::NoDisruptionBudget => self.remove::<PodDisruptionBudget>(render.names.own()).await,
             Ensure::NetworkPolicy { external_peers } => self.apply(&render.network_policy(*external_peers)).await,
@@ -475,13 +494,7 @@ impl Runtime for KubernetesRuntime {
     }
 
     async fn check_record(&mut self) -> Result<(), Error> {
-        let live = self
-            .api::<ConfigMap>()
-            .get_metadata_opt(&self.render.names.record())
-            .await;
-        let live = live.map_err(Failure::from)?;
-        let known = self.record.as_ref().and_then(|record| record.resource_version());
-        if live.as_ref().and_then(ResourceExt::resource_version).as_deref() == known {
+        if self.stored_record_version().await?.as_deref() == self.record_version() {
             return Ok(());
         }
         self.record = None;

@@ -174,9 +174,6 @@ impl Checks {
             let message = format!("{key} contains a private key");
             state.checks.report(Invariant::KeysSecret, message);
         }
-        if key.plural == "poddisruptionbudgets" && !request.is_read() {
-            check_budget_write(state, request);
-        }
     }
 
     pub fn after_request(state: &mut State, request: &ApiRequest, result: &Result<Value, ApiError>) {
@@ -191,6 +188,8 @@ impl Checks {
         } else if matches!(request.kind.plural, "etcdclusters" | "etcdbackups") {
             check_spec_untouched(state, request, value);
             check_available_write(state, value);
+        } else if request.kind.plural == "poddisruptionbudgets" {
+            check_budget_write(state, request);
         }
     }
 

@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. An object without an owner reference to this cluster is not overwritten. The error names it.
 //! 2. An unchanged object costs no request, except for a periodic read.
-//! 3. A delete carries the uid and the resource version that were read.
+//! 3. An update and a delete carry the uid and the resource version that were read. A request of a previous leader can arrive a
+//!    minute late, and must not undo what its successor wrote.
 
 use super::Failure;
 use super::names::FIELD_MANAGER;
@@ -21,6 +22,19 @@ use std::time::Duration;
 
 /// Resync interval for unchanged objects.
 pub const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
+
+/// How often an update is sent while others change the object, such as the controller that writes its status.
+const UPDATE_ATTEMPTS: u32 = 3;
+
+/// How a missing object is created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Creation {
+    /// By server-side apply, so that a later apply can remove fields. If it arrives late, it replaces the successor's object until
+    /// that is applied again.
+    Apply,
+    /// By a request that fails if the object exists. Only for an object that always has the same fields: no apply removes them.
+    Exclusive,
+}
 
 /// A namespaced object of Kubernetes.
 pub trait Object:
@@ -73,7 +87,13 @@ impl Applied {
     }
 
     /// Creates or updates an object that the cluster with the uid `owner` owns.
-    pub async fn apply<K: Object>(&mut self, api: &Api<K>, object: &K, owner: &str) -> Result<(), Failure> {
+    pub async fn apply<K: Object>(
+        &mut self,
+        api: &Api<K>,
+        object: &K,
+        owner: &str,
+        creation: Creation,
+    ) -> Result<(), Failure> {
         let name = object.name_any();
         let key = format!("{}/{name}", K::kind(&()));
         let hash = short_hash(&serde_json::to_string(object).unwrap_or_default());
@@ -93,6 +113,7 @@ impl Applied {
                     false => write(api, object, Some(&live)).await?,
                 }
             }
+            None if creation == Creation::Exclusive => api.create(&post(), object).await?,
             None => write(api, object, None).await?,
         };
         self.remember(key, hash, stored.resource_version());
@@ -138,15 +159,24 @@ impl<'a, K: Resource<DynamicType = ()>> Typed<'a, K> {
 /// Creates an object, or updates `live`, which belongs to the operator.
 pub async fn write<K: Object>(api: &Api<K>, object: &K, live: Option<&K>) -> Result<K, Failure> {
     let name = object.name_any();
-    // Not forced, so that an object that was created in between causes a conflict.
-    let mut params = PatchParams::apply(FIELD_MANAGER);
+    let params = PatchParams::apply(FIELD_MANAGER);
+    let Some(live) = live else {
+        // Not forced, so that an object that somebody else created in between causes a conflict.
+        return Ok(api.patch(&name, &params, &Patch::Apply(&Typed::new(object))).await?);
+    };
+    let params = params.force();
     let mut pinned = object.clone();
-    if let Some(live) = live {
-        params = params.force();
-        // The uid makes sure that it is still the same object.
-        pinned.meta_mut().uid = live.uid();
+    // The uid makes sure that it is still the same object.
+    pinned.meta_mut().uid = live.uid();
+    pinned.meta_mut().resource_version = live.resource_version();
+    let mut attempts = 1;
+    loop {
+        match api.patch(&name, &params, &Patch::Apply(&Typed::new(&pinned))).await {
+            Err(kube::Error::Api(status)) if status.code == 409 && attempts < UPDATE_ATTEMPTS => attempts += 1,
+            result => return Ok(result?),
+        }
+        pinned.meta_mut().resource_version = api.get_metadata(&name).await?.resource_version();
     }
-    Ok(api.patch(&name, &params, &Patch::Apply(&Typed::new(&pinned))).await?)
 }
 
 /// Parameters of a merge patch.

@@ -29,6 +29,17 @@ use std::sync::Arc;
 impl KubernetesRuntime {
     pub(super) async fn observe_cluster(&mut self) -> Result<ClusterState, Failure> {
         let at = self.now();
+        // A record that was deleted stays in memory: it knows more than the volumes and the status.
+        if self.record_may_differ
+            && let Some(known) = self.record_version()
+            && self
+                .stored_record_version()
+                .await?
+                .is_some_and(|stored| stored != known)
+        {
+            self.record = None;
+        }
+        self.record_may_differ = false;
         if self.record.is_none() {
             let record = self.read_record().await?;
             if !self.read_only {
