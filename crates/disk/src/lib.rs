@@ -55,6 +55,10 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+    /// Closes removed files without waiting until their space is free.
+    fn close_removed(&self, files: Vec<Self::File>) {
+        drop(files);
+    }
 }
 
 /// An open file. Methods take `&self`, so that readers and one writer can share it.

@@ -336,6 +336,7 @@ impl<D: Disk> Wal<D> {
         }
         if !removed.is_empty() {
             self.disk.sync_dir(&self.dir).map_err(Error::io("syncing", &self.dir))?;
+            self.disk.close_removed(open);
         }
         Ok(removed)
     }

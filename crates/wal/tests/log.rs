@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use disk::{Disk, MemoryDisk, RealDisk};
@@ -151,6 +152,31 @@ fn splits_log_into_segments_and_purges_them() {
         wal::read(&RealDisk, &dir, &record(30, 1)),
         Err(Error::SequenceGap { .. })
     ));
+}
+
+#[test]
+fn closes_purged_segments_while_the_log_stays_open() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path().canonicalize().unwrap().join("wal");
+    let mut wal = Wal::create_sized(&RealDisk, &dir, b"meta", 16 * 1024).unwrap();
+    for index in 1..=60 {
+        wal.save(&state(1, index), &[entry(index, 1, 2000)]).unwrap();
+    }
+    wal.save_snapshot(&record(60, 1)).unwrap();
+    wal.release_to(60);
+    let removed = wal.purge(1).unwrap();
+    assert!(removed.len() > 3, "{removed:?}");
+    // A removed file keeps its space as long as it is open.
+    let is_any_open = || {
+        let descriptors = fs::read_dir("/proc/self/fd").unwrap().flatten();
+        let mut targets = descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok());
+        targets.any(|target| target.starts_with(&dir) && target.to_string_lossy().ends_with("(deleted)"))
+    };
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while is_any_open() {
+        assert!(Instant::now() < deadline, "a purged segment is still open");
+        std::thread::sleep(Duration::from_millis(5));
+    }
 }
 
 #[test]
