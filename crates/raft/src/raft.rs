@@ -105,6 +105,7 @@ pub(crate) struct Raft<S> {
     disable_proposal_forwarding: bool,
     disable_conf_change_validation: bool,
     step_down_on_removal: bool,
+    reader_confirms_leader: bool,
     logger: Arc<dyn Logger>,
 }
 
@@ -143,6 +144,7 @@ impl<S: Storage> Raft<S> {
             disable_proposal_forwarding: config.disable_proposal_forwarding,
             disable_conf_change_validation: config.disable_conf_change_validation,
             step_down_on_removal: config.step_down_on_removal,
+            reader_confirms_leader: config.reader_confirms_leader,
             logger: config.logger,
         };
 

@@ -88,6 +88,11 @@ impl ProgressTracker {
         voters.incoming.0.len() == 1 && !voters.is_joint() && voters.incoming.0.contains(&id)
     }
 
+    /// Whether these members are a quorum of the voters.
+    pub fn is_quorum(&self, ids: &[u64]) -> bool {
+        self.config.voters.vote_result(|id| Some(ids.contains(&id))) == VoteResult::Won
+    }
+
     /// The largest index that a quorum of voters has acknowledged.
     pub fn committed(&self) -> u64 {
         self.config

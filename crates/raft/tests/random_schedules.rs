@@ -53,6 +53,7 @@ impl World {
             pre_vote: random.one_in(2),
             check_quorum: random.one_in(2),
             step_down_on_removal: true,
+            reader_confirms_leader: seed.is_multiple_of(2),
             max_size_per_msg: 1 + random.below(200),
             max_inflight_msgs: 1 + random.below(8) as usize,
             seed,

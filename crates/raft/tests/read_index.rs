@@ -57,6 +57,59 @@ fn lease_based_reads_need_no_heartbeats() {
     assert_eq!(group.reads[&1].len(), 1);
 }
 
+fn with_confirming_readers(voters: &[u64], learners: &[u64]) -> Network {
+    let mut group = Network::new(voters, learners, |config| config.reader_confirms_leader = true);
+    group.elect(1);
+    group
+}
+
+#[test]
+fn a_read_needs_no_heartbeats_if_reader_and_leader_are_a_quorum() {
+    let cases: [(&[u64], &[u64], u64, bool); 5] = [
+        (&[1, 2, 3], &[], 2, true),
+        (&[1, 2], &[], 2, true),
+        (&[1, 2, 3], &[], 1, false),
+        (&[1, 2, 3], &[4], 4, false),
+        (&[1, 2, 3, 4], &[], 2, false),
+    ];
+    for (voters, learners, reader, is_served) in cases {
+        let mut group = with_confirming_readers(voters, learners);
+        group.propose(1, "x");
+        group.read(reader, "A");
+        group.handle_ready();
+        while let Some(message) = group.queue.pop_front() {
+            if kind(&message) != HEARTBEAT {
+                group.deliver(message);
+            }
+            group.handle_ready();
+        }
+        let indexes: Vec<u64> = group.reads[&reader].iter().map(|read| read.index).collect();
+        let expected = Vec::from_iter(is_served.then(|| group.node(1).committed()));
+        assert_eq!(indexes, expected, "{reader} of {voters:?} and {learners:?}");
+    }
+}
+
+#[test]
+fn a_reader_does_not_confirm_a_replaced_leader() {
+    let mut group = with_confirming_readers(&[1, 2, 3], &[]);
+    group.isolate(1);
+    group.elect(3);
+    group.propose(3, "x");
+    group.heal();
+    assert_eq!(group.node(1).state(), StateType::Leader, "it knows of no other");
+    group.read(2, "A");
+    group.handle_ready();
+    let request = group.queue.pop_front().expect("a request to the leader");
+    group.deliver(Message { to: 1, ..request });
+    group.handle_ready();
+    let response = group.queue.pop_front().expect("a response");
+    assert_eq!(kind(&response), MessageType::MsgReadIndexResp);
+    assert!(response.index < group.node(3).committed());
+    group.deliver(response);
+    group.handle_ready();
+    assert!(group.reads[&2].is_empty());
+}
+
 #[test]
 fn new_leader_delays_reads_until_its_first_commit() {
     let mut group = Network::new(&[], &[], |_| {});

@@ -118,6 +118,7 @@ impl<D: Disk> Replica<D> {
             check_quorum: true,
             pre_vote: config.pre_vote,
             step_down_on_removal: true,
+            reader_confirms_leader: true,
             max_size_per_msg: config.append_bytes,
             seed: config.seed ^ identity.member_id,
             ..raft::Config::default()

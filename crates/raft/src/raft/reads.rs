@@ -5,6 +5,9 @@
 //!   stale.
 //! - With [`ReadOnlyOption::Safe`], no read completes before a quorum has acknowledged a heartbeat sent after the read
 //!   arrived. A leader that is the only voter is such a quorum.
+//! - With `reader_confirms_leader`, the follower that reads counts towards that quorum without a heartbeat. It ignores
+//!   a response of an earlier term, so by accepting one it proves what its acknowledgement would: no later leader had
+//!   its vote when the read arrived.
 
 use mutant::Bug;
 use proto::raftpb::{Message, MessageType};
@@ -38,6 +41,7 @@ impl<S: Storage> Raft<S> {
         if mutant::planted(Bug::ConfirmReadsWithoutQuorum)
             || self.tracker.is_only_voter(self.id)
             || self.read_only.option == ReadOnlyOption::LeaseBased
+            || (self.reader_confirms_leader && self.tracker.is_quorum(&[self.id, m.from]))
         {
             self.complete_read(m, index);
             return;
