@@ -27,6 +27,10 @@ const SHUTDOWN_PING: [u8; 8] = *b"shutdown";
 /// grpc-go pings to estimate the bandwidth whenever it receives data and no such ping is outstanding. Answering at once doubles the system
 /// calls of a small request on both sides. Like TCP, we wait this long instead, unless much data is sent.
 const ACK_DELAY: Duration = Duration::from_millis(40);
+/// The payload of those pings in grpc-go (internal/transport/bdp_estimator.go). Its keepalive sends another one, so no timeout depends on
+/// their acknowledgement, which may wait longer.
+const GO_BANDWIDTH_PING: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
+const GO_BANDWIDTH_ACK_DELAY: Duration = Duration::from_millis(250);
 /// "All streams", in the first GOAWAY of a shutdown.
 const STREAM_MAX: u32 = u32::MAX >> 1;
 

@@ -312,6 +312,20 @@ fn shuts_down_in_two_steps() {
 }
 
 #[test]
+fn bandwidth_pings_of_go_wait_longer_unless_a_keepalive_follows() {
+    let (bandwidth, keepalive) = ([2, 4, 16, 16, 9, 14, 7, 7], [0; 8]);
+    let mut client = Client::new();
+    client.send(&request(1, END_STREAM)).expect("valid");
+    client.respond(1, b"small");
+    client.frames();
+    client.send(&frame(PING, 0, 0, &bandwidth)).expect("allowed");
+    assert_eq!(client.connection.ack_deadline(), Some(Duration::from_millis(250)));
+    client.send(&frame(PING, 0, 0, &keepalive)).expect("allowed");
+    let acks = [bandwidth, keepalive].map(|payload| (PING, 1, 0, payload.to_vec()));
+    assert_eq!(client.frames(), acks);
+}
+
+#[test]
 fn delays_the_acknowledgement_of_a_ping_after_a_small_response() {
     let ping = frame(PING, 0, 0, b"12345678");
     let ack = (PING, 1, 0, b"12345678".to_vec());

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use super::{ACK_DELAY, CONNECTION_WINDOW, Connection, Event, SHUTDOWN_PING, Shutdown, UnfinishedHeaders};
+use super::{
+    ACK_DELAY, CONNECTION_WINDOW, Connection, Event, GO_BANDWIDTH_ACK_DELAY, GO_BANDWIDTH_PING, SHUTDOWN_PING,
+    Shutdown, UnfinishedHeaders,
+};
 use crate::PREFACE;
 use crate::error::{ConnectionError, ErrorCode};
 use crate::frame::{self, Head};
@@ -344,7 +347,11 @@ impl Connection {
             // Clients check this text.
             return Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, "too_many_pings"));
         }
-        self.delayed_ack = Some((payload, now + ACK_DELAY));
+        let delay = match payload {
+            GO_BANDWIDTH_PING => GO_BANDWIDTH_ACK_DELAY,
+            _ => ACK_DELAY,
+        };
+        self.delayed_ack = Some((payload, now + delay));
         if !follows_response {
             self.send_delayed_ack();
         }
