@@ -11,6 +11,9 @@ use bytes::Bytes;
 
 use super::NODE_MAX;
 
+/// Slots that a node gains when a key is inserted between others.
+const GROWTH: usize = 11;
+
 pub(super) trait Keyed {
     fn key(&self) -> &Bytes;
 }
@@ -111,10 +114,17 @@ impl<T: Keyed> Sorted<T> {
             Some(first) if shares_prefix(first) => Some(head(&key[self.prefix_len..])),
             _ => None,
         };
-        // Room up to the split, so that a node grows only once.
-        let room = (NODE_MAX + 1).saturating_sub(self.len());
-        self.items.reserve_exact(room);
-        self.heads.reserve_exact(room);
+        if self.len() == self.items.capacity() {
+            // Keys that are appended, such as revisions, fill the node up to its split. Others may stop coming.
+            let until_split = (NODE_MAX + 1).saturating_sub(self.len());
+            let room = if at == self.len() {
+                until_split
+            } else {
+                until_split.min(GROWTH)
+            };
+            self.items.reserve_exact(room);
+            self.heads.reserve_exact(room);
+        }
         self.items.insert(at, item);
         match head {
             Some(head) => self.heads.insert(at, head),

@@ -16,7 +16,7 @@ pub(crate) enum History {
     Writes {
         created: i64,
         first_version: i64,
-        revisions: Arc<Vec<PackedRevision>>,
+        revisions: Revisions,
     },
     /// Anything else, such as deletions.
     Mixed(Arc<Vec<Modification>>),
@@ -42,11 +42,36 @@ impl PackedRevision {
     }
 }
 
+/// A list in one allocation, where `Arc<Vec<_>>` has two. The first slot holds its length; unused slots follow the revisions.
+#[derive(Debug, Clone)]
+pub(crate) struct Revisions(Arc<[PackedRevision]>);
+
+impl Revisions {
+    fn new(first: PackedRevision, second: PackedRevision) -> Revisions {
+        Revisions(Arc::new([PackedRevision(2), first, second]))
+    }
+
+    fn all(&self) -> &[PackedRevision] {
+        &self.0[1..=self.0[0].0 as usize]
+    }
+
+    fn push(&mut self, revision: PackedRevision) {
+        let len = self.all().len();
+        if len + 1 == self.0.len() {
+            let unused = std::iter::repeat_n(revision, growth(len));
+            self.0 = self.0.iter().copied().chain(unused).collect();
+        }
+        let slots = Arc::make_mut(&mut self.0);
+        slots[0].0 += 1;
+        slots[len + 1] = revision;
+    }
+}
+
 impl History {
     pub(super) fn len(&self) -> usize {
         match self {
             History::One(_) => 1,
-            History::Writes { revisions, .. } => revisions.len(),
+            History::Writes { revisions, .. } => revisions.all().len(),
             History::Mixed(all) => all.len(),
         }
     }
@@ -59,7 +84,7 @@ impl History {
                 first_version,
                 revisions,
             } => Modification {
-                revision: revisions[position].unpack(),
+                revision: revisions.all()[position].unpack(),
                 created: *created,
                 version: first_version + position as i64,
                 tombstone: false,
@@ -80,7 +105,9 @@ impl History {
     pub(super) fn count_until(&self, at: i64) -> usize {
         match self {
             History::One(only) => usize::from(only.revision.main <= at),
-            History::Writes { revisions, .. } => revisions.partition_point(|revision| revision.unpack().main <= at),
+            History::Writes { revisions, .. } => {
+                revisions.all().partition_point(|revision| revision.unpack().main <= at)
+            }
             History::Mixed(all) => all.partition_point(|change| change.revision.main <= at),
         }
     }
@@ -97,10 +124,10 @@ impl History {
                 *self = History::Writes {
                     created: newest.created,
                     first_version: newest.version,
-                    revisions: Arc::new(vec![first, second]),
+                    revisions: Revisions::new(first, second),
                 };
             }
-            (History::Writes { revisions, .. }, Some((_, revision))) => append(revisions, revision),
+            (History::Writes { revisions, .. }, Some((_, revision))) => revisions.push(revision),
             (History::Mixed(all), _) => append(all, next),
             _ => *self = History::Mixed(Arc::new(self.iter().chain([next]).collect())),
         }
@@ -118,11 +145,15 @@ impl History {
     }
 }
 
-/// Grows by half, where `Vec` would double.
-fn append<T: Clone>(list: &mut Arc<Vec<T>>, item: T) {
+/// A full list grows by half, where `Vec` would double.
+fn growth(len: usize) -> usize {
+    (len / 2).max(2)
+}
+
+fn append(list: &mut Arc<Vec<Modification>>, item: Modification) {
     let list = Arc::make_mut(list);
     if list.len() == list.capacity() {
-        list.reserve_exact((list.len() / 2).max(2));
+        list.reserve_exact(growth(list.len()));
     }
     list.push(item);
 }
@@ -136,6 +167,19 @@ mod tests {
         let fits = |main, sub| PackedRevision::new(Revision { main, sub }).is_some();
         assert!(fits(2, 0) && fits((1 << 51) - 1, 4095));
         assert!(!fits(3, 4096) && !fits(1 << 51, 0) && !fits(i64::MAX, i64::MAX));
+    }
+
+    #[test]
+    fn a_copy_of_revisions_does_not_see_later_ones() {
+        let mut revisions = Revisions::new(PackedRevision(0), PackedRevision(1));
+        let mut copies = Vec::new();
+        for next in 2..100 {
+            copies.push((next, revisions.clone()));
+            revisions.push(PackedRevision(next));
+        }
+        for (len, copy) in copies {
+            assert!(copy.all().iter().map(|revision| revision.0).eq(0..len));
+        }
     }
 
     #[test]
