@@ -61,6 +61,11 @@ impl<D: Disk> Replica<D> {
         self.overload.unpersisted + self.raft.storage().payload_size(self.applied(), last)
     }
 
+    /// The last entry that was accepted here, durable or not.
+    pub fn last_index(&self) -> u64 {
+        self.raft.last_index()
+    }
+
     /// The last entry that is durable here.
     pub fn durable_index(&self) -> u64 {
         self.raft.storage().last_index()

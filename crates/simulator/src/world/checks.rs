@@ -58,14 +58,18 @@ impl World {
             log_reports: process.log_reports,
             leads_in_vain: if leads_in_vain { before.leads_in_vain + 1 } else { 0 },
             unapplied: replica.unapplied_entries(),
+            last_index: replica.last_index(),
         };
+        // The size alone also grows by entries that were accepted before the last tick, because only the next round counts them.
+        let accepts_entries =
+            now.last_index != before.last_index && now.unapplied.0 > before.unapplied.0 + UNLIMITED_ENTRIES_BYTES;
         let changes = replica.state().backend().pending_bytes();
         process.at_last_tick = now;
         if now.leads_in_vain > ticks_max {
             self.fail(format!(
                 "{name} leads, although its log has been hanging for {ticks_max} ticks"
             ));
-        } else if before.unapplied.1 && now.unapplied.0 > before.unapplied.0 + UNLIMITED_ENTRIES_BYTES {
+        } else if before.unapplied.1 && accepts_entries {
             self.fail(format!(
                 "{name} has {} bytes of entries in memory and accepts more: {} bytes",
                 before.unapplied.0, now.unapplied.0

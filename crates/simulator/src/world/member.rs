@@ -119,6 +119,7 @@ pub(super) struct DiskProgress {
     pub leads_in_vain: u64,
     /// The size of the entries in memory, and whether it had reached its limit.
     pub unapplied: (u64, bool),
+    pub last_index: u64,
 }
 
 /// A read that is waiting for its confirmation.
