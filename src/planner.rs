@@ -137,8 +137,8 @@ pub enum Next {
 /// A task that disrupts no member.
 #[derive(Clone, Debug, PartialEq)]
 pub enum BackgroundTask {
-    /// Take or delete a backup.
-    Backup(backup::Action),
+    /// Take a backup outside of its schedule.
+    Backup(backup::Request),
     /// Delete a retired volume whose retention has expired.
     PurgeVolume {
         /// Name of the removed member.
@@ -181,7 +181,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
 
 /// Asks the deciders in order of priority.
 fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal: &mut Journal) -> Next {
-    if view.spec.external.is_some() {
+    if view.spec.is_external() {
         return external::decide(view, journal);
     }
     let rollout = |journal: &Journal| match selection.allows_rollout() {
@@ -212,7 +212,7 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal:
 }
 
 fn background(view: &view::ClusterView<'_>, selection: &program::Selection, journal: &Journal) -> Vec<BackgroundTask> {
-    let backups = backup::due(view.spec, view.state, view.now)
+    let backups = backup::last_backup(view.spec, view.state, view.now)
         .into_iter()
         .chain(selection.backup(view, journal))
         .map(BackgroundTask::Backup);

@@ -5,9 +5,9 @@
 //! etcd       calls to running members        volume     the recorded state of a member's volume
 //! data_dir   work on a stopped member's data exit_log   why a process ended, from its last log lines
 //! certificates   what certificates of a cluster are called, and when they expire
-//! preview    all steps to come
+//! preview    all steps to come               backups    reconciles an EtcdBackup
 //! access     users and permissions in etcd   client_secret  credentials in the form that a platform reads
-//! external   the runtime of external clusters, and observation of their members
+//! external   observation of external members
 //! ```
 //! Invariants:
 //! 1. The journal is persisted before the step that it records is executed.
@@ -16,6 +16,7 @@
 //! 3. Decisions are made by the planner, not here.
 
 pub mod access;
+pub mod backups;
 pub mod certificates;
 pub mod client_secret;
 pub mod data_dir;
@@ -34,8 +35,8 @@ use crate::planner::status::VOLUMES_LEFT;
 use crate::planner::{
     BackgroundTask, ClusterState, Ensure, Next, Reason, Step, backup, forecast, needs_unknown_backup, plan,
 };
-use external::ExternalRuntime;
-use runtime::{Error, Event, FoundBackup, Runtime};
+
+use runtime::{Error, Event, FoundBackup, MemberRuntime, Observer, Runtime};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -105,13 +106,19 @@ enum SpaceReport {
 
 /// Observes a cluster. If only a backup that is not known can recover it, the stores are searched: the status of its backups may be
 /// lost as well.
-pub async fn observe<R: Runtime>(runtime: &mut R) -> Result<ClusterState, Error> {
-    let mut observed = runtime.observe().await?;
+pub async fn observe(observer: &mut impl Observer) -> Result<ClusterState, Error> {
+    let mut observed = observer.observe().await?;
+    if observer.wanted().is_external() {
+        // Nothing that a previous cluster of this name has left belongs to it.
+        observed.members.retain(|member| member.external_url.is_some());
+        (observed.retired, observed.fresh_names, observed.predecessor) = Default::default();
+        return Ok(observed);
+    }
     if let Some(id) = observed.journal.cluster_id
-        && needs_unknown_backup(&runtime.wanted(), &observed, runtime.now())
+        && needs_unknown_backup(&observer.wanted(), &observed, observer.now())
     {
         let mut runs: Vec<backup::Run> = Vec::new();
-        for FoundBackup { policy, found } in runtime.search_backups(id).await? {
+        for FoundBackup { policy, found } in observer.search_backups(id).await? {
             match found {
                 Ok(Some(run)) if runs.iter().all(|known| known.name != run.name) => runs.push(run),
                 Ok(_) => {}
@@ -126,16 +133,10 @@ pub async fn observe<R: Runtime>(runtime: &mut R) -> Result<ClusterState, Error>
 }
 
 /// Reconciles a cluster once.
-pub async fn reconcile<R: Runtime>(runtime: &mut R, events: &mut EventDeduplicator) -> Result<Outcome, Error> {
-    match runtime.wanted().external {
-        Some(_) => reconcile_with(&mut ExternalRuntime(runtime), events).await,
-        None => reconcile_with(runtime, events).await,
-    }
-}
-
-async fn reconcile_with<R: Runtime>(runtime: &mut R, events: &mut EventDeduplicator) -> Result<Outcome, Error> {
-    let observed = observe(runtime).await?;
-    let (wanted, now) = (runtime.wanted(), runtime.now());
+pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDeduplicator) -> Result<Outcome, Error> {
+    let mut observed = observe(runtime.observer_mut()).await?;
+    runtime.record_observation(&mut observed).await?;
+    let (wanted, now) = (runtime.observer().wanted(), runtime.observer().now());
     let mut plan = plan(&wanted, &observed, now);
     if let Some(migration) = &mut plan.status.migration {
         forecast::describe_migration(migration, &wanted, &observed, now);
@@ -162,7 +163,7 @@ async fn reconcile_with<R: Runtime>(runtime: &mut R, events: &mut EventDeduplica
     }
     for due in &plan.background {
         let started = match due {
-            BackgroundTask::Backup(action) => runtime.apply_backup(action).await,
+            BackgroundTask::Backup(request) => runtime.create_backup(request).await,
             BackgroundTask::PurgeVolume { name, volume } => runtime.purge_volume(name, volume).await,
         };
         if let Err(error) = started {
@@ -206,7 +207,7 @@ async fn reconcile_with<R: Runtime>(runtime: &mut R, events: &mut EventDeduplica
             }
             let result = steps::execute(runtime, step).await;
             let mut journal = plan.journal.clone();
-            let now = runtime.now();
+            let now = runtime.observer().now();
             match &result {
                 Ok(()) => journal.note_done(step, now),
                 Err(error) => journal.note_failed(step, &error.to_string(), now),
@@ -276,10 +277,10 @@ impl EventDeduplicator {
                 self.space = SpaceReport::NotNeeded;
             }
         } else if matches!(self.space, SpaceReport::NotNeeded) {
-            let endpoints: Vec<String> = runtime.endpoints().values().cloned().collect();
+            let endpoints: Vec<String> = runtime.observer().endpoints().values().cloned().collect();
             self.space = match endpoints.is_empty() {
                 true => SpaceReport::Emitted,
-                false => SpaceReport::Measuring(usage::measure(runtime.connections(), endpoints)),
+                false => SpaceReport::Measuring(usage::measure(runtime.observer().connections(), endpoints)),
             };
         }
         if let SpaceReport::Measuring(task) = &mut self.space
@@ -323,91 +324,7 @@ fn out_of_space(next: &Next) -> bool {
 
 fn describe_due(due: &BackgroundTask) -> String {
     match due {
-        BackgroundTask::Backup(backup::Action::Create { name, .. }) => format!("create backup {name}"),
-        BackgroundTask::Backup(backup::Action::Prune { name }) => format!("delete backup {name}"),
+        BackgroundTask::Backup(request) => format!("create backup {}", request.name),
         BackgroundTask::PurgeVolume { name, .. } => format!("delete the retired volume of {name}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::etcd_client::Connections;
-    use crate::planner::{ClusterSpec, Journal, Plan, Timestamp};
-    use std::collections::BTreeMap;
-    use std::sync::Arc;
-
-    /// An empty cluster whose status cannot be written. It has no processes or volumes of its own.
-    #[derive(Default)]
-    struct ReadOnlyStatus {
-        journal: Journal,
-        events: Vec<String>,
-        endpoints: BTreeMap<String, String>,
-    }
-
-    impl Runtime for ReadOnlyStatus {
-        fn now(&self) -> Timestamp {
-            Timestamp::from_seconds(1)
-        }
-        fn wanted(&self) -> Arc<ClusterSpec> {
-            Arc::new(ClusterSpec::new("db", "u", 1))
-        }
-        async fn observe(&mut self) -> Result<ClusterState, Error> {
-            Ok(ClusterState {
-                fresh_names: vec!["a".into(), "b".into()],
-                journal: self.journal.clone(),
-                ..ClusterState::default()
-            })
-        }
-        async fn ensure(&mut self, _: &Ensure) -> Result<(), Error> {
-            Ok(())
-        }
-        async fn persist(&mut self, journal: &Journal) -> Result<(), Error> {
-            self.journal = journal.clone();
-            Ok(())
-        }
-        async fn publish(&mut self, _: &Plan) -> Result<(), Error> {
-            Err(Error::runtime("forbidden"))
-        }
-        async fn emit(&mut self, event: &Event) {
-            self.events.push(event.message.clone());
-        }
-        fn connections(&self) -> Arc<Connections> {
-            Connections::new()
-        }
-        fn endpoints(&self) -> &BTreeMap<String, String> {
-            &self.endpoints
-        }
-    }
-
-    #[tokio::test]
-    async fn reconciles_when_status_update_fails() {
-        let mut runtime = ReadOnlyStatus::default();
-        let mut events = EventDeduplicator::default();
-        let outcome = reconcile(&mut runtime, &mut events).await.unwrap();
-        assert_eq!(
-            outcome.step.map(|step| (step.kind, step.succeeded)),
-            Some(("Record", true))
-        );
-        assert!(runtime.journal.bootstrap.is_some());
-        assert!(
-            runtime.events[0].contains("cannot publish the status: forbidden"),
-            "{:?}",
-            runtime.events
-        );
-    }
-
-    #[tokio::test]
-    async fn a_runtime_without_processes_refuses_to_create_members() {
-        let mut runtime = ReadOnlyStatus::default();
-        let mut events = EventDeduplicator::default();
-        reconcile(&mut runtime, &mut events).await.unwrap();
-        let outcome = reconcile(&mut runtime, &mut events).await.unwrap();
-        assert_eq!(
-            outcome.step.map(|step| (step.kind, step.succeeded)),
-            Some(("CreateMember", false))
-        );
-        let last = runtime.events.last().unwrap();
-        assert!(last.contains("this runtime cannot create members"), "{last}");
     }
 }

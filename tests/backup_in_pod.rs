@@ -6,6 +6,7 @@ mod ports;
 
 use ports::ReservedPort;
 use quorate::api::EtcdBackup;
+use quorate::api::etcd_backup::BackupPhase;
 use quorate::backup::pod::Outcome;
 use quorate::etcd_client::connect;
 use std::net::TcpListener;
@@ -136,7 +137,7 @@ async fn encrypted_backup_is_verified_restored_and_removed() {
     let mut object = object(ENCRYPTED);
     let (output, outcome) = pod.backup(&object, &member.url, &[]);
     assert!(output.status.success(), "{}", stderr(&output));
-    assert_eq!(outcome.status.phase.as_deref(), Some("Completed"));
+    assert_eq!(outcome.status.phase, Some(BackupPhase::Completed));
     let verified = outcome.status.verified.clone().expect("verified in a temporary member");
     let artifact = outcome.status.artifact.clone().unwrap();
     assert_eq!((artifact.revision, verified.revision), (302, 302));
@@ -243,5 +244,5 @@ async fn errors_name_field_and_whether_to_retry() {
     assert!(outcome.status.message.unwrap().contains("belongs to another cluster"));
     let unused = ReservedPort::new();
     let (_, outcome) = pod.backup(&object, &unused.url(), &[]);
-    assert!(outcome.retryable && outcome.status.phase.as_deref() == Some("Failed"));
+    assert!(outcome.retryable && outcome.status.phase == Some(BackupPhase::Failed));
 }

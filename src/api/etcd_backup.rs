@@ -133,7 +133,31 @@ pub struct EtcdBackupSpec {
     pub deletion_policy: DeletionPolicy,
 }
 
+/// Annotation: retention no longer keeps this backup. Its artifact is deleted first, then the object.
+pub const PRUNE: &str = "quorate.dev/prune";
+
 impl EtcdBackup {
+    pub fn phase(&self) -> BackupPhase {
+        let default = match self.spec.schedule {
+            Some(_) => BackupPhase::Scheduled,
+            None => BackupPhase::Pending,
+        };
+        self.status.as_ref().and_then(|status| status.phase).unwrap_or(default)
+    }
+
+    pub fn annotation(&self, key: &str) -> Option<&str> {
+        self.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// The stored backup, once it is completed.
+    pub fn artifact(&self) -> Option<&Artifact> {
+        self.status.as_ref()?.artifact.as_ref()
+    }
+
+    pub fn artifact_key(&self) -> Option<&str> {
+        self.artifact()?.store.get("key").map(String::as_str)
+    }
+
     /// Whether this is a backup or a policy of the named cluster.
     pub fn is_of(&self, cluster: &str) -> bool {
         self.spec.cluster_ref.as_ref().is_some_and(|of| of.name == cluster)
@@ -240,6 +264,28 @@ pub enum DeletionPolicy {
     Delete,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupPhase {
+    Running,
+    Verifying,
+    Completed,
+    Failed,
+    /// Of a policy.
+    Scheduled,
+    /// Of a policy.
+    Suspended,
+    /// Also stands for a phase of a later release.
+    #[default]
+    #[serde(other)]
+    Pending,
+}
+
+impl std::fmt::Display for BackupPhase {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{self:?}")
+    }
+}
+
 /// Observed state of a backup or a backup policy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
@@ -249,7 +295,8 @@ pub struct EtcdBackupStatus {
     pub observed_generation: Option<i64>,
     /// `Pending`, `Running`, `Verifying`, `Completed` or `Failed`; for a policy `Scheduled` or `Suspended`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub phase: Option<String>,
+    #[schemars(with = "Option<String>")]
+    pub phase: Option<BackupPhase>,
     /// Start time of the backup (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<String>,

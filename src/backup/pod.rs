@@ -7,20 +7,17 @@
 //! 3. The termination message always fits, and is written unless the process is killed.
 
 use super::location::{Secrets, StoreContext, StoreLocation};
-use super::run::{self, BackupTools, RunResult, Source};
+pub use super::run::Outcome;
+use super::run::{self, BackupTools, Source};
 use super::{Etcdutl, Progress, fetch, store, trial};
 use crate::api::EtcdBackup;
-use crate::api::etcd_backup::EtcdBackupStatus;
 use crate::api::parts::Store as StoreSpec;
 use crate::certificates::Identity;
-use crate::etcd_client::{Access, Connections, Member};
+use crate::etcd_client::{Access, Connections};
 use anyhow::{Context, bail};
 use clap::Args;
-use kube::ResourceExt;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// Mount path of the Secrets, each in a directory with its name.
 pub const SECRETS: &str = "/run/quorate/secrets";
@@ -95,23 +92,6 @@ pub struct RestoreArgs {
     pub mounts: Mounts,
 }
 
-/// The result that the pod reports.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Outcome {
-    /// The new status of the `EtcdBackup`.
-    pub status: EtcdBackupStatus,
-    /// Whether a retry may succeed without manual action.
-    #[serde(default, rename = "mayPass")]
-    pub retryable: bool,
-    /// A Secret lacks an entry. Attempts are not limited then, because the entry may be added later.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub waits_for_secret: bool,
-    /// The stored backup cannot be deleted yet, but perhaps after this time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub locked_until: Option<jiff::Timestamp>,
-}
-
 impl Outcome {
     /// The result as a termination message.
     pub fn text(&self) -> String {
@@ -169,66 +149,42 @@ impl Secrets for MountedSecrets {
     }
 }
 
-/// Takes or deletes a backup and writes the result. Returns an error if the backup failed.
+/// Takes or deletes a backup and writes the result. Returns an error if that failed.
 pub async fn take(options: &BackupArgs, etcdutl: Etcdutl, server: trial::Server) -> anyhow::Result<()> {
     let object: EtcdBackup = serde_json::from_str(&options.object).context("--object is not an EtcdBackup")?;
-    let outcome = if options.remove {
-        remove(options, &object).await
-    } else {
-        backup(options, &object, etcdutl, server).await
+    let location = open(&object.spec.destination, &options.mounts);
+    let outcome = match (options.remove, source(options)) {
+        (true, _) => run::remove(&object, location).await,
+        (false, Err(error)) => Outcome::failure(&error, true),
+        (false, Ok(source)) => {
+            let spool = options.mounts.spool.clone();
+            let tools = BackupTools { spool, etcdutl, server };
+            run::take(&object, &source, location, tools, &|| {
+                tracing::info!("verifying the stored backup")
+            })
+            .await
+        }
     };
     let text = outcome.text();
     std::fs::write(&options.result, &text).with_context(|| format!("cannot write {}", options.result.display()))?;
-    match outcome.status.phase.as_deref() {
-        Some("Failed") => bail!("{}", outcome.status.message.unwrap_or_default()),
-        _ => Ok(()),
+    match outcome.error() {
+        Some(error) => bail!("{error}"),
+        None => Ok(()),
     }
 }
 
-/// The result if the backup could not be started.
-fn failure(error: &str, retryable: bool) -> Outcome {
-    let mut status = EtcdBackupStatus::default();
-    run::mark_failed(&mut status, error);
-    Outcome {
-        status,
-        retryable,
-        ..Outcome::default()
+fn source(options: &BackupArgs) -> Result<Source, String> {
+    let connections = Connections::new();
+    if options.endpoints.iter().any(|url| url.starts_with("https://")) {
+        connections.trust(Some(access(&options.tls)?));
     }
-}
-
-/// The result if the destination cannot be opened.
-fn not_opened(error: &store::Error) -> Outcome {
-    Outcome {
-        waits_for_secret: matches!(error, store::Error::Secret { .. }),
-        ..failure(&format!("spec.{error}"), error.retryable())
-    }
-}
-
-async fn backup(options: &BackupArgs, object: &EtcdBackup, etcdutl: Etcdutl, server: trial::Server) -> Outcome {
-    let mounts = &options.mounts;
-    let location = match open(&object.spec.destination, mounts) {
-        Ok(location) => location,
-        Err(error) => return not_opened(&error),
-    };
-    let source = match source(options).await {
-        Ok(source) => source,
-        Err(error) => return failure(&error, true),
-    };
-    let tools = BackupTools {
-        spool: mounts.spool.clone(),
-        etcdutl,
-        server,
-    };
-    let name = object.name_any();
-    let publish = |status: &EtcdBackupStatus| {
-        tracing::info!(phase = status.phase, message = status.message, "backup {name}");
-    };
-    let RunResult { status, retryable } = run::run(object, &name, source, &location, tools, &publish).await;
-    Outcome {
-        status,
-        retryable,
-        ..Outcome::default()
-    }
+    let parse = |text| u64::from_str_radix(text, 16).map_err(|_| format!("--cluster-id {text:?} is not hexadecimal"));
+    Ok(Source {
+        cluster: options.cluster.clone(),
+        cluster_id: options.cluster_id.as_deref().map(parse).transpose()?,
+        endpoints: options.endpoints.clone(),
+        connections,
+    })
 }
 
 fn open(written: &StoreSpec, mounts: &Mounts) -> Result<StoreLocation, store::Error> {
@@ -237,48 +193,6 @@ fn open(written: &StoreSpec, mounts: &Mounts) -> Result<StoreLocation, store::Er
         &MountedSecrets(mounts.secrets.clone()),
         StoreContext::Pod(&mounts.volume),
     )
-}
-
-/// Queries the status of every member.
-async fn source(options: &BackupArgs) -> Result<Source, String> {
-    let connections = Connections::new();
-    if options.endpoints.iter().any(|url| url.starts_with("https://")) {
-        connections.trust(Some(access(&options.tls)?));
-    }
-    let expected = options
-        .cluster_id
-        .as_deref()
-        .map(|text| u64::from_str_radix(text, 16).map_err(|_| format!("--cluster-id {text:?} is not hexadecimal")))
-        .transpose()?;
-    let (mut members, mut cluster_id, mut troubles): (Vec<(Member, bool)>, Option<u64>, Vec<String>) =
-        Default::default();
-    for url in &options.endpoints {
-        let call = async {
-            let member = connections.member(url).await?;
-            let status = member.status().await?;
-            Ok::<_, crate::etcd_client::Error>((member, status))
-        };
-        match call.await {
-            Ok((_, status)) if expected.or(cluster_id).is_some_and(|id| id != status.cluster_id) => {
-                troubles.push(format!("{url} belongs to another cluster, {:x}", status.cluster_id));
-            }
-            // A learner may hold any part of the data.
-            Ok((_, status)) if status.is_learner => {}
-            Ok((member, status)) => {
-                cluster_id = Some(status.cluster_id);
-                members.push((member, status.leader == status.member_id));
-            }
-            Err(error) => troubles.push(error.to_string()),
-        }
-    }
-    match cluster_id {
-        Some(cluster_id) => Ok(Source {
-            cluster: options.cluster.clone(),
-            cluster_id,
-            members,
-        }),
-        None => Err(format!("no member can provide a snapshot: {}", troubles.join("; "))),
-    }
 }
 
 fn access(directory: &Path) -> Result<Access, String> {
@@ -298,31 +212,6 @@ fn access(directory: &Path) -> Result<Access, String> {
             key: read("tls.key")?,
         },
     })
-}
-
-/// Deletes the stored artifact; succeeds if it does not exist.
-async fn remove(options: &BackupArgs, object: &EtcdBackup) -> Outcome {
-    let Some(key) = artifact_key(object) else {
-        return Outcome::default();
-    };
-    let location = match open(&object.spec.destination, &options.mounts) {
-        Ok(location) => location,
-        Err(error) => return not_opened(&error),
-    };
-    let limit = Duration::from_secs(120);
-    match tokio::time::timeout(limit, fetch::delete(&location.store, &key)).await {
-        Ok(Ok(())) => Outcome::default(),
-        Ok(Err(error)) => Outcome {
-            locked_until: error.locked_until(),
-            ..failure(&error.to_string(), error.retryable())
-        },
-        Err(_) => failure(&format!("the store did not respond within {limit:?}"), true),
-    }
-}
-
-/// The key of the artifact of a completed backup.
-pub fn artifact_key(object: &EtcdBackup) -> Option<String> {
-    object.status.as_ref()?.artifact.as_ref()?.store.get("key").cloned()
 }
 
 /// Downloads a backup as a snapshot file, which is removed if it differs from the manifest.
@@ -355,11 +244,11 @@ mod tests {
 
     #[test]
     fn long_messages_fit_into_the_result() {
-        let outcome = failure(&"ü\"".repeat(5000), true);
+        let outcome = Outcome::failure(&"ü\"".repeat(5000), true);
         let text = outcome.text();
         assert!(text.len() <= RESULT_BYTES_MAX, "{}", text.len());
         let read = Outcome::parse(&text).unwrap();
-        assert_eq!(read.status.phase.as_deref(), Some("Failed"));
+        assert!(read.error().is_some());
         assert!(read.retryable && read.status.message.unwrap().ends_with("..."));
         assert_eq!(Outcome::parse("Killed"), None);
     }

@@ -1,11 +1,16 @@
-//! Takes the backup that an `EtcdBackup` describes and keeps its status.
+//! The jobs of an `EtcdBackup`. A pod or a task runs one attempt; `reconciler::backups` decides when.
 //!
 //! Invariants:
-//! - The status contains a phase only once it has been reached, and for a failure the field and the remedy.
+//! - A failure names the field and the remedy, and whether a retry may help.
 //! - The snapshot is taken from the member that `spec.source` prefers, or from the next one if that member fails.
 
+use super::{fetch, store};
+use crate::api::etcd_backup::BackupPhase;
+use crate::etcd_client::Connections;
+use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::time::Duration;
 
 use jiff::Timestamp;
 
@@ -19,24 +24,48 @@ use crate::api::status::Condition;
 use crate::etcd_client::Member;
 
 /// The cluster to back up.
+#[derive(Clone)]
 pub struct Source {
     pub cluster: String,
-    pub cluster_id: u64,
-    /// Members to read from, and whether each is the leader.
-    pub members: Vec<(Member, bool)>,
+    /// Members of other clusters are not used. `None`: the first member that responds decides.
+    pub cluster_id: Option<u64>,
+    pub endpoints: Vec<String>,
+    pub connections: Arc<Connections>,
 }
 
 impl Source {
-    /// The members in the order of preference.
-    fn ordered(self, preference: spec::Source) -> Vec<Member> {
-        let mut members = self.members;
+    /// The cluster's id, and the members that respond in the order of preference.
+    async fn members(&self, preference: spec::Source) -> Result<(u64, Vec<Member>), String> {
+        let (mut members, mut cluster_id, mut problems) = (Vec::new(), self.cluster_id, Vec::new());
+        for url in &self.endpoints {
+            let call = async {
+                let member = self.connections.member(url).await?;
+                let status = member.status().await?;
+                Ok::<_, crate::etcd_client::Error>((member, status))
+            };
+            match call.await {
+                Ok((_, status)) if cluster_id.is_some_and(|id| id != status.cluster_id) => {
+                    problems.push(format!("{url} belongs to another cluster, {:x}", status.cluster_id));
+                }
+                // A learner may hold any part of the data.
+                Ok((_, status)) if status.is_learner => {}
+                Ok((member, status)) => {
+                    cluster_id = Some(status.cluster_id);
+                    members.push((member, status.leader == status.member_id));
+                }
+                Err(error) => problems.push(error.to_string()),
+            }
+        }
         // The sort is stable: members of equal preference keep their order.
         members.sort_by_key(|(_, leads)| match preference {
             spec::Source::Follower => *leads,
             spec::Source::Leader => !*leads,
             spec::Source::Any => false,
         });
-        members.into_iter().map(|(member, _)| member).collect()
+        match cluster_id.filter(|_| !members.is_empty()) {
+            Some(id) => Ok((id, members.into_iter().map(|(member, _)| member).collect())),
+            None => Err(format!("no member can provide a snapshot: {}", problems.join("; "))),
+        }
     }
 }
 
@@ -49,46 +78,100 @@ pub struct BackupTools {
     pub server: trial::Server,
 }
 
-/// How a try at a backup ended.
-#[derive(Debug, Clone, PartialEq)]
-pub struct RunResult {
+/// The result of one attempt.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Outcome {
     /// The new status of the `EtcdBackup`.
     pub status: EtcdBackupStatus,
     /// Whether a retry may succeed without manual action.
+    #[serde(default, rename = "mayPass")]
     pub retryable: bool,
+    /// A Secret lacks an entry. Attempts are not limited then, because the entry may be added later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waits_for_secret: bool,
+    /// The stored backup cannot be deleted yet, but perhaps after this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locked_until: Option<jiff::Timestamp>,
 }
 
-/// Takes the backup. `publish` is called with every status on the way.
-pub async fn run(
-    object: &EtcdBackup,
-    name: &str,
-    source: Source,
-    location: &StoreLocation,
-    tools: BackupTools,
-    publish: &(dyn Fn(&EtcdBackupStatus) + Sync),
-) -> RunResult {
-    let mut status = EtcdBackupStatus {
-        phase: Some("Running".into()),
-        started_at: Some(Timestamp::now().to_string()),
-        ..EtcdBackupStatus::default()
-    };
-    publish(&status);
-    let timeout = match object.spec.timeout.get() {
-        Ok(timeout) => timeout,
-        Err(error) => {
-            mark_failed(&mut status, &format!("spec.timeout: {error}"));
-            publish(&status);
-            return RunResult {
-                status,
-                retryable: false,
-            };
+impl Outcome {
+    pub fn failure(error: &str, retryable: bool) -> Outcome {
+        let status = EtcdBackupStatus {
+            phase: Some(BackupPhase::Failed),
+            message: Some(error.to_owned()),
+            ..EtcdBackupStatus::default()
+        };
+        Outcome {
+            status,
+            retryable,
+            ..Outcome::default()
         }
+    }
+
+    /// Why the attempt failed, if it did.
+    pub fn error(&self) -> Option<&str> {
+        let failed = self.status.phase == Some(BackupPhase::Failed);
+        failed.then(|| self.status.message.as_deref().unwrap_or_default())
+    }
+
+    fn not_opened(error: &store::Error) -> Outcome {
+        Outcome {
+            waits_for_secret: matches!(error, store::Error::Secret { .. }),
+            ..Outcome::failure(&format!("spec.{error}"), error.retryable())
+        }
+    }
+}
+
+impl From<Error> for Outcome {
+    fn from(error: Error) -> Outcome {
+        Outcome {
+            locked_until: error.locked_until(),
+            ..Outcome::failure(&error.to_string(), error.retryable())
+        }
+    }
+}
+
+/// Time limit for the deletion of a stored backup.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Deletes the stored backup; succeeds if it does not exist.
+pub async fn remove(object: &EtcdBackup, location: Result<StoreLocation, store::Error>) -> Outcome {
+    let (key, location) = match (object.artifact_key(), location) {
+        (None, _) => return Outcome::default(),
+        (_, Err(error)) => return Outcome::not_opened(&error),
+        (Some(key), Ok(location)) => (key, location),
     };
+    match tokio::time::timeout(REMOVE_TIMEOUT, fetch::delete(&location.store, key)).await {
+        Ok(deleted) => deleted.err().map(Outcome::from).unwrap_or_default(),
+        Err(_) => Outcome::failure(&format!("the store did not respond within {REMOVE_TIMEOUT:?}"), true),
+    }
+}
+
+/// Takes the backup. `on_verify` is called when it is stored and is being read back.
+pub async fn take(
+    object: &EtcdBackup,
+    source: &Source,
+    location: Result<StoreLocation, store::Error>,
+    tools: BackupTools,
+    on_verify: &(dyn Fn() + Sync),
+) -> Outcome {
+    let started_at = Some(Timestamp::now().to_string());
+    let (location, timeout) = match (location, object.spec.timeout.get()) {
+        (Err(error), _) => return Outcome::not_opened(&error),
+        (_, Err(error)) => return Outcome::failure(&format!("spec.timeout: {error}"), false),
+        (Ok(location), Ok(timeout)) => (location, timeout),
+    };
+    let (cluster_id, members) = match source.members(object.spec.source).await {
+        Ok(found) => found,
+        Err(error) => return Outcome::failure(&error, true),
+    };
+    let name = object.metadata.name.clone().unwrap_or_default();
     let job = BackupJob {
-        name: name.into(),
         cluster: source.cluster.clone(),
-        cluster_id: source.cluster_id,
-        key: location.artifact(&source.cluster, object, name),
+        cluster_id,
+        key: location.artifact(&source.cluster, object, &name),
+        name,
         compression: match object.spec.compression {
             spec::Compression::Zstd => Compression::Zstd,
             spec::Compression::None => Compression::None,
@@ -104,57 +187,33 @@ pub async fn run(
         etcdutl: tools.etcdutl,
         server: tools.server,
     };
-    let verifying = EtcdBackupStatus {
-        phase: Some("Verifying".into()),
-        ..status.clone()
-    };
-    let published = AtomicBool::new(false);
     let progress = |progress: Progress| {
-        if progress.step == "verifying" && !published.swap(true, Ordering::Relaxed) {
-            publish(&verifying);
+        if progress.step == "verifying" {
+            on_verify();
         }
     };
-    let mut failure = String::from("no member of the cluster is reachable");
-    let mut retryable = true;
-    for member in source.ordered(object.spec.source) {
+    let mut outcome = Outcome::default();
+    for member in members {
         match job.take(&member, &location.store, &progress).await {
             Ok(stored) => {
-                mark_completed(&mut status, stored);
-                publish(&status);
-                return RunResult {
-                    status,
-                    retryable: false,
-                };
+                outcome = Outcome::default();
+                mark_completed(&mut outcome.status, stored);
+                break;
             }
-            Err(error) => {
-                failure = error.to_string();
-                retryable = error.retryable();
-                // Try the next member only if this one caused the error.
-                if !matches!(error, Error::Member(_) | Error::Stream { .. }) {
-                    break;
-                }
-            }
+            // Try the next member only if this one caused the error.
+            Err(error @ (Error::Member(_) | Error::Stream { .. })) => outcome = error.into(),
+            Err(error) => return error.into(),
         }
     }
-    mark_failed(&mut status, &failure);
-    publish(&status);
-    RunResult { status, retryable }
-}
-
-pub fn mark_failed(status: &mut EtcdBackupStatus, reason: &str) {
-    let now = Timestamp::now().to_string();
-    status.phase = Some("Failed".into());
-    status.completed_at = Some(now.clone());
-    status.failures += 1;
-    status.message = Some(reason.into());
-    status.conditions = vec![condition("Ready", false, "Failed", reason, &now)];
+    outcome.status.started_at = started_at;
+    outcome
 }
 
 fn mark_completed(status: &mut EtcdBackupStatus, stored: StoredBackup) {
     let now = Timestamp::now().to_string();
-    status.phase = Some("Completed".into());
+    status.phase = Some(BackupPhase::Completed);
     status.completed_at = Some(now.clone());
-    status.message = None;
+
     let message = format!("stored as {}", stored.uri);
     status.conditions = vec![condition("Ready", true, "Stored", &message, &now)];
     if let Some(time) = stored.verified {

@@ -11,11 +11,11 @@ use crate::environment::{Environment, SystemEnvironment};
 use crate::planner::estimate;
 use crate::process::Programs;
 use crate::reconciler::preview::{ClusterPlan, Ending, PlannedStep, preview};
-use crate::runtime::local::LocalRuntime;
-use crate::runtime::local::backups::objects;
+use crate::runtime::local::LocalObserver;
+use crate::runtime::local::backups::{home, objects};
 use crate::runtime::local::manifests::{Manifests, read_stdin, read_texts};
-use crate::runtime::local::records::Layout;
-use crate::runtime::local::up::Desired;
+use std::sync::Arc;
+
 use backups::BackupPlan;
 use clap::Args;
 use kube::ResourceExt;
@@ -101,7 +101,7 @@ pub async fn run_in(
     let report = match &selection.dir {
         Some(directory) => {
             let manifests = Manifests::from_texts(file, texts)?;
-            plan_directory(directory, &manifests, file, exe).await?
+            plan_directory(directory, &manifests, exe).await?
         }
         None => {
             let (clusters, backups) = kubernetes::plan(selection, file, texts).await?;
@@ -120,30 +120,15 @@ pub async fn run_in(
     })
 }
 
-async fn plan_directory(
-    directory: &Path,
-    manifests: &Manifests,
-    file: &Path,
-    exe: &Path,
-) -> anyhow::Result<PlanReport> {
+async fn plan_directory(directory: &Path, manifests: &Manifests, exe: &Path) -> anyhow::Result<PlanReport> {
     let directory = std::fs::canonicalize(directory).unwrap_or_else(|_| directory.to_owned());
     let mut clusters = Vec::new();
     for name in manifests.clusters.keys() {
-        clusters.push(
-            preview(&mut open_local(
-                &directory,
-                name,
-                manifests,
-                file,
-                Programs::from_env(exe),
-            )?)
-            .await?,
-        );
+        clusters.push(preview(&mut open_local(&directory, name, manifests, Programs::from_env(exe))?).await?);
     }
     let mut backups = Vec::new();
     for written in &manifests.backups {
-        let cluster = written.spec.cluster_ref.as_ref().map_or("", |cluster| &cluster.name);
-        let existing = objects(&Layout::new(&directory, cluster))?;
+        let existing = objects(&home(&directory, written))?;
         let existing = existing
             .iter()
             .find(|existing| existing.name_any() == written.name_any());
@@ -161,22 +146,16 @@ async fn plan_directory(
     })
 }
 
-/// Observes a cluster of the manifests, which were read from `file`.
+/// Observes a cluster of the manifests.
 pub fn open_local(
     directory: &Path,
     name: &str,
     manifests: &Manifests,
-    file: &Path,
     programs: Programs,
-) -> anyhow::Result<LocalRuntime> {
-    let mut runtime = LocalRuntime::open_read_only(directory, name, programs)?;
-    runtime.update(&Desired {
-        cluster: manifests.clusters[name].clone(),
-        backups: manifests.backups.clone(),
-        secrets: manifests.secrets.clone(),
-        base: Manifests::base(file),
-    })?;
-    Ok(runtime)
+) -> anyhow::Result<LocalObserver> {
+    let mut observer = LocalObserver::open(directory, name, programs)?;
+    observer.update(&manifests.clusters[name], Arc::new(manifests.clone()))?;
+    Ok(observer)
 }
 
 impl PlanReport {

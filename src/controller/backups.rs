@@ -1,16 +1,12 @@
-//! Reconciles one `EtcdBackup`: a policy creates backups, a backup creates its pod.
+//! The worker of an `EtcdBackup`, and what [`crate::reconciler::backups`] needs from Kubernetes.
 //!
 //! ```text
-//! decide   the next action for one backup (pure)      pod   the manifest of its pod (pure)
-//! last     keeps the policy for a cluster's last backup (pure)
+//! pod    the manifest of a job's pod (pure)      job   what that pod shows (pure)
+//! last   keeps the policy for a cluster's last backup (pure)
 //! ```
-//! Invariants:
-//! 1. The ticks of a policy are planned here and nowhere else. The name of a backup is a function of policy and tick, so repeating
-//!    one never creates a second backup.
-//! 2. A status is written with the resource version that it is based on.
-//! 3. The status explains what a backup waits for, with the field and the remedy.
+//! Invariant: a status is written with the resource version that it is based on.
 
-pub mod decide;
+mod job;
 mod last;
 pub mod pod;
 
@@ -19,37 +15,29 @@ pub use pod::BACKUP_LABEL;
 use super::Context;
 use super::watches::Key;
 use super::workers::{Requeue, WakeReason, Work};
-use crate::api::etcd_backup::EtcdBackupStatus;
+use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
 use crate::api::parts::NameRef;
-use crate::api::schedule::rfc3339;
+use crate::api::schedule::parse_rfc3339;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::{address, mounts};
-use crate::planner::backup::{self as plan, Phase, ScheduleState};
+use crate::planner::backup::{Request, Run};
 use crate::planner::{ClusterSpec, Timestamp};
-use crate::reconciler::runtime::Event;
-use crate::runtime::kubernetes::account;
-use crate::runtime::kubernetes::backups::{PRUNE, apply};
+use crate::reconciler::backups::lifecycle::{self, FINALIZER, Next};
+use crate::reconciler::backups::{self, Attempt, BackupRuntime, Job, Obstacle, Purpose, REQUEUE_WAITING, RESYNC};
+use crate::reconciler::runtime::{Error, Event};
 use crate::runtime::kubernetes::names::Names;
-use decide::{FINALIZER, Next};
+use crate::runtime::kubernetes::{self, account};
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::PartialObjectMeta;
 use kube::{Api, Client, Resource, ResourceExt};
-use pod::{Origin, Purpose};
+use pod::Origin;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Requeue interval while waiting for something that causes no event.
-const REQUEUE_WAITING: Duration = Duration::from_secs(10);
-/// Resync interval of a policy, whatever its schedule: the clock may be adjusted.
-const POLICY_RESYNC: Duration = Duration::from_secs(300);
-/// Resync interval while the stored backup is locked: its pod, which knows the end, may be deleted.
-const LOCK_RESYNC: Duration = Duration::from_secs(3600);
 /// The first pause after a failure, and the longest.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The policy that a backup belongs to.
 pub fn policy_of(object: &EtcdBackup) -> Option<String> {
@@ -68,30 +56,24 @@ pub fn cluster_of(object: &EtcdBackup) -> Option<Key> {
 /// The worker of a backup or policy, if it needs one.
 pub fn work(context: Arc<Context>, key: Key, requeue: Requeue) -> Option<Work> {
     let object = context.backups.get(&key)?;
-    if object.spec.schedule.is_some() {
-        return Some(Box::pin(run_worker(context, key, requeue)));
-    }
+    let now = context.runtime.environment.timestamp();
     // A backup that ended recently may have a pod to delete.
-    let ended = object.status.as_ref().and_then(|status| status.completed_at.as_deref());
-    let recently = ended
-        .and_then(crate::api::schedule::parse_rfc3339)
-        .is_some_and(|ended| context.runtime.environment.timestamp().since(ended) < Duration::from_secs(600));
-    (!decide::idle(&object) || recently).then(|| Box::pin(run_worker(context, key, requeue)) as Work)
+    let ended = object
+        .status
+        .as_ref()
+        .and_then(|status| parse_rfc3339(status.completed_at.as_deref()?));
+    let recently = ended.is_some_and(|ended| now.since(ended) < Duration::from_secs(600));
+    (lifecycle::decide(&object, None, now) != Next::Done || recently)
+        .then(|| Box::pin(run_worker(context, key, requeue)) as Work)
 }
 
 async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
     let mut failures = 0u32;
     while let Some(cached) = context.backups.get(&key) {
-        let reconciler = BackupReconciler::new(&context, &key);
-        let result = match cached.spec.schedule {
-            _ if is_managed_elsewhere(&context, &cached) => Ok(Some(POLICY_RESYNC)),
-            Some(_) => reconciler.reconcile_policy(&cached).await,
-            None => reconciler.reconcile_backup().await,
-        };
-        let pause = match result {
+        let pause = match KubernetesBackups::new(&context, &key).reconcile(&cached).await {
             Ok(Some(pause)) => {
                 failures = 0;
-                pause
+                pause.min(RESYNC)
             }
             Ok(None) => return,
             Err(error) => {
@@ -124,7 +106,23 @@ async fn is_namespace_terminating(client: &Client, namespace: &str) -> Result<bo
     Ok(found.is_none_or(|found| found.metadata.deletion_timestamp.is_some()))
 }
 
-struct BackupReconciler<'a> {
+/// Succeeds also if the API server refuses a call with one of these codes.
+fn tolerate<T>(result: kube::Result<T>, codes: &[u16]) -> Result<(), Error> {
+    match result {
+        Err(kube::Error::Api(status)) if codes.contains(&status.code) => Ok(()),
+        result => Ok(result.map(drop)?),
+    }
+}
+
+/// Deletes this version of an object, and no later object with its name.
+fn pinned(object: &impl ResourceExt) -> DeleteParams {
+    DeleteParams::default().preconditions(Preconditions {
+        uid: object.uid(),
+        resource_version: object.resource_version(),
+    })
+}
+
+struct KubernetesBackups<'a> {
     context: &'a Context,
     name: &'a str,
     namespace: &'a str,
@@ -132,9 +130,9 @@ struct BackupReconciler<'a> {
     pods: Api<Pod>,
 }
 
-impl<'a> BackupReconciler<'a> {
-    fn new(context: &'a Context, key: &'a Key) -> BackupReconciler<'a> {
-        BackupReconciler {
+impl<'a> KubernetesBackups<'a> {
+    fn new(context: &'a Context, key: &'a Key) -> KubernetesBackups<'a> {
+        KubernetesBackups {
             context,
             name: &key.name,
             namespace: &key.namespace,
@@ -143,87 +141,48 @@ impl<'a> BackupReconciler<'a> {
         }
     }
 
-    fn now(&self) -> Timestamp {
-        self.context.runtime.environment.timestamp()
+    async fn reconcile(&self, cached: &EtcdBackup) -> Result<Option<Duration>, Error> {
+        if is_managed_elsewhere(self.context, cached) {
+            return Ok(Some(RESYNC));
+        }
+        if cached.spec.schedule.is_none() {
+            // Read from the API server, not from the cache: the decision creates and deletes objects.
+            return match self.api.get_opt(self.name).await? {
+                Some(live) => backups::reconcile(self, &live).await,
+                None => Ok(None),
+            };
+        }
+        let Some(finalizers) = last::change(cached, self.must_stay(cached).await?) else {
+            return backups::reconcile(self, cached).await;
+        };
+        self.put_finalizers(cached, &finalizers).await?;
+        Ok(Some(
+            cached
+                .metadata
+                .deletion_timestamp
+                .as_ref()
+                .map_or(Duration::ZERO, |_| REQUEUE_WAITING),
+        ))
     }
 
-    /// Returns the requeue interval.
-    async fn reconcile_policy(&self, object: &EtcdBackup) -> Result<Option<Duration>, Failure> {
-        let now = self.now();
-        let is_deleting = object.metadata.deletion_timestamp.is_some();
-        if let Some(finalizers) = last::change(object, self.must_stay(object).await?) {
-            self.put_finalizers(object, &finalizers).await?;
-            return Ok(Some(if is_deleting { REQUEUE_WAITING } else { Duration::ZERO }));
-        }
-        let problems = convert::check_backup(object);
-        let mut status = object.status.clone().unwrap_or_default();
-        status.observed_generation = object.metadata.generation;
-        let Some(policy) = convert::policy(object, now).filter(|_| problems.is_empty()) else {
-            let why: Vec<String> = problems.iter().map(ToString::to_string).collect();
-            self.set_waiting(object, status, "Invalid", &why.join("; ")).await?;
-            return Ok(Some(POLICY_RESYNC));
+    /// The existing pod for a purpose.
+    async fn pod(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Pod>, Error> {
+        let name = pod::name(self.name, purpose);
+        let is_ours = |pod: &Pod| {
+            pod.owner_references()
+                .iter()
+                .any(|owner| Some(&owner.uid) == object.metadata.uid.as_ref())
         };
-        let backups = self.context.backups.of_namespace(self.namespace);
-        let runs: Vec<plan::Run> = backups
-            .iter()
-            .filter(|child| policy_of(child).as_deref() == Some(self.name) && !child.annotations().contains_key(PRUNE))
-            .filter_map(|child| convert::run(child))
-            .collect();
-        let events = &self.context.runtime.events;
-        if !is_deleting {
-            for action in plan::plan(&policy, &runs, now) {
-                apply(&self.api, events, &backups, &action, false).await?;
-            }
+        match self.pods.get_opt(&name).await? {
+            Some(pod) if !is_ours(&pod) => Err(Error::refused(format!(
+                "pod {name} already exists and is not owned by this EtcdBackup: delete or rename it"
+            ))),
+            found => Ok(found),
         }
-        let standing = plan::schedule_state(&policy, &runs, now);
-        let newest = runs.iter().map(|run| run.scheduled).max();
-        status.last_schedule_time = newest.map(rfc3339).or(status.last_schedule_time);
-        let completed = runs.iter().filter(|run| run.phase == Phase::Completed);
-        status.last_successful_time = completed
-            .filter_map(|run| run.completed)
-            .max()
-            .map(rfc3339)
-            .or(status.last_successful_time);
-        status.next_schedule_time = policy.next_tick.filter(|_| !policy.suspended).map(rfc3339);
-        status.phase = Some(if policy.suspended { "Suspended" } else { "Scheduled" }.into());
-        status.message = match &standing {
-            ScheduleState::Overlapping(run) => Some(format!(
-                "the next backup is waiting for {run} (concurrencyPolicy: Forbid)"
-            )),
-            ScheduleState::Missed(tick) => Some(format!(
-                "the backup of {} was skipped: startingDeadlineSeconds has passed",
-                rfc3339(*tick)
-            )),
-            ScheduleState::Due(_) | ScheduleState::Waiting(_) | ScheduleState::Suspended => None,
-        };
-        let failing = runs
-            .iter()
-            .max_by_key(|run| run.scheduled)
-            .is_some_and(|run| run.phase == Phase::Failed);
-        let (reason, text) = match (failing, policy.suspended) {
-            (true, _) => ("LastBackupFailed", "the newest backup failed: see its status"),
-            (false, true) => ("Suspended", "suspend is true"),
-            (false, false) => ("Scheduled", "backups are taken on schedule"),
-        };
-        let mut ready = decide::condition(reason, text, now);
-        ready.status = if failing { "False" } else { "True" }.into();
-        if let Some(before) = status.conditions.iter().find(|before| before.kind == "Ready")
-            && (&before.status, &before.reason) == (&ready.status, &ready.reason)
-        {
-            ready.last_transition_time.clone_from(&before.last_transition_time);
-        }
-        status.conditions = vec![ready];
-        self.put_status(object, status).await?;
-        if is_deleting {
-            return Ok(Some(REQUEUE_WAITING));
-        }
-        let pause = policy.next_tick.map_or(POLICY_RESYNC, |tick| tick.since(now));
-        // Shortly after the tick rather than shortly before it.
-        Ok(Some((pause + Duration::from_millis(20)).min(POLICY_RESYNC)))
     }
 
     /// Whether a policy is still needed for the last backup of its cluster.
-    async fn must_stay(&self, policy: &EtcdBackup) -> Result<bool, Failure> {
+    async fn must_stay(&self, policy: &EtcdBackup) -> Result<bool, Error> {
         let cluster = cluster_of(policy).and_then(|key| self.context.clusters.get(&key));
         let must_stay = last::must_stay(policy, cluster.as_deref(), self.now());
         let is_deleting = policy.metadata.deletion_timestamp.is_some();
@@ -231,153 +190,8 @@ impl<'a> BackupReconciler<'a> {
         Ok(must_stay && !(is_deleting && is_namespace_terminating(&self.context.client, self.namespace).await?))
     }
 
-    /// Returns the requeue interval, or `None` when the backup is finished.
-    async fn reconcile_backup(&self) -> Result<Option<Duration>, Failure> {
-        // Read from the API server, not from the cache: the decision creates and deletes objects.
-        let Some(object) = self.api.get_opt(self.name).await? else {
-            return Ok(None);
-        };
-        let take = self.pod(&object, Purpose::Take).await?;
-        let remove = self.pod(&object, Purpose::Remove).await?;
-        let next = decide::decide(&object, take.as_ref(), remove.as_ref(), self.now());
-        match next {
-            Next::Done => Ok(None),
-            Next::Wait(pause) => Ok(Some(pause)),
-            Next::Protect => {
-                let mut finalizers = object.finalizers().to_vec();
-                finalizers.push(FINALIZER.to_owned());
-                self.put_finalizers(&object, &finalizers).await?;
-                Ok(Some(Duration::ZERO))
-            }
-            Next::Start(attempt) => self.start(&object, attempt).await.map(Some),
-            Next::SetRunning => {
-                let mut status = object.status.clone().unwrap_or_default();
-                status.phase = Some("Running".into());
-                status.observed_generation = object.metadata.generation;
-                status.started_at = status.started_at.or_else(|| Some(rfc3339(self.now())));
-                self.put_status(&object, status).await?;
-                Ok(Some(Duration::ZERO))
-            }
-            Next::Record(outcome) => {
-                let before = object.status.clone().unwrap_or_default();
-                let (mut status, result) = decide::record(&before, &outcome, self.now());
-                status.observed_generation = object.metadata.generation;
-                self.put_status(&object, status.clone()).await?;
-                self.context.metrics.backup(result);
-                self.emit_result(&object, &status).await;
-                Ok(Some(Duration::ZERO))
-            }
-            Next::DeletePod => {
-                for pod in take.iter().chain(&remove) {
-                    self.delete(pod).await?;
-                }
-                Ok(Some(Duration::from_secs(1)))
-            }
-            Next::Remove(_) => {
-                if is_namespace_terminating(&self.context.client, self.namespace).await? {
-                    let stays = object.status.as_ref().and_then(|status| status.artifact.as_ref());
-                    let uri = stays.map(|artifact| artifact.uri.as_str());
-                    tracing::warn!(
-                        namespace = self.namespace,
-                        backup = self.name,
-                        uri,
-                        "the namespace is being deleted, so the stored backup is not deleted"
-                    );
-                    self.release(&object).await?;
-                    return Ok(Some(Duration::from_secs(30)));
-                }
-                if let Some(missing) = self.missing_secret(&object).await? {
-                    self.report_removal_failure(&object, &missing).await?;
-                    return Ok(Some(REQUEUE_WAITING));
-                }
-                let origin = Origin {
-                    pull_secrets: self.pull_secrets(&object),
-                    ..Origin::default()
-                };
-                self.create(&object, Purpose::Remove, &origin, 1).await?;
-                Ok(Some(Duration::from_secs(60)))
-            }
-            Next::ReportRemovalFailure(why) => {
-                self.report_removal_failure(&object, &why).await?;
-                Ok(Some(REQUEUE_WAITING))
-            }
-            Next::WaitForLock(why, left) => {
-                self.report_lock(&object, &why).await?;
-                Ok(Some(left.min(LOCK_RESYNC)))
-            }
-            Next::Release => {
-                self.release(&object).await?;
-                Ok(Some(Duration::from_secs(30)))
-            }
-        }
-    }
-
-    /// The existing pod for a purpose.
-    async fn pod(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Pod>, Failure> {
-        let name = pod::name(self.name, purpose);
-        let Some(pod) = self.pods.get_opt(&name).await? else {
-            return Ok(None);
-        };
-        let uid = object.uid().unwrap_or_default();
-        if pod.owner_references().iter().any(|owner| owner.uid == uid) {
-            return Ok(Some(pod));
-        }
-        Err(format!("pod {name} already exists and is not owned by this EtcdBackup: delete or rename it").into())
-    }
-
-    async fn start(&self, object: &EtcdBackup, attempt: i32) -> Result<Duration, Failure> {
-        let status = object.status.clone().unwrap_or_default();
-        let problems = convert::check_backup(object);
-        if !problems.is_empty() {
-            let why: Vec<String> = problems.iter().map(ToString::to_string).collect();
-            self.set_waiting(object, status, "Invalid", &why.join("; ")).await?;
-            return Ok(POLICY_RESYNC);
-        }
-        if object.spec.destination.directory.is_some() {
-            let why = "spec.destination.directory: is for `quorate local`; write s3, gcs, azure or pvc";
-            self.set_waiting(object, status, "Invalid", why).await?;
-            return Ok(POLICY_RESYNC);
-        }
-        if let Some(missing) = self.missing_secret(object).await? {
-            self.set_waiting(object, status, "SecretMissing", &missing).await?;
-            return Ok(REQUEUE_WAITING);
-        }
-        let origin = match self.origin(object) {
-            Ok(origin) => origin,
-            Err(why) => {
-                self.set_waiting(object, status, "NoSource", &why).await?;
-                return Ok(REQUEUE_WAITING);
-            }
-        };
-        self.create(object, Purpose::Take, &origin, attempt).await?;
-        Ok(Duration::ZERO)
-    }
-
-    async fn create(
-        &self,
-        object: &EtcdBackup,
-        purpose: Purpose,
-        origin: &Origin,
-        attempt: i32,
-    ) -> Result<(), Failure> {
-        let pod = pod::render(
-            object,
-            purpose,
-            origin,
-            attempt,
-            &self.context.runtime.settings.operator_image,
-        );
-        let accounts = Api::namespaced(self.context.client.clone(), self.namespace);
-        account::ensure(&accounts, &pod).await?;
-        match self.pods.create(&PostParams::default(), &pod).await {
-            Ok(_) => Ok(()),
-            Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
-            Err(error) => Err(error.into()),
-        }
-    }
-
     /// Describes a Secret that the backup references and that does not exist. Contents are never read here.
-    async fn missing_secret(&self, object: &EtcdBackup) -> Result<Option<String>, Failure> {
+    async fn missing_secret(&self, object: &EtcdBackup) -> Result<Option<String>, Error> {
         let api: Api<PartialObjectMeta<Secret>> = Api::namespaced(self.context.client.clone(), self.namespace);
         let named = mounts::secrets(&object.spec.destination)
             .into_iter()
@@ -400,10 +214,11 @@ impl<'a> BackupReconciler<'a> {
     }
 
     /// The members to read the backup from, or the reason why there are none.
-    fn origin(&self, object: &EtcdBackup) -> Result<Origin, String> {
+    fn origin(&self, object: &EtcdBackup) -> Result<Origin, Obstacle> {
         if let Some(endpoints) = &object.spec.endpoints {
             for endpoint in endpoints {
-                address::check_host(address::host(endpoint)).map_err(|why| format!("spec.endpoints: {why}"))?;
+                address::check_host(address::host(endpoint))
+                    .map_err(|why| Obstacle::Invalid(format!("spec.endpoints: {why}")))?;
             }
             return Ok(Origin {
                 cluster: policy_of(object).unwrap_or_else(|| self.name.to_owned()),
@@ -428,19 +243,21 @@ impl<'a> BackupReconciler<'a> {
             namespace: self.namespace.to_owned(),
             name: name.clone(),
         };
-        let cluster = self
-            .context
-            .clusters
-            .get(&key)
-            .ok_or_else(|| format!("spec.clusterRef: EtcdCluster {name:?} does not exist in this namespace"))?;
-        let wanted: ClusterSpec =
-            convert::cluster_spec(&cluster, &[], self.now()).map_err(|invalid| invalid.to_string())?;
+        let cluster = self.context.clusters.get(&key).ok_or_else(|| {
+            Obstacle::NoCluster(format!(
+                "spec.clusterRef: EtcdCluster {name:?} does not exist in this namespace"
+            ))
+        })?;
+        let wanted: ClusterSpec = convert::cluster_spec(&cluster, &[], self.now())
+            .map_err(|invalid| Obstacle::NoMember(invalid.to_string()))?;
         let status = cluster.status.clone().unwrap_or_default();
         let serving = status.members.iter();
         let serving = serving.filter(|member| member.role == "Voter" && member.health == "Healthy");
         let (external, own): (Vec<_>, Vec<_>) = serving.partition(|member| member.client_url.is_some());
         if own.is_empty() && external.is_empty() {
-            return Err(format!("waiting for a healthy member of EtcdCluster {name}"));
+            return Err(Obstacle::NoMember(format!(
+                "waiting for a healthy member of EtcdCluster {name}"
+            )));
         }
         if let (true, Some(source)) = (own.is_empty(), wanted.external_source()) {
             return Ok(Origin {
@@ -484,70 +301,7 @@ impl<'a> BackupReconciler<'a> {
         cluster.map_or_else(|| own.clone(), |cluster| cluster.spec.image_pull_secrets.clone())
     }
 
-    /// Publishes what the backup waits for.
-    async fn set_waiting(
-        &self,
-        object: &EtcdBackup,
-        mut status: EtcdBackupStatus,
-        reason: &str,
-        why: &str,
-    ) -> Result<(), Failure> {
-        status.phase = Some("Pending".into());
-        status.observed_generation = object.metadata.generation;
-        status.message = Some(why.to_owned());
-        let ready = status.conditions.iter().find(|condition| condition.kind == "Ready");
-        if ready.is_none_or(|ready| ready.reason != reason || ready.message != why) {
-            status.conditions = vec![decide::condition(reason, why, self.now())];
-        }
-        if object.status.as_ref() != Some(&status) {
-            let event = Event::warning(reason, why);
-            self.context.runtime.events.emit(&object.object_ref(&()), &event).await;
-        }
-        self.put_status(object, status).await
-    }
-
-    /// Publishes why the stored backup cannot be deleted.
-    async fn report_removal_failure(&self, object: &EtcdBackup, why: &str) -> Result<(), Failure> {
-        let text = format!("cannot delete the stored backup: {why}; retrying");
-        self.report_once(object, Event::warning("RemoveFailed", text)).await
-    }
-
-    /// Publishes that the stored backup can be deleted only later.
-    async fn report_lock(&self, object: &EtcdBackup, why: &str) -> Result<(), Failure> {
-        let text = format!(
-            "{why}: its deletion is tried again later. To leave it in the store and delete this object now, remove its finalizer {FINALIZER}"
-        );
-        self.report_once(object, Event::normal("RemoveDelayed", text)).await
-    }
-
-    /// Publishes an event and its message in the status, unless the status has it already.
-    async fn report_once(&self, object: &EtcdBackup, event: Event) -> Result<(), Failure> {
-        let mut status = object.status.clone().unwrap_or_default();
-        if status.message.as_ref() == Some(&event.message) {
-            return Ok(());
-        }
-        status.message = Some(event.message.clone());
-        self.put_status(object, status).await?;
-        self.context.runtime.events.emit(&object.object_ref(&()), &event).await;
-        Ok(())
-    }
-
-    /// Updates the status if it has changed.
-    async fn put_status(&self, object: &EtcdBackup, status: EtcdBackupStatus) -> Result<(), Failure> {
-        if object.status.as_ref() == Some(&status) {
-            return Ok(());
-        }
-        let mut written = object.clone();
-        written.status = Some(status);
-        written.metadata.managed_fields = None;
-        // The resource version makes the API server reject a status that is based on an older state.
-        self.api
-            .replace_status(self.name, &PostParams::default(), &written)
-            .await?;
-        Ok(())
-    }
-
-    async fn put_finalizers(&self, object: &EtcdBackup, finalizers: &[String]) -> Result<(), Failure> {
+    async fn put_finalizers(&self, object: &EtcdBackup, finalizers: &[String]) -> Result<(), Error> {
         let patch = json!({ "metadata": {
             "resourceVersion": object.resource_version(),
             "finalizers": finalizers,
@@ -557,86 +311,116 @@ impl<'a> BackupReconciler<'a> {
             .await?;
         Ok(())
     }
+}
 
-    /// Deletes this pod, and no later one of the same name.
-    async fn delete(&self, pod: &Pod) -> Result<(), Failure> {
-        if pod.metadata.deletion_timestamp.is_some() {
-            return Ok(());
-        }
-        let parameters = DeleteParams {
-            preconditions: Some(Preconditions {
-                uid: pod.uid(),
-                resource_version: pod.resource_version(),
-            }),
-            ..DeleteParams::default()
-        };
-        match self.pods.delete(&pod.name_any(), &parameters).await {
-            Ok(_) => Ok(()),
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+impl BackupRuntime for KubernetesBackups<'_> {
+    fn now(&self) -> Timestamp {
+        self.context.runtime.environment.timestamp()
     }
 
-    /// Deletes the object and its finalizer, once its stored backup is deleted or is to be retained.
-    async fn release(&self, object: &EtcdBackup) -> Result<(), Failure> {
-        if object.metadata.deletion_timestamp.is_none() {
-            let parameters = DeleteParams {
-                preconditions: Some(Preconditions {
-                    uid: object.uid(),
-                    resource_version: object.resource_version(),
-                }),
-                ..DeleteParams::default()
-            };
-            match self.api.delete(self.name, &parameters).await {
-                Ok(_) => {}
-                Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => return Ok(()),
-                Err(error) => return Err(error.into()),
-            }
-        }
-        let finalizers = object.finalizers();
-        if finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
-            let left: Vec<String> = finalizers.iter().filter(|f| *f != FINALIZER).cloned().collect();
-            let patch = json!({ "metadata": { "finalizers": left } });
-            match self
-                .api
-                .patch(self.name, &PatchParams::default(), &Patch::Merge(patch))
-                .await
-            {
-                Ok(_) => {}
-                Err(kube::Error::Api(status)) if status.code == 404 => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
+    fn runs(&self, _: &EtcdBackup) -> Vec<Run> {
+        let backups = self.context.backups.of_namespace(self.namespace);
+        let own = backups
+            .iter()
+            .filter(|child| policy_of(child).as_deref() == Some(self.name));
+        own.filter_map(|child| convert::run(child)).collect()
+    }
+
+    async fn create(&self, policy: &EtcdBackup, request: &Request) -> Result<(), Error> {
+        Ok(kubernetes::backups::create(&self.api, &self.context.runtime.events, policy, request, false).await?)
+    }
+
+    async fn prune(&self, _: &EtcdBackup, name: &str) -> Result<(), Error> {
+        let mark = json!({ "metadata": { "annotations": { PRUNE: "true" } } });
+        tolerate(
+            self.api.patch(name, &PatchParams::default(), &Patch::Merge(mark)).await,
+            &[404],
+        )
+    }
+
+    async fn put_status(&self, object: &EtcdBackup, status: EtcdBackupStatus) -> Result<(), Error> {
+        let mut written = object.clone();
+        written.status = Some(status);
+        written.metadata.managed_fields = None;
+        self.api
+            .replace_status(self.name, &PostParams::default(), &written)
+            .await?;
         Ok(())
     }
 
-    async fn emit_result(&self, object: &EtcdBackup, status: &EtcdBackupStatus) {
-        let event = match (status.phase.as_deref(), &status.artifact) {
-            (Some("Completed"), Some(artifact)) => Event {
-                normal: true,
-                reason: "BackupCompleted".to_owned(),
-                message: format!(
-                    "stored as {}, revision {}{}",
-                    artifact.uri,
-                    artifact.revision,
-                    if status.verified.is_some() {
-                        ", read back and verified"
-                    } else {
-                        ""
-                    }
-                ),
-            },
-            (phase, _) => Event {
-                normal: false,
-                reason: if phase == Some("Failed") {
-                    "BackupFailed"
-                } else {
-                    "BackupRetried"
-                }
-                .to_owned(),
-                message: status.message.clone().unwrap_or_default(),
+    async fn protect(&self, object: &EtcdBackup) -> Result<(), Error> {
+        self.put_finalizers(object, &[object.finalizers(), &[FINALIZER.to_owned()]].concat())
+            .await
+    }
+
+    async fn release(&self, object: &EtcdBackup) -> Result<(), Error> {
+        // An object with the finalizer stays, and is released once more.
+        if object.metadata.deletion_timestamp.is_none() {
+            return tolerate(self.api.delete(self.name, &pinned(object)).await, &[404, 409]);
+        }
+        let left: Vec<String> = object
+            .finalizers()
+            .iter()
+            .filter(|name| *name != FINALIZER)
+            .cloned()
+            .collect();
+        match left.len() < object.finalizers().len() {
+            true => self.put_finalizers(object, &left).await,
+            false => Ok(()),
+        }
+    }
+
+    async fn emit(&self, object: &EtcdBackup, event: &Event) {
+        self.context.runtime.events.emit(&object.object_ref(&()), event).await;
+    }
+
+    fn count(&self, result: &'static str) {
+        self.context.metrics.backup(result);
+    }
+
+    async fn job(&self, object: &EtcdBackup) -> Result<Option<Job>, Error> {
+        for purpose in [Purpose::Take, Purpose::Remove] {
+            if let Some(pod) = self.pod(object, purpose).await? {
+                return Ok(Some(job::job(&pod, purpose)));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn obstacle(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Obstacle>, Error> {
+        if object.spec.destination.directory.is_some() {
+            let why = "spec.destination.directory: is for `quorate local`; write s3, gcs, azure or pvc";
+            return Ok(Some(Obstacle::Invalid(why.to_owned())));
+        }
+        if purpose == Purpose::Remove && is_namespace_terminating(&self.context.client, self.namespace).await? {
+            return Ok(Some(Obstacle::Terminating));
+        }
+        let missing = self.missing_secret(object).await?.map(Obstacle::SecretMissing);
+        Ok(missing.or_else(|| self.origin(object).err().filter(|_| purpose == Purpose::Take)))
+    }
+
+    async fn start_job(&self, object: &EtcdBackup, attempt: &Attempt) -> Result<(), Error> {
+        let origin = match attempt.purpose {
+            Purpose::Take => self
+                .origin(object)
+                .map_err(|_| Error::refused("the cluster has changed"))?,
+            Purpose::Remove => Origin {
+                pull_secrets: self.pull_secrets(object),
+                ..Origin::default()
             },
         };
-        self.context.runtime.events.emit(&object.object_ref(&()), &event).await;
+        let pod = pod::render(object, attempt, &origin, &self.context.runtime.settings.operator_image);
+        account::ensure(&Api::namespaced(self.context.client.clone(), self.namespace), &pod).await?;
+        tolerate(self.pods.create(&PostParams::default(), &pod).await, &[409])
+    }
+
+    async fn delete_job(&self, object: &EtcdBackup, job: &Job) -> Result<(), Error> {
+        let purpose = job.attempt.purpose;
+        match self.pod(object, purpose).await? {
+            Some(pod) if job::job(&pod, purpose) == *job => {
+                tolerate(self.pods.delete(&pod.name_any(), &pinned(&pod)).await, &[404, 409])
+            }
+            _ => Ok(()),
+        }
     }
 }

@@ -319,7 +319,7 @@ impl Objects {
                 run.phase == Phase::Failed && newer
             });
             if !superseded {
-                let phase = status.phase.clone().unwrap_or_else(|| "Pending".to_owned());
+                let phase = status.phase.unwrap_or_default().to_string();
                 phases
                     .samples
                     .push(([namespace.clone(), name.clone(), ("phase", phase)], 1.0));

@@ -3,6 +3,7 @@
 //! Invariant: all printed status comes from files that users can read, status.yaml and events.log.
 
 use crate::api::EtcdBackup;
+use crate::api::etcd_backup::BackupPhase;
 use crate::api::status::EtcdClusterStatus;
 use crate::etcd_client::{Access, Connections};
 use crate::object_store::{self, ObjectStore};
@@ -246,16 +247,18 @@ impl Stage {
             let objects: Vec<EtcdBackup> = backups::objects(&self.layout())?;
             let status = objects.into_iter().find_map(|object| object.status);
             if let Some(status) = status {
-                match (status.phase.as_deref(), status.artifact, status.verified) {
-                    (Some("Completed"), Some(artifact), Some(verified)) => {
+                match (status.phase, status.artifact, status.verified) {
+                    (Some(BackupPhase::Completed), Some(artifact), Some(verified)) => {
                         return Ok(Backup {
                             uri: artifact.uri,
                             revision: artifact.revision,
                             hash: verified.hash,
                         });
                     }
-                    (Some("Completed"), ..) => bail!("the backup was not verified"),
-                    (Some("Failed"), ..) => bail!("the backup failed: {}", status.message.unwrap_or_default()),
+                    (Some(BackupPhase::Completed), ..) => bail!("the backup was not verified"),
+                    (Some(BackupPhase::Failed), ..) => {
+                        bail!("the backup failed: {}", status.message.unwrap_or_default())
+                    }
                     _ => {}
                 }
             }

@@ -84,17 +84,32 @@ impl Phase {
     }
 }
 
+/// Asks for a one-shot `EtcdBackup`. Fulfilled if the name exists.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Action {
-    /// Creates a one-shot `EtcdBackup`. Done if the name exists.
-    Create {
-        policy: String,
-        name: String,
-        /// The tick.
-        scheduled: Timestamp,
-    },
-    /// Deletes a backup that retention no longer keeps.
-    Prune { name: String },
+pub struct Request {
+    pub policy: String,
+    pub name: String,
+    /// The tick.
+    pub scheduled: Timestamp,
+}
+
+impl Request {
+    fn new(policy: &Policy, scheduled: Timestamp) -> Request {
+        Request {
+            policy: policy.name.clone(),
+            name: child_name(&policy.name, scheduled),
+            scheduled,
+        }
+    }
+}
+
+/// What is due for a policy.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Due {
+    pub state: ScheduleState,
+    pub create: Option<Request>,
+    /// Names of the backups that retention no longer keeps, oldest first.
+    pub prune: Vec<String>,
 }
 
 /// Whether a policy starts a backup now, or why not.
@@ -112,32 +127,18 @@ pub enum ScheduleState {
     Missed(Timestamp),
 }
 
-/// Everything due for the policies of a cluster, and the final backup for `SnapshotThenDelete`.
-pub fn due(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Vec<Action> {
-    if let Some(since) = spec.deleting {
-        return last_backup(spec, state, since, now).into_iter().collect();
-    }
-    if !spec.plans_backups {
-        return Vec::new();
-    }
-    spec.backups
-        .iter()
-        .flat_map(|policy| plan(policy, &state.backups, now))
-        .collect()
-}
-
 /// The final backup before a deletion, taken by the first policy that verifies its backups. The data is deleted
 /// afterwards, so an unverified backup is not enough.
-fn last_backup(spec: &ClusterSpec, state: &ClusterState, since: Timestamp, now: Timestamp) -> Option<Action> {
+pub(super) fn last_backup(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Option<Request> {
     if spec.deletion_policy != DeletionPolicy::SnapshotThenDelete {
         return None;
     }
     let policy = spec.backups.iter().find(|policy| policy.verifies)?;
-    one_since(policy, state, since, now)
+    one_since(policy, state, spec.deleting?, now)
 }
 
 /// A backup that is newer than `since`, unless there is one or one is in progress. Retried a minute after a failure.
-pub(super) fn one_since(policy: &Policy, state: &ClusterState, since: Timestamp, now: Timestamp) -> Option<Action> {
+pub(super) fn one_since(policy: &Policy, state: &ClusterState, since: Timestamp, now: Timestamp) -> Option<Request> {
     let newest = state
         .backups
         .iter()
@@ -157,28 +158,21 @@ pub(super) fn one_since(policy: &Policy, state: &ClusterState, since: Timestamp,
         }
         Some(_) => return None,
     };
-    Some(Action::Create {
-        policy: policy.name.clone(),
-        name: child_name(&policy.name, scheduled),
-        scheduled,
-    })
+    Some(Request::new(policy, scheduled))
 }
 
 /// What is due for one policy, given all backups of the cluster.
-pub fn plan(policy: &Policy, runs: &[Run], now: Timestamp) -> Vec<Action> {
-    let mut actions = Vec::new();
-    if let ScheduleState::Due(tick) = schedule_state(policy, runs, now) {
-        actions.push(Action::Create {
-            policy: policy.name.clone(),
-            name: child_name(&policy.name, tick),
-            scheduled: tick,
-        });
-    }
-    actions.extend(prune(policy, runs, now).into_iter().map(|name| Action::Prune { name }));
-    actions
+pub fn plan(policy: &Policy, runs: &[Run], now: Timestamp) -> Due {
+    let state = schedule_state(policy, runs, now);
+    let create = match state {
+        ScheduleState::Due(tick) => Some(Request::new(policy, tick)),
+        _ => None,
+    };
+    let prune = prune(policy, runs, now);
+    Due { state, create, prune }
 }
 
-pub fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleState {
+fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleState {
     if policy.suspended {
         return ScheduleState::Suspended;
     }
@@ -318,16 +312,6 @@ mod tests {
         }
     }
 
-    fn pruned(actions: &[Action]) -> Vec<&str> {
-        actions
-            .iter()
-            .filter_map(|action| match action {
-                Action::Prune { name } => Some(name.as_str()),
-                Action::Create { .. } => None,
-            })
-            .collect()
-    }
-
     #[test]
     fn names_contain_the_utc_minute() {
         assert_eq!(child_name("nightly", at(0)), "nightly-197001010000");
@@ -349,7 +333,7 @@ mod tests {
     fn never_repeats_a_tick_after_a_failure() {
         let policy = policy(&[HOUR]);
         let runs = [run(HOUR, Phase::Failed, false)];
-        assert_eq!(plan(&policy, &runs, at(HOUR + 5)), vec![]);
+        assert_eq!(plan(&policy, &runs, at(HOUR + 5)).create, None);
     }
 
     #[test]
@@ -388,7 +372,7 @@ mod tests {
             run(5 * HOUR, Phase::Completed, false),
             run(6 * HOUR, Phase::Failed, false),
         ];
-        assert_eq!(pruned(&plan(&policy, &runs, at(7 * HOUR))), ["nightly-197001010200"]);
+        assert_eq!(plan(&policy, &runs, at(7 * HOUR)).prune, ["nightly-197001010200"]);
     }
 
     #[test]
@@ -402,7 +386,7 @@ mod tests {
         let runs: Vec<Run> = (1..=4).map(|n| run(n * HOUR, Phase::Completed, true)).collect();
         let late = at(100 * HOUR);
         assert_eq!(
-            pruned(&plan(&policy, &runs, late)),
+            plan(&policy, &runs, late).prune,
             ["nightly-197001010100", "nightly-197001010200"]
         );
     }
@@ -413,30 +397,33 @@ mod tests {
         spec.backups = vec![policy(&[HOUR])];
         spec.deleting = Some(at(2 * HOUR));
         let mut state = ClusterState::default();
-        assert_eq!(due(&spec, &state, at(2 * HOUR)), [], "Retain takes none");
+        assert_eq!(last_backup(&spec, &state, at(2 * HOUR)), None, "Retain takes none");
         spec.deletion_policy = DeletionPolicy::SnapshotThenDelete;
-        let create = |scheduled| Action::Create {
+        let create = |scheduled| Request {
             policy: "nightly".into(),
             name: child_name("nightly", at(scheduled)),
             scheduled: at(scheduled),
         };
-        assert_eq!(due(&spec, &state, at(2 * HOUR)), [create(2 * HOUR)]);
+        assert_eq!(last_backup(&spec, &state, at(2 * HOUR)), Some(create(2 * HOUR)));
         // A backup from earlier in the same minute has the name.
         state.backups = vec![Run {
             scheduled: at(2 * HOUR - 1),
             ..run(2 * HOUR, Phase::Completed, true)
         }];
-        assert_eq!(due(&spec, &state, at(2 * HOUR)), [create(2 * HOUR + MINUTE)]);
+        assert_eq!(
+            last_backup(&spec, &state, at(2 * HOUR)),
+            Some(create(2 * HOUR + MINUTE))
+        );
         // An unverified backup does not allow the deletion of data.
         spec.backups[0].verifies = false;
-        assert_eq!(due(&spec, &state, at(2 * HOUR)), []);
+        assert_eq!(last_backup(&spec, &state, at(2 * HOUR)), None);
         spec.backups[0].verifies = true;
         state.backups = vec![run(2 * HOUR, Phase::Running, false)];
-        assert_eq!(due(&spec, &state, at(2 * HOUR + 9)), []);
+        assert_eq!(last_backup(&spec, &state, at(2 * HOUR + 9)), None);
         state.backups = vec![run(2 * HOUR, Phase::Failed, false)];
-        assert_eq!(due(&spec, &state, at(2 * HOUR + 9)), []);
+        assert_eq!(last_backup(&spec, &state, at(2 * HOUR + 9)), None);
         let retry = 2 * HOUR + MINUTE;
-        assert_eq!(due(&spec, &state, at(retry)), [create(retry)]);
+        assert_eq!(last_backup(&spec, &state, at(retry)), Some(create(retry)));
     }
 
     #[test]

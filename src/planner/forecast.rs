@@ -3,9 +3,10 @@
 //! The planner itself decides: the expected effect of its step is applied to the observed state, and the result is
 //! planned again. Members that do not respond now are not expected to recover by themselves.
 
+use super::spec::Mode;
 use std::time::Duration;
 
-use super::backup::{Action, Phase, Run};
+use super::backup::{Phase, Request, Run};
 use super::migration::MigrationStatus;
 use super::reason::Reason;
 use super::spec::{ClusterSpec, Goal, MinorVersion, Program};
@@ -83,7 +84,9 @@ pub fn forecast(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> For
 /// The spec of an adoption whose members have joined, with the next goal.
 fn replacing(spec: &ClusterSpec) -> Option<ClusterSpec> {
     let mut spec = spec.clone();
-    let migration = spec.migration.as_mut()?;
+    let Mode::Migrating(migration) = &mut spec.mode else {
+        return None;
+    };
     let is_next = migration.from.is_some() && migration.goal == Goal::Join;
     migration.goal = Goal::Replace;
     is_next.then_some(spec)
@@ -283,7 +286,7 @@ impl Expected<'_> {
     /// Backups that are due complete at once.
     fn take_backups(&mut self, tasks: &[BackgroundTask]) {
         for task in tasks {
-            let BackgroundTask::Backup(Action::Create {
+            let BackgroundTask::Backup(Request {
                 policy,
                 name,
                 scheduled,

@@ -60,7 +60,7 @@ fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
         });
     }
     let first = alarms.first()?;
-    let reason = if view.spec.external.is_some() {
+    let reason = if view.spec.is_external() {
         Reason::RepairElsewhere {
             member: view.name_of(first.member),
             detail: "alarm CORRUPT: its data differs from that of the others".into(),
@@ -141,7 +141,7 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let reason = Reason::NoSpaceStillFull {
         member: fullest.name.clone(),
         percent: used,
-        external: view.spec.external.is_some(),
+        external: view.spec.is_external(),
     };
     Some(Next::Wait {
         reason,
@@ -181,7 +181,9 @@ fn compact_regularly(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return None;
     };
     // Members that the operator runs compact by themselves.
-    view.spec.external.as_ref()?;
+    if !view.spec.is_external() {
+        return None;
+    }
     let latest = reports(view)
         .map(|(_, a)| a.revision)
         .max()

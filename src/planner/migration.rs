@@ -9,6 +9,7 @@
 //!   ones keep a quorum.
 //! - While both sides are members, no recovery is started: the other side may still run.
 
+use super::spec::Mode;
 use std::time::Duration;
 
 use super::journal::Journal;
@@ -50,14 +51,10 @@ pub struct MigrationStatus {
 
 /// The migration, until it is finished.
 pub(super) fn active<'a>(view: &'a ClusterView<'_>) -> Option<&'a Migration> {
-    let migration = view.spec.migration.as_ref()?;
+    let Mode::Migrating(migration) = &view.spec.mode else {
+        return None;
+    };
     view.spec.has_external_members(&view.state.journal).then_some(migration)
-}
-
-/// Whether the cluster is taken over, not given away.
-fn adopts(view: &ClusterView<'_>) -> bool {
-    let migration = view.spec.migration.as_ref();
-    migration.is_some_and(|migration| migration.from.is_some())
 }
 
 /// A deleted cluster leaves before its processes are stopped.
@@ -77,7 +74,7 @@ fn sides<'a>(view: &'a ClusterView<'_>) -> (Vec<&'a ListedMember>, Vec<&'a Liste
 pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     let goal = goal(view)?;
     let (own, external) = sides(view);
-    let adopts = adopts(view);
+    let adopts = view.spec.adopts();
     if adopts && view.quorate && external.is_empty() && !own.is_empty() {
         journal.adopted = true;
         return None;
@@ -285,7 +282,7 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<Migrat
     let (own, external) = sides(view);
     let has_members = view.state.members.iter().any(|m| m.external_url.is_none());
     let replicas = view.spec.replicas as usize;
-    let adopts = adopts(view);
+    let adopts = view.spec.adopts();
     let leave = match adopts {
         true => "to undo the adoption, set bootstrap.adopt.goal to Leave",
         false => "kubectl quorate handover shows the next step",

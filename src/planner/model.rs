@@ -366,15 +366,12 @@ impl World {
         }
     }
 
-    fn apply_backup(&mut self, action: &backup::Action) {
-        let backup::Action::Create {
+    fn apply_backup(&mut self, request: &backup::Request) {
+        let backup::Request {
             policy,
             name,
             scheduled,
-        } = action
-        else {
-            return;
-        };
+        } = request;
         let phase = match self.no_backups {
             true => backup::Phase::Failed,
             false => backup::Phase::Completed,

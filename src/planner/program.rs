@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use super::backup::{self, Action, Policy};
+use super::backup::{self, Policy, Request};
 use super::journal::{Downgrade, Journal};
 use super::reason::Reason;
 use super::spec::{ClusterSpec, Engine, MinorVersion, Program};
@@ -220,7 +220,7 @@ impl Selection {
     }
 
     /// The backup to take before a downgrade.
-    pub fn backup(&self, view: &ClusterView<'_>, journal: &Journal) -> Option<Action> {
+    pub fn backup(&self, view: &ClusterView<'_>, journal: &Journal) -> Option<Request> {
         if self.downgrade().is_none() || view.spec.paused || view.spec.deleting.is_some() {
             return None;
         }

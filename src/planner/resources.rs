@@ -66,7 +66,7 @@ impl Ensure {
 /// The resources of a cluster. None if it is external, and while it is being deleted, unless its members are needed for a
 /// final backup.
 pub fn ensure(spec: &ClusterSpec, state: &ClusterState, journal: &Journal) -> Vec<Ensure> {
-    if spec.external.is_some() {
+    if spec.is_external() {
         return Vec::new();
     }
     if spec.deleting.is_some() && spec.deletion_policy != DeletionPolicy::SnapshotThenDelete {

@@ -63,12 +63,19 @@ pub struct ClusterSpec {
     pub progress_deadline: Duration,
     /// `EtcdBackup` policies of this cluster.
     pub backups: Vec<Policy>,
-    /// Whether the plans of this cluster include scheduled backups. False if every policy has a reconciler of its own.
-    pub plans_backups: bool,
-    /// Somebody else runs the members.
-    pub external: Option<External>,
+
+    pub mode: Mode,
+}
+
+/// Who runs the members.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Mode {
+    /// The operator.
+    Managed,
+    /// Somebody else.
+    External(External),
     /// Members of the operator and external ones form one cluster until one side has left.
-    pub migration: Option<Migration>,
+    Migrating(Migration),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -287,7 +294,7 @@ pub struct ExternalAddress {
 pub enum Bootstrap {
     New,
     Restore(RestoreSource),
-    /// The members join a running cluster, see [`ClusterSpec::migration`].
+    /// The members join a running cluster, see [`Mode::Migrating`].
     Adopt,
 }
 
@@ -413,17 +420,27 @@ impl ClusterSpec {
         }
     }
 
+    pub fn is_external(&self) -> bool {
+        matches!(self.mode, Mode::External(_))
+    }
+
+    /// Whether the operator takes over a cluster that somebody else has created.
+    pub fn adopts(&self) -> bool {
+        matches!(self.mode, Mode::Migrating(Migration { from: Some(_), .. }))
+    }
+
     /// Whether external members belong to the cluster.
     pub fn has_external_members(&self, journal: &Journal) -> bool {
-        let migrates = |migration: &Migration| migration.from.is_none() || !journal.adopted;
-        self.external.is_some() || self.migration.as_ref().is_some_and(migrates)
+        self.mode != Mode::Managed && !(self.adopts() && journal.adopted)
     }
 
     /// How to reach them; `None`: like the operator's own members.
     pub fn external_source(&self) -> Option<&External> {
-        self.external
-            .as_ref()
-            .or_else(|| self.migration.as_ref()?.from.as_ref())
+        match &self.mode {
+            Mode::Managed => None,
+            Mode::External(external) => Some(external),
+            Mode::Migrating(migration) => migration.from.as_ref(),
+        }
     }
 
     /// The members run this project's server, or an etcd of at least this version.
@@ -527,9 +544,8 @@ impl ClusterSpec {
             move_leader: None,
             progress_deadline: Duration::from_secs(600),
             backups: Vec::new(),
-            plans_backups: true,
-            external: None,
-            migration: None,
+
+            mode: Mode::Managed,
         }
     }
 }

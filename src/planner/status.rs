@@ -250,9 +250,9 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
             role: if listed.learner { "Learner" } else { "Voter" }.into(),
             leader: Some(listed.id) == view.leader,
             health: HealthStatus::Unknown,
-            message: match view.spec.external {
-                Some(_) => "no response".into(),
-                None => "no volume".into(),
+            message: match view.spec.is_external() {
+                true => "no response".into(),
+                false => "no volume".into(),
             },
             health_since: view.now,
             observed_at: view.now,

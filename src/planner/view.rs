@@ -28,7 +28,7 @@ impl<'a> ClusterView<'a> {
     pub fn new(spec: &'a ClusterSpec, state: &'a ClusterState, now: Timestamp) -> ClusterView<'a> {
         let latched = state.journal.cluster_id;
         // The owner of an external cluster may restore it from a backup, which gives it a new id.
-        let may_change = state.journal.recovery.is_some() || spec.external.is_some();
+        let may_change = state.journal.recovery.is_some() || spec.is_external();
         let confirmed = reports(state)
             .filter(|a| a.linearizable && (may_change || latched.is_none_or(|id| id == a.cluster_id)))
             .max_by_key(|a| (a.term, a.index));
@@ -82,9 +82,9 @@ impl<'a> ClusterView<'a> {
 
     /// The number of voters that should exist. An external cluster has as many as its owner runs.
     pub fn wanted_voters(&self) -> usize {
-        match self.spec.external {
-            Some(_) => self.voters().count().max(1),
-            None => migration::desired_voters(self).unwrap_or(self.spec.replicas as usize),
+        match self.spec.is_external() {
+            true => self.voters().count().max(1),
+            false => migration::desired_voters(self).unwrap_or(self.spec.replicas as usize),
         }
     }
 

@@ -1,80 +1,369 @@
-//! The runtime of an external cluster. Another runtime keeps its object, its journal and its backups; the members
-//! are reached through etcd's API only.
+//! Observes external members.
 //!
-//! Invariant: it has no operations on processes and volumes. The defaults of [`Runtime`] refuse them.
+//! Invariants:
+//! 1. A member is called only at a URL where it has identified itself. Behind an address that several members share, such as that of
+//!    a load balancer, each call may reach another one.
+//! 2. Names are unique. etcd's are not: the default name of every member is `default`.
 
-pub mod members;
-
-use super::runtime::{Error, Event, FoundBackup, MemberVolume, Runtime};
-use crate::etcd_client::Connections;
-use crate::planner::backup::Action;
-use crate::planner::{ClusterId, ClusterSpec, ClusterState, Ensure, Journal, Plan, Timestamp};
-use std::collections::BTreeMap;
+use crate::certificates::expiry;
+use crate::etcd_client::{Access, Connections, Listed, Status, handshake};
+use crate::planner::state::{Certificate, Data, Health, HealthStatus, Member, Origin, Process};
+use crate::planner::{ClusterId, MemberId, Timestamp};
+use crate::reconciler::etcd;
+use crate::reconciler::runtime::MemberVolume;
+use crate::reconciler::volume::{OriginRecord, VolumeState};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
-pub struct ExternalRuntime<'a, R>(pub &'a mut R);
+/// Where to find the members.
+#[derive(Debug)]
+pub struct Source<'a> {
+    /// Client URLs that the user wrote.
+    pub endpoints: &'a [String],
+    /// Those where members were found before this operator started. They are used if nobody responds at the others.
+    pub known_endpoints: Vec<String>,
+    pub credentials: Credentials,
+    /// When the cluster object was created.
+    pub created: Timestamp,
+    /// Whether members may be called at a URL that they advertise.
+    pub permits: fn(&str) -> bool,
+    /// Members of the operator in the same cluster.
+    pub own: &'a [Member],
+    /// Their client URLs.
+    pub own_endpoints: Vec<String>,
+    /// A peer certificate of the operator's members, to check whether the others accept it, or why there is none.
+    pub peer: Option<Result<Access, String>>,
+}
 
-impl<R: Runtime> Runtime for ExternalRuntime<'_, R> {
-    fn now(&self) -> Timestamp {
-        self.0.now()
-    }
+/// How the external members know the operator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Credentials {
+    /// By the certificate that the operator's members accept.
+    Own,
+    /// By another one; `None` is plaintext.
+    Other(Option<Access>),
+}
 
-    fn wanted(&self) -> Arc<ClusterSpec> {
-        self.0.wanted()
-    }
-
-    async fn observe(&mut self) -> Result<ClusterState, Error> {
-        let mut observed = self.0.observe().await?;
-        observed.members.retain(|member| member.external_url.is_some());
-        Ok(ClusterState {
-            retired: Vec::new(),
-            fresh_names: Vec::new(),
-            predecessor: Default::default(),
-            ..observed
+impl Source<'_> {
+    fn is_own(&self, listed: MemberId, peer_urls: &[String]) -> bool {
+        self.own.iter().any(|m| match m.id() {
+            Some(id) => id == listed,
+            None => peer_urls.contains(&m.peer_url),
         })
     }
 
-    async fn ensure(&mut self, _: &Ensure) -> Result<(), Error> {
-        Err(Error::refused("an external cluster needs nothing"))
+    fn trust(&self, connections: &Connections, url: &str) {
+        if let Credentials::Other(access) = &self.credentials {
+            connections.trust_at(url, access.clone());
+        }
+    }
+}
+
+/// The members as they were last observed.
+#[derive(Debug, Default)]
+pub struct ExternalMembers {
+    known: Vec<Known>,
+    health: BTreeMap<String, Health>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Known {
+    /// Unique.
+    name: String,
+    cluster: ClusterId,
+    listed: Listed,
+    /// Where it identified itself.
+    url: Option<String>,
+}
+
+/// What the member at a URL returned, or its error.
+type Answers = BTreeMap<String, Result<(Status, Vec<Listed>), String>>;
+
+impl ExternalMembers {
+    /// Continues from the health that the previous operator published.
+    pub fn continue_from(&mut self, published: Vec<(String, Health)>) {
+        if self.health.is_empty() {
+            self.health.extend(published);
+        }
     }
 
-    async fn persist(&mut self, journal: &Journal) -> Result<(), Error> {
-        self.0.persist(journal).await
+    /// Queries all members. If none was ever found, the result has an entry with the error for each endpoint.
+    pub async fn observe(&mut self, connections: &Arc<Connections>, source: &Source<'_>, at: Timestamp) -> Vec<Member> {
+        for url in source
+            .endpoints
+            .iter()
+            .chain(&source.known_endpoints)
+            .chain(self.urls())
+        {
+            source.trust(connections, url);
+        }
+        let mut members = self.query(connections, source, at).await;
+        if !self.is_current(&members, source) {
+            let before = self.known.clone();
+            let answers = self.discover(connections, source).await;
+            let is_unknown = self.known.is_empty() && newest_list(&answers).is_none();
+            if is_unknown {
+                let unidentified =
+                    |(url, answer): (String, Result<_, String>)| unidentified(&url, answer.err(), source, at);
+                members = answers.into_iter().map(unidentified).collect();
+            } else if self.known != before {
+                members = self.query(connections, source, at).await;
+            }
+        }
+        for member in &mut members {
+            if let Some(before) = self.health.get(&member.name) {
+                member.health.continue_from(before);
+            }
+        }
+        self.health = members.iter().map(|m| (m.name.clone(), m.health.clone())).collect();
+        members
     }
 
-    async fn publish(&mut self, plan: &Plan) -> Result<(), Error> {
-        self.0.publish(plan).await
+    /// Client URLs by member.
+    pub fn endpoints(&self) -> impl Iterator<Item = (String, String)> {
+        let known = self.known.iter();
+        known.filter_map(|known| Some((known.name.clone(), known.url.clone()?)))
     }
 
-    async fn emit(&mut self, event: &Event) {
-        self.0.emit(event).await;
+    /// Stands for the volume of a member, so that steps can check its identity.
+    pub fn volume(&self, member: &str) -> Option<MemberVolume> {
+        let known = self.known.iter().find(|known| known.name == member)?;
+        let mut state = VolumeState::new(OriginRecord::Joiner);
+        state.identify(MemberId(known.listed.id), known.cluster);
+        Some(MemberVolume {
+            uid: String::new(),
+            state,
+        })
     }
 
-    fn connections(&self) -> Arc<Connections> {
-        self.0.connections()
+    fn urls(&self) -> impl Iterator<Item = &String> {
+        self.known.iter().filter_map(|known| known.url.as_ref())
     }
 
-    fn endpoints(&self) -> &BTreeMap<String, String> {
-        self.0.endpoints()
+    async fn query(&self, connections: &Arc<Connections>, source: &Source<'_>, at: Timestamp) -> Vec<Member> {
+        let queries = self.known.iter().map(|known| {
+            let member = template(&known.name, known.url.as_deref().unwrap_or_default(), source, at);
+            let member = Member {
+                peer_url: known.listed.peer_urls.first().cloned().unwrap_or_default(),
+                volume: crate::planner::state::Volume {
+                    member_id: Some(MemberId(known.listed.id)),
+                    cluster_id: Some(known.cluster),
+                    ..member.volume
+                },
+                ..member
+            };
+            (member, known.url.clone())
+        });
+        let mut members = etcd::observe_all(connections, queries.collect(), at).await;
+        for member in &mut members {
+            member.peer_problem = match &source.peer {
+                None => None,
+                Some(Ok(peer)) => peer_problem(connections, &member.peer_url, peer, at).await,
+                Some(Err(problem)) => Some(problem.clone()),
+            };
+        }
+        for member in &mut members {
+            let answered = member.report.as_ref().map(|report| report.member_id);
+            if answered.is_some() && answered != member.volume.member_id {
+                member.report = None;
+                member.health = Health {
+                    status: HealthStatus::Unknown,
+                    ..Health::unhealthy("another member responds at its client URL".to_owned(), at)
+                };
+            }
+            if member.report.is_some() {
+                member.data = Data::Present;
+                member.process = Process::Running { since: source.created };
+                member.in_service = member.healthy();
+            }
+        }
+        members
     }
 
-    async fn check_record(&mut self) -> Result<(), Error> {
-        self.0.check_record().await
+    /// Whether every member is healthy, and the list of members is still the same.
+    fn is_current(&self, members: &[Member], source: &Source<'_>) -> bool {
+        let known: Vec<(MemberId, &str)> = sorted(self.known.iter().map(|m| (MemberId(m.listed.id), &*m.listed.name)));
+        let newest = members
+            .iter()
+            .chain(source.own)
+            .filter_map(|member| member.report.as_ref())
+            .filter(|report| !report.members.is_empty())
+            .max_by_key(|report| (report.term, report.applied));
+        let listed = newest.map(|report| {
+            let external = report.members.iter();
+            let external = external.filter(|listed| !source.is_own(listed.id, &listed.peer_urls));
+            sorted(external.map(|m| (m.id, &*m.name)))
+        });
+        members.iter().all(Member::healthy) && listed == Some(known)
     }
 
-    async fn apply_backup(&mut self, action: &Action) -> Result<(), Error> {
-        self.0.apply_backup(action).await
+    /// Finds all members, and a URL for each. Keeps those that were known if none responds.
+    async fn discover(&mut self, connections: &Arc<Connections>, source: &Source<'_>) -> Answers {
+        let urls = source.endpoints.iter().chain(self.urls()).chain(&source.own_endpoints);
+        let mut answers = ask_all(connections, urls.cloned().collect()).await;
+        if newest_list(&answers).is_none() {
+            let urls = source.known_endpoints.iter().filter(|url| (source.permits)(url));
+            answers.extend(ask_all(connections, urls.cloned().collect()).await);
+        }
+        let Some((cluster, mut list)) = newest_list(&answers) else {
+            answers.retain(|url, _| source.endpoints.contains(url));
+            return answers;
+        };
+        list.retain(|listed| !source.is_own(MemberId(listed.id), &listed.peer_urls));
+        let advertised = list.iter().flat_map(|listed| &listed.client_urls);
+        let more = advertised.filter(|url| !answers.contains_key(*url) && (source.permits)(url));
+        let more: BTreeSet<String> = more.cloned().collect();
+        for url in &more {
+            source.trust(connections, url);
+        }
+        answers.extend(ask_all(connections, more).await);
+        let answers_as =
+            |url: &String, id: u64| matches!(answers.get(url), Some(Ok((status, _))) if status.member_id == id);
+        let names: Vec<String> = unique_names(&list, source.own);
+        self.known = names
+            .into_iter()
+            .zip(list)
+            .map(|(name, listed)| {
+                // Its own URL is better than one that may be shared.
+                let own = listed.client_urls.iter().find(|url| answers_as(url, listed.id));
+                let url = own.or_else(|| answers.keys().find(|url| answers_as(url, listed.id)));
+                let before = self.known.iter().find(|known| known.listed.id == listed.id);
+                let url = url.cloned().or_else(|| before?.url.clone());
+                Known {
+                    name,
+                    cluster,
+                    url: url.or_else(|| listed.client_urls.iter().find(|url| (source.permits)(url)).cloned()),
+                    listed,
+                }
+            })
+            .collect();
+        answers
+    }
+}
+
+/// Why the member at a peer URL refuses a peer certificate, or presents an unknown one.
+async fn peer_problem(connections: &Connections, url: &str, peer: &Access, at: Timestamp) -> Option<String> {
+    let uri: http::Uri = url.parse().ok()?;
+    let (host, port) = (uri.host()?.trim_matches(['[', ']']), uri.port_u16()?);
+    let now = UNIX_EPOCH + Duration::from_millis(at.0);
+    let dialer = connections.dialer();
+    let shaken = handshake::handshake(
+        dialer,
+        now,
+        host,
+        i32::from(port),
+        host,
+        &peer.authorities,
+        &peer.identity,
+    );
+    shaken.await.err()
+}
+
+fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut items: Vec<T> = items.collect();
+    items.sort();
+    items
+}
+
+async fn ask_all(connections: &Arc<Connections>, urls: BTreeSet<String>) -> Answers {
+    let mut queries = tokio::task::JoinSet::new();
+    for url in urls {
+        let connections = Arc::clone(connections);
+        queries.spawn(async move {
+            let answer = async {
+                let member = connections.member(&url).await?;
+                Ok::<_, crate::etcd_client::Error>((member.status().await?, member.members().await?))
+            };
+            let answer = answer.await.map_err(|error| {
+                // Dial again next time instead of waiting out the back-off of a failed connection.
+                connections.forget(&url);
+                error.to_string()
+            });
+            (url, answer)
+        });
+    }
+    queries.join_all().await.into_iter().collect()
+}
+
+/// The member list of the member that has applied most, and the id of its cluster.
+fn newest_list(answers: &Answers) -> Option<(ClusterId, Vec<Listed>)> {
+    let (status, list) = answers
+        .values()
+        .flatten()
+        .filter(|(status, list)| list.iter().any(|listed| listed.id == status.member_id))
+        .max_by_key(|(status, _)| (status.leader != 0, status.term, status.applied_index))?;
+    Some((ClusterId(status.cluster_id), list.clone()))
+}
+
+/// etcd's names where they are unique; otherwise with the member's id.
+fn unique_names(list: &[Listed], own: &[Member]) -> Vec<String> {
+    let is_unique = |name: &str| {
+        let count = list.iter().filter(|other| other.name == name).count();
+        !name.is_empty() && count == 1 && own.iter().all(|m| m.name != name)
+    };
+    let name = |listed: &Listed| match (listed.name.as_str(), MemberId(listed.id)) {
+        (name, _) if is_unique(name) => name.to_owned(),
+        ("", id) => id.to_string(),
+        (name, id) => format!("{name}-{id}"),
+    };
+    list.iter().map(name).collect()
+}
+
+fn template(name: &str, url: &str, source: &Source<'_>, at: Timestamp) -> Member {
+    let mut member = Member::new(name, "", "", Origin::Joiner, source.created);
+    member.external_url = Some(url.to_owned());
+    member.data = Data::Unknown;
+    member.process = Process::Unknown { since: at };
+    member.health = Health {
+        status: HealthStatus::Unknown,
+        ..Health::unhealthy("it responds at none of its client URLs".to_owned(), at)
+    };
+    // Only the client certificate is known, and without it nothing can be done.
+    let identity = match &source.credentials {
+        Credentials::Other(Some(access)) => Some(&access.identity),
+        Credentials::Other(None) | Credentials::Own => None,
+    };
+    member.certificate = identity.and_then(|identity| {
+        Some(Certificate {
+            not_after: expiry(&identity.certificate, "client certificate").ok()?.into(),
+            bundle: String::new(),
+        })
+    });
+    member
+}
+
+/// An endpoint that has not told which member it is.
+fn unidentified(url: &str, error: Option<String>, source: &Source<'_>, at: Timestamp) -> Member {
+    let mut member = template(url, url, source, at);
+    if let Some(error) = error {
+        member.health.message = error;
+    }
+    member
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn listed(id: u64, name: &str) -> Listed {
+        Listed {
+            id,
+            name: name.into(),
+            peer_urls: Vec::new(),
+            client_urls: Vec::new(),
+            is_learner: false,
+        }
     }
 
-    async fn search_backups(&mut self, _: ClusterId) -> Result<Vec<FoundBackup>, Error> {
-        Ok(Vec::new())
-    }
-
-    fn volume(&self, member: &str) -> Option<MemberVolume> {
-        self.0.volume(member)
-    }
-
-    async fn release(&mut self, _: bool) -> Result<(), Error> {
-        self.0.release(false).await
+    #[test]
+    fn names_are_unique() {
+        let list = [
+            listed(1, "default"),
+            listed(2, "default"),
+            listed(0xab, ""),
+            listed(4, "m4"),
+        ];
+        assert_eq!(unique_names(&list, &[]), ["default-1", "default-2", "ab", "m4"]);
     }
 }

@@ -1,9 +1,7 @@
 //! Previews the reconciliation of a cluster: all steps to come with their reasons, restarts and possible data loss.
-//!
-//! Invariant: it only observes. The runtime must be one that writes nothing when it observes.
 
 use super::observe;
-use super::runtime::{Error, Runtime};
+use super::runtime::{Error, Observer};
 use crate::planner::forecast::{End, ExpectedStep, forecast};
 use crate::planner::{BackgroundTask, Reason, Step, backup, estimate, plan};
 use serde::Serialize;
@@ -58,11 +56,11 @@ pub struct PlannedStep {
     pub expected_seconds: u64,
 }
 
-/// The plan for the cluster of `runtime`, from its current state to the desired one.
-pub async fn preview<R: Runtime>(runtime: &mut R) -> Result<ClusterPlan, Error> {
+/// The plan for the cluster of `observer`, from its current state to the desired one.
+pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error> {
     // Boxed, because the commands that call this are deeply nested futures.
-    let state = Box::pin(observe(runtime)).await?;
-    let (spec, now) = (runtime.wanted(), runtime.now());
+    let state = Box::pin(observe(observer)).await?;
+    let (spec, now) = (observer.wanted(), observer.now());
     let current = plan(&spec, &state, now);
     let forecast = forecast(&spec, &state, now);
     let mut restarts = Vec::new();
@@ -94,6 +92,12 @@ pub async fn preview<R: Runtime>(runtime: &mut R) -> Result<ClusterPlan, Error> 
         None => Vec::new(),
     };
     notes.extend(estimate::effects(forecast.steps.iter().chain(later)));
+    let mut background: Vec<String> = current.background.iter().map(describe).collect();
+    for policy in spec.backups.iter().filter(|_| spec.deleting.is_none()) {
+        let due = backup::plan(policy, &state.backups, now);
+        background.extend(due.create.map(|request| describe(&BackgroundTask::Backup(request))));
+        background.extend(due.prune.iter().map(|name| format!("delete expired backup {name}")));
+    }
     Ok(ClusterPlan {
         namespace: None,
         name: spec.name.clone(),
@@ -105,7 +109,7 @@ pub async fn preview<R: Runtime>(runtime: &mut R) -> Result<ClusterPlan, Error> 
         waiting_for,
         restarts,
         losses,
-        background: current.background.iter().map(describe).collect(),
+        background,
         problems: state.problems.clone(),
     })
 }
@@ -123,10 +127,9 @@ fn planned(expected: &ExpectedStep) -> PlannedStep {
 
 fn describe(task: &BackgroundTask) -> String {
     match task {
-        BackgroundTask::Backup(backup::Action::Create { policy, name, .. }) => {
+        BackgroundTask::Backup(backup::Request { policy, name, .. }) => {
             format!("take backup {name} of policy {policy}")
         }
-        BackgroundTask::Backup(backup::Action::Prune { name }) => format!("delete expired backup {name}"),
         BackgroundTask::PurgeVolume { name, .. } => format!("delete the retired volume of {name}"),
     }
 }

@@ -1,22 +1,23 @@
 //! What the reconciler needs from the place where members run.
 //!
+//! An [`Observer`] only reads, so a preview needs nothing else. A [`Runtime`] stores and publishes, which every cluster needs. A
+//! [`MemberRuntime`] also works on processes and volumes, which the steps of an external cluster have no access to.
+//!
 //! Invariants of every runtime:
-//! 1. [`Runtime::observe`] returns facts of this moment. What could not be learned is absent.
-//! 2. [`Runtime::persist`] and [`Runtime::save_volume`] return once the data is durable: a step starts only after the
+//! 1. [`Observer::observe`] returns facts of this moment. What could not be learned is absent.
+//! 2. [`Runtime::persist`] and [`MemberRuntime::save_volume`] return once the data is durable: a step starts only after the
 //!    decision for it can be read back.
 //! 3. An operation checks the live state before it acts, and returns [`Error::Refused`] when that differs from what the plan
 //!    was based on.
-//!
-//! Operations on processes and volumes have a default that refuses them, for clusters whose members Quorate does not run.
 
 use super::volume::{LogRecord, VolumeState};
 use crate::etcd_client::{self, Connections};
-use crate::planner::backup::{Action, Run};
+use crate::planner::backup::{Request, Run};
 use crate::planner::step::{CreateMode, StartMode};
 use crate::planner::{ClusterId, ClusterSpec, ClusterState, Ensure, Journal, Plan, Program, Timestamp};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::future::{Future, ready};
+use std::future::Future;
 use std::sync::Arc;
 
 #[derive(Debug, thiserror::Error)]
@@ -90,39 +91,18 @@ pub struct FoundBackup {
     pub found: Result<Option<Run>, String>,
 }
 
-/// The result of an operation that this runtime does not have.
-fn unsupported<T: Send>(what: &str) -> impl Future<Output = Result<T, Error>> + Send + use<T> {
-    ready(Err(Error::Refused(format!("this runtime cannot {what}"))))
-}
-
-/// One cluster and the place where its members run.
-pub trait Runtime: Send + Sync {
+/// Reads one cluster. It has no means to change anything.
+pub trait Observer: Send + Sync {
     fn now(&self) -> Timestamp;
 
     /// What the cluster is reconciled to.
     fn wanted(&self) -> Arc<ClusterSpec>;
 
-    /// Starts members with this server, whatever [`Runtime::wanted`] says, until the cluster's next spec is set.
-    fn run_program(&mut self, _program: &Program) {}
-
-    /// Refuses when the members' server cannot be started. Called before a member is stopped to restart it.
-    fn check_program(&mut self) -> impl Future<Output = Result<(), Error>> + Send {
-        ready(Ok(()))
-    }
-
     /// Observes volumes, processes and members once.
     fn observe(&mut self) -> impl Future<Output = Result<ClusterState, Error>> + Send;
 
-    /// Creates or updates an object that the cluster needs. Idempotent.
-    fn ensure(&mut self, ensure: &Ensure) -> impl Future<Output = Result<(), Error>> + Send;
-
-    /// Stores the journal for the next [`Runtime::observe`].
-    fn persist(&mut self, journal: &Journal) -> impl Future<Output = Result<(), Error>> + Send;
-
-    /// Publishes the status of the cluster.
-    fn publish(&mut self, plan: &Plan) -> impl Future<Output = Result<(), Error>> + Send;
-
-    fn emit(&mut self, event: &Event) -> impl Future<Output = ()> + Send;
+    /// What is known of the destinations of the cluster's `EtcdBackup`s, by the manifests there.
+    fn search_backups(&mut self, id: ClusterId) -> impl Future<Output = Result<Vec<FoundBackup>, Error>> + Send;
 
     /// Connections to the members, shared with work in the background.
     fn connections(&self) -> Arc<Connections>;
@@ -130,106 +110,97 @@ pub trait Runtime: Send + Sync {
     /// Client URLs by member, of the members that ran when they were last observed.
     fn endpoints(&self) -> &BTreeMap<String, String>;
 
+    fn volume(&self, member: &str) -> Option<MemberVolume>;
+}
+
+/// Stores and publishes the state of one cluster.
+pub trait Runtime: Send + Sync {
+    type Observer: Observer;
+
+    fn observer(&self) -> &Self::Observer;
+
+    fn observer_mut(&mut self) -> &mut Self::Observer;
+
+    /// Stores what the last observation has learned, and adds the facts to it that only a writer can find out.
+    fn record_observation(&mut self, state: &mut ClusterState) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Stores the journal for the next [`Observer::observe`].
+    fn persist(&mut self, journal: &Journal) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Publishes the status of the cluster.
+    fn publish(&mut self, plan: &Plan) -> impl Future<Output = Result<(), Error>> + Send;
+
+    fn emit(&mut self, event: &Event) -> impl Future<Output = ()> + Send;
+
     /// Refuses to act when another operator has written the record of this cluster since it was read.
-    fn check_record(&mut self) -> impl Future<Output = Result<(), Error>> + Send {
-        ready(Ok(()))
-    }
+    fn check_record(&mut self) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Creates or deletes a backup.
-    fn apply_backup(&mut self, _action: &Action) -> impl Future<Output = Result<(), Error>> + Send {
-        unsupported("schedule backups")
-    }
+    /// Creates the object of a backup, unless it exists.
+    fn create_backup(&mut self, request: &Request) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Searches the destinations of the cluster's `EtcdBackup`s by the manifests there.
-    fn search_backups(&mut self, _id: ClusterId) -> impl Future<Output = Result<Vec<FoundBackup>, Error>> + Send {
-        ready(Ok(Vec::new()))
-    }
+    /// Stops all members of a deleted cluster. Their data is kept unless `delete_data` is set.
+    fn release(&mut self, delete_data: bool) -> impl Future<Output = Result<(), Error>> + Send;
+}
 
-    fn volume(&self, _member: &str) -> Option<MemberVolume> {
-        None
-    }
+/// Runs the members of one cluster.
+pub trait MemberRuntime: Runtime {
+    /// Starts members with this server, whatever [`Observer::wanted`] returns, until the cluster's next spec is set.
+    fn run_program(&mut self, program: &Program);
+
+    /// Refuses when the members' server cannot be started. Called before a member is stopped to restart it.
+    fn check_program(&mut self) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Creates or updates an object that the cluster needs. Idempotent.
+    fn ensure(&mut self, ensure: &Ensure) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Refuses when the recorded volume is not there any more, or is being deleted.
-    fn check_volume(&mut self, _member: &str) -> impl Future<Output = Result<(), Error>> + Send {
-        ready(Ok(()))
-    }
+    fn check_volume(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Stores `state` with the member's volume and in the record of the cluster.
-    fn save_volume(&mut self, _member: &str, _state: VolumeState) -> impl Future<Output = Result<(), Error>> + Send {
-        unsupported("change volumes")
-    }
+    fn save_volume(&mut self, member: &str, state: VolumeState) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Whether a process may be using the member's data.
-    fn is_running(&mut self, _member: &str) -> impl Future<Output = Result<bool, Error>> + Send {
-        ready(Ok(true))
-    }
+    fn is_running(&mut self, member: &str) -> impl Future<Output = Result<bool, Error>> + Send;
 
     /// Creates a member's volume, and its data where it is restored from a backup.
-    fn create_member(&mut self, _member: &str, _how: &CreateMode) -> impl Future<Output = Result<(), Error>> + Send {
-        unsupported("create members")
-    }
+    fn create_member(&mut self, member: &str, how: &CreateMode) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Starts a member's process. `state` is saved before the process can write.
     fn start_member(
         &mut self,
-        _member: &str,
-        _how: &StartMode,
-        _state: VolumeState,
-    ) -> impl Future<Output = Result<(), Error>> + Send {
-        unsupported("start members")
-    }
+        member: &str,
+        how: &StartMode,
+        state: VolumeState,
+    ) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Stops a member's process and returns when it is gone.
-    fn stop_member(&mut self, _member: &str) -> impl Future<Output = Result<(), Error>> + Send {
-        unsupported("stop members")
-    }
+    fn stop_member(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Gives a running member its new resources. False: it must be restarted.
-    fn resize_in_place(&mut self, _member: &str) -> impl Future<Output = Result<bool, Error>> + Send {
-        ready(Ok(false))
-    }
+    fn resize_in_place(&mut self, member: &str) -> impl Future<Output = Result<bool, Error>> + Send;
 
     /// Gives clients time to leave a member that is about to be removed.
-    fn drain_clients(&mut self, _member: &str) -> impl Future<Output = ()> + Send {
-        ready(())
-    }
+    fn drain_clients(&mut self, member: &str) -> impl Future<Output = ()> + Send;
 
     /// Stops a removed member for good and retains its volume.
-    fn retire_member(&mut self, _member: &str) -> impl Future<Output = Result<(), Error>> + Send {
-        unsupported("retire members")
-    }
+    fn retire_member(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Deletes the volume of a retired member.
-    fn purge_volume(&mut self, _member: &str, _volume: &str) -> impl Future<Output = Result<(), Error>> + Send {
-        unsupported("delete volumes")
-    }
+    fn purge_volume(&mut self, member: &str, volume: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
-    fn expand_volume(&mut self, _member: &str, _bytes: u64) -> impl Future<Output = Result<(), Error>> + Send {
-        unsupported("expand volumes")
-    }
+    fn expand_volume(&mut self, member: &str, bytes: u64) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Reads the end of a stopped member's log.
-    fn inspect_data(&mut self, _member: &str) -> impl Future<Output = Result<LogRecord, Error>> + Send {
-        unsupported("read a member's data")
-    }
+    fn inspect_data(&mut self, member: &str) -> impl Future<Output = Result<LogRecord, Error>> + Send;
 
     /// Copies a stopped member's data.
-    fn copy_data(&mut self, _member: &str) -> impl Future<Output = Result<(), Error>> + Send {
-        unsupported("copy a member's data")
-    }
+    fn copy_data(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Makes a stopped member the only one of a new cluster. `hash` identifies the recovery.
     fn recover_data(
         &mut self,
-        _member: &str,
-        _above_revision: i64,
-        _hash: &str,
-    ) -> impl Future<Output = Result<(), Error>> + Send {
-        unsupported("recover a member's data")
-    }
-
-    /// Stops all members of a deleted cluster. Their data is kept unless `delete_data` is set.
-    fn release(&mut self, _delete_data: bool) -> impl Future<Output = Result<(), Error>> + Send {
-        ready(Ok(()))
-    }
+        member: &str,
+        above_revision: i64,
+        hash: &str,
+    ) -> impl Future<Output = Result<(), Error>> + Send;
 }

@@ -7,7 +7,7 @@
 //! 3. A voter is removed only while a majority of the remaining voters answers.
 
 use super::etcd::{self, error_contains};
-use super::runtime::{Error, MemberVolume, Runtime};
+use super::runtime::{Error, MemberRuntime, MemberVolume, Observer, Runtime};
 use super::volume::OriginRecord;
 use crate::clock;
 use crate::etcd_client::{self, Listed, Member, Status};
@@ -20,12 +20,14 @@ use mutant::Bug;
 use std::time::Duration;
 
 /// Executes `step`, or refuses it when a precondition does not hold any more.
-pub async fn execute<R: Runtime>(runtime: &mut R, step: &Step) -> Result<(), Error> {
+pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(), Error> {
     runtime.check_record().await?;
+    if runtime.observer().wanted().is_external() {
+        return execute_on_any_cluster(runtime, step).await;
+    }
     match step {
-        Step::Record { .. } => Ok(()),
         Step::CreateMember { name, create } => {
-            if runtime.volume(name).is_some() {
+            if runtime.observer().volume(name).is_some() {
                 return Err(Error::refused(format!("a volume named {name} exists")));
             }
             runtime.create_member(name, create).await
@@ -40,8 +42,8 @@ pub async fn execute<R: Runtime>(runtime: &mut R, step: &Step) -> Result<(), Err
             template: planned,
         } => {
             volume(runtime, member)?;
-            if *planned != template(&runtime.wanted()) {
-                return Err(Error::refused("the spec has changed since"));
+            if *planned != template(&runtime.observer().wanted()) {
+                return Err(Error::refused("the spec changed after planning"));
             }
             runtime.check_program().await?;
             if runtime.resize_in_place(&member.name).await? {
@@ -56,17 +58,6 @@ pub async fn execute<R: Runtime>(runtime: &mut R, step: &Step) -> Result<(), Err
             let id = known_id(member)?;
             call(runtime, &member.name).await?.status().await?;
             Ok(leader(runtime).await?.0.promote(id.0).await?)
-        }
-        Step::MoveLeader { from, to } => {
-            volume(runtime, to)?;
-            let (leader, status) = leader(runtime).await?;
-            if status.member_id != from.0 {
-                return Err(Error::refused(format!(
-                    "member {:x} is the leader now",
-                    status.member_id
-                )));
-            }
-            Ok(leader.move_leader(known_id(to)?.0).await?)
         }
         Step::RemoveMember { id, name, learner } => remove_member(runtime, *id, name, *learner).await,
         Step::RetireMember { member } => {
@@ -85,7 +76,7 @@ pub async fn execute<R: Runtime>(runtime: &mut R, step: &Step) -> Result<(), Err
         }
         Step::CopyVolume { member } => {
             let mut volume = stopped_volume(runtime, member).await?;
-            let at = runtime.now();
+            let at = runtime.observer().now();
             runtime.copy_data(&member.name).await?;
             volume.state.copied = Some(at.0);
             runtime.save_volume(&member.name, volume.state).await
@@ -105,6 +96,30 @@ pub async fn execute<R: Runtime>(runtime: &mut R, step: &Step) -> Result<(), Err
                 )));
             }
             recover_quorum(runtime, &survivor.name, volume, *above_revision, hash).await
+        }
+        Step::ExpandVolume { member, bytes } => {
+            volume(runtime, member)?;
+            runtime.check_volume(&member.name).await?;
+            runtime.expand_volume(&member.name, *bytes).await
+        }
+        _ => execute_on_any_cluster(runtime, step).await,
+    }
+}
+
+/// The steps that need only etcd's API. They are all that an external cluster permits.
+async fn execute_on_any_cluster<R: Runtime>(runtime: &mut R, step: &Step) -> Result<(), Error> {
+    match step {
+        Step::Record { .. } => Ok(()),
+        Step::MoveLeader { from, to } => {
+            volume(runtime, to)?;
+            let (leader, status) = leader(runtime).await?;
+            if status.member_id != from.0 {
+                return Err(Error::refused(format!(
+                    "member {:x} is the leader now",
+                    status.member_id
+                )));
+            }
+            Ok(leader.move_leader(known_id(to)?.0).await?)
         }
         Step::Compact { revision } => match leader(runtime).await?.0.compact(*revision, true).await {
             Err(error) if error_contains(&error, "has been compacted") => Ok(()),
@@ -135,12 +150,11 @@ pub async fn execute<R: Runtime>(runtime: &mut R, step: &Step) -> Result<(), Err
                 _ => Ok(()),
             }
         }
-        Step::ExpandVolume { member, bytes } => {
-            volume(runtime, member)?;
-            runtime.check_volume(&member.name).await?;
-            runtime.expand_volume(&member.name, *bytes).await
+        Step::Release { delete_data } => {
+            let is_external = runtime.observer().wanted().is_external();
+            runtime.release(*delete_data && !is_external).await
         }
-        Step::Release { delete_data } => runtime.release(*delete_data).await,
+        _ => Err(Error::refused("the operator does not run the members of this cluster")),
     }
 }
 
@@ -151,6 +165,7 @@ fn running_downgrade(status: &Status) -> Option<MinorVersion> {
 /// The recorded volume of a member, if it is the one that the step was planned for.
 fn volume<R: Runtime>(runtime: &R, member: &MemberRef) -> Result<MemberVolume, Error> {
     let volume = runtime
+        .observer()
         .volume(&member.name)
         .ok_or_else(|| Error::refused("it has no volume"))?;
     if volume.uid != member.volume {
@@ -168,7 +183,7 @@ fn volume<R: Runtime>(runtime: &R, member: &MemberRef) -> Result<MemberVolume, E
 }
 
 /// As [`volume`], and no process uses it.
-async fn stopped_volume<R: Runtime>(runtime: &mut R, member: &MemberRef) -> Result<MemberVolume, Error> {
+async fn stopped_volume<R: MemberRuntime>(runtime: &mut R, member: &MemberRef) -> Result<MemberVolume, Error> {
     let volume = volume(runtime, member)?;
     runtime.check_volume(&member.name).await?;
     if runtime.is_running(&member.name).await? {
@@ -185,17 +200,22 @@ fn known_id(member: &MemberRef) -> Result<MemberId, Error> {
 
 async fn call<R: Runtime>(runtime: &R, member: &str) -> Result<Member, Error> {
     let endpoint = runtime
+        .observer()
         .endpoints()
         .get(member)
         .ok_or_else(|| Error::refused(format!("{member} does not answer")))?;
-    Ok(runtime.connections().member(endpoint).await?)
+    Ok(runtime.observer().connections().member(endpoint).await?)
 }
 
 async fn leader<R: Runtime>(runtime: &R) -> Result<(Member, Status), Error> {
-    etcd::leader(&runtime.connections(), runtime.endpoints().values()).await
+    etcd::leader(
+        &runtime.observer().connections(),
+        runtime.observer().endpoints().values(),
+    )
+    .await
 }
 
-async fn start_member<R: Runtime>(runtime: &mut R, member: &MemberRef, start: &StartMode) -> Result<(), Error> {
+async fn start_member<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, start: &StartMode) -> Result<(), Error> {
     let MemberVolume { mut state, .. } = volume(runtime, member)?;
     runtime.check_volume(&member.name).await?;
     match start {
@@ -213,7 +233,7 @@ async fn start_member<R: Runtime>(runtime: &mut R, member: &MemberRef, start: &S
     runtime.start_member(&member.name, start, state).await
 }
 
-async fn add_learner<R: Runtime>(runtime: &mut R, member: &MemberRef, peer_url: &str) -> Result<(), Error> {
+async fn add_learner<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, peer_url: &str) -> Result<(), Error> {
     let MemberVolume { mut state, .. } = volume(runtime, member)?;
     runtime.check_volume(&member.name).await?;
     let (leader, status) = leader(runtime).await?;
@@ -251,7 +271,12 @@ async fn add_when_connected(leader: &Member, url: &str) -> Result<Listed, etcd_c
     }
 }
 
-async fn remove_member<R: Runtime>(runtime: &mut R, id: MemberId, name: &str, learner: bool) -> Result<(), Error> {
+async fn remove_member<R: MemberRuntime>(
+    runtime: &mut R,
+    id: MemberId,
+    name: &str,
+    learner: bool,
+) -> Result<(), Error> {
     let (leader, _) = leader(runtime).await?;
     leader.linearizable().await?;
     let members = leader.members().await?;
@@ -264,7 +289,12 @@ async fn remove_member<R: Runtime>(runtime: &mut R, id: MemberId, name: &str, le
             .filter(|listed| !listed.is_learner && listed.id != id.0)
             .map(|listed| listed.id)
             .collect();
-        let answering = etcd::count_followers(&runtime.connections(), runtime.endpoints().values(), &remaining).await;
+        let answering = etcd::count_followers(
+            &runtime.observer().connections(),
+            runtime.observer().endpoints().values(),
+            &remaining,
+        )
+        .await;
         if answering < remaining.len() / 2 + 1 {
             return Err(Error::refused(format!(
                 "only {answering} of the {} remaining voters answer",
@@ -280,7 +310,7 @@ async fn remove_member<R: Runtime>(runtime: &mut R, id: MemberId, name: &str, le
 }
 
 /// Makes the survivor the only member of a new cluster that holds everything in its log.
-async fn recover_quorum<R: Runtime>(
+async fn recover_quorum<R: MemberRuntime>(
     runtime: &mut R,
     survivor: &str,
     volume: MemberVolume,

@@ -6,7 +6,8 @@
 //! presence  whether a member's data is there    backups    EtcdBackup objects and their work
 //! up        `quorate local up`                  manifests  the file that it applies
 //! clients   credentials of clients in the spec   external   external members
-//! upstream  etcd's programs on PATH
+//! upstream  etcd's programs on PATH              observer   everything that only reads
+//! backup_search  finds the backup to restore
 //! arguments, ports, journal, lock
 //! ```
 //! Invariants:
@@ -16,6 +17,7 @@
 //! 3. Data is deleted only when a retired volume is purged, or by a deletion that the owner asked for.
 
 pub mod arguments;
+mod backup_search;
 pub mod backups;
 mod clients;
 mod external;
@@ -24,6 +26,7 @@ pub mod lock;
 pub mod manifests;
 mod members;
 mod observe;
+mod observer;
 pub mod ports;
 pub mod presence;
 pub mod records;
@@ -31,23 +34,19 @@ pub mod secure;
 pub mod up;
 mod upstream;
 
-use crate::etcd_client::Connections;
+use crate::backup::run::Source;
 use crate::files;
-use crate::planner::backup::Action;
+use crate::planner::backup::Request;
 use crate::planner::resources::template;
 use crate::planner::spec::Engine;
-use crate::planner::state::Health;
 use crate::planner::step::{CreateMode, StartMode};
-use crate::planner::{ClusterId, ClusterSpec, ClusterState, Ensure, Journal, Next, Plan, Program, Step, Timestamp};
-use crate::process::{Programs, RunningProcess};
+use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan, Program, Step, Timestamp};
+use crate::process::Programs;
 use crate::reconciler::access::AccessSync;
-use crate::reconciler::external::members::ExternalMembers;
-use crate::reconciler::member_names::FreshNames;
-use crate::reconciler::runtime::{Error, Event, FoundBackup, MemberVolume, Runtime};
+use crate::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::reconciler::volume::{LogRecord, VolumeState};
-use presence::Presence;
+pub use observer::LocalObserver;
 use records::{ClusterRecord, Layout};
-use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
@@ -58,32 +57,14 @@ use tokio::sync::Notify;
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 
 /// One cluster in a directory.
-#[derive(Debug)]
 pub struct LocalRuntime {
-    layout: Layout,
-    programs: Programs,
-    upstream: upstream::UpstreamEtcd,
-    record: ClusterRecord,
-    wanted: Arc<ClusterSpec>,
-    connections: Arc<Connections>,
-    /// Running processes by member.
-    processes: BTreeMap<String, RunningProcess>,
-    /// The health of each member when it was last observed.
-    health: BTreeMap<String, Health>,
-    fresh_names: FreshNames,
+    observer: LocalObserver,
     /// Notified when a process exits.
     wake: Arc<Notify>,
     /// Events are printed as well.
     verbose: bool,
-    /// Nothing is written or started.
-    read_only: bool,
-    /// The latest tick of the defragmentation schedule.
-    defrag_tick: Option<Timestamp>,
-    backups: backups::BackupTasks,
     access: AccessSync,
-    /// Client URLs by member, of the members that were running when they were last observed.
-    endpoints: BTreeMap<String, String>,
-    external: ExternalMembers,
+    sources: backups::Sources,
 }
 
 impl LocalRuntime {
@@ -96,80 +77,28 @@ impl LocalRuntime {
         wake: Arc<Notify>,
         verbose: bool,
     ) -> Result<LocalRuntime, files::Error> {
-        LocalRuntime::open_as(directory, name, programs, wake, verbose, false)
-    }
-
-    /// Opens the cluster `name` under `directory` to observe it. Nothing is written or started.
-    pub fn open_read_only(directory: &Path, name: &str, programs: Programs) -> Result<LocalRuntime, files::Error> {
-        LocalRuntime::open_as(directory, name, programs, Arc::default(), false, true)
-    }
-
-    fn open_as(
-        directory: &Path,
-        name: &str,
-        programs: Programs,
-        wake: Arc<Notify>,
-        verbose: bool,
-        read_only: bool,
-    ) -> Result<LocalRuntime, files::Error> {
-        let layout = Layout::new(directory, name);
-        let mut record = match ClusterRecord::load(&layout)? {
-            Some(record) => record,
-            None => ClusterRecord::new(random_uid(), now().0),
-        };
-        record.adopt_volumes(&layout)?;
-        if !read_only {
-            record.save(&layout)?;
-        }
+        let observer = LocalObserver::open(directory, name, programs)?;
+        observer.record.save(&observer.layout)?;
         Ok(LocalRuntime {
-            layout,
-            programs,
-            upstream: upstream::UpstreamEtcd::default(),
-            wanted: Arc::new(ClusterSpec::new(name, &record.uid, 0)),
-            record,
-            connections: Connections::new(),
-            processes: BTreeMap::new(),
-            health: BTreeMap::new(),
-            fresh_names: FreshNames::default(),
+            observer,
             wake,
             verbose,
-            read_only,
-            defrag_tick: None,
-            backups: backups::BackupTasks::default(),
             access: AccessSync::default(),
-            endpoints: BTreeMap::new(),
-            external: ExternalMembers::default(),
+            sources: Arc::default(),
         })
     }
 
-    pub fn uid(&self) -> &str {
-        &self.record.uid
-    }
-
     pub fn layout(&self) -> &Layout {
-        &self.layout
-    }
-
-    /// The generation of a spec, given its canonical text. It increases with every change.
-    pub fn generation(&mut self, spec: &str) -> Result<i64, files::Error> {
-        let hash = crate::planner::resources::short_hash(spec);
-        if self.record.spec != hash {
-            self.record.spec = hash;
-            self.record.generation += 1;
-            if !self.read_only {
-                self.record.save(&self.layout)?;
-            }
-        }
-        Ok(self.record.generation)
+        &self.observer.layout
     }
 
     /// Stops all processes and keeps their data. Returns the members that were running.
     pub async fn stop_all(&mut self) -> Vec<String> {
         let mut stopped = Vec::new();
-        let names: Vec<String> = self.record.volumes.keys().cloned().collect();
+        let names: Vec<String> = self.observer.record.volumes.keys().cloned().collect();
         let mut stopping = tokio::task::JoinSet::new();
         for name in names {
-            if let Some(process) = self.find_process(&name) {
+            if let Some(process) = self.observer.find_process(&name) {
                 // Recorded first, so that the next observation does not report a crash.
                 let _ = self.forget_process(&name);
                 stopped.push(name);
@@ -194,34 +123,89 @@ impl From<crate::reconciler::data_dir::Error> for Error {
 }
 
 impl Runtime for LocalRuntime {
-    fn now(&self) -> Timestamp {
-        now()
+    type Observer = LocalObserver;
+
+    fn observer(&self) -> &LocalObserver {
+        &self.observer
     }
 
-    fn wanted(&self) -> Arc<ClusterSpec> {
-        Arc::clone(&self.wanted)
+    fn observer_mut(&mut self) -> &mut LocalObserver {
+        &mut self.observer
     }
 
+    async fn record_observation(&mut self, state: &mut ClusterState) -> Result<(), Error> {
+        let voters = state.members.iter().filter(|member| member.healthy());
+        let voters = voters.filter(|member| member.report.as_ref().is_some_and(|report| !report.learner));
+        let source = Source {
+            cluster: self.observer.wanted.name.clone(),
+            cluster_id: voters
+                .clone()
+                .find_map(|member| Some(member.report.as_ref()?.cluster_id.0)),
+            endpoints: voters
+                .filter_map(|member| self.observer.endpoints.get(&member.name).cloned())
+                .collect(),
+            connections: Arc::clone(&self.observer.connections),
+        };
+        backups::lock(&self.sources).insert(source.cluster.clone(), source);
+        for (name, record) in std::mem::take(&mut self.observer.exits) {
+            self.put_process_record(&name, &record)?;
+        }
+        self.observer.record.save_changes(&self.observer.layout)?;
+        state
+            .problems
+            .extend(self.store_external_access().err().map(|error| error.to_string()));
+        Ok(())
+    }
+
+    /// The lock of the directory keeps other operators out.
+    async fn check_record(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn create_backup(&mut self, request: &Request) -> Result<(), Error> {
+        Ok(backups::create_requested(&self.observer.layout, request)?)
+    }
+
+    async fn persist(&mut self, journal: &Journal) -> Result<(), Error> {
+        Ok(journal::save(&self.observer.layout, journal)?)
+    }
+
+    async fn publish(&mut self, plan: &Plan) -> Result<(), Error> {
+        self.write_client_env(plan)?;
+        Ok(self.write_status(plan)?)
+    }
+
+    async fn emit(&mut self, event: &Event) {
+        log_event(&self.observer.layout, event, self.verbose);
+    }
+
+    async fn release(&mut self, delete_data: bool) -> Result<(), Error> {
+        backups::lock(&self.sources).remove(&self.observer.wanted.name);
+        self.stop_all().await;
+        if delete_data {
+            files::remove(self.observer.layout.root())?;
+        }
+        Ok(())
+    }
+}
+
+impl MemberRuntime for LocalRuntime {
     fn run_program(&mut self, program: &Program) {
-        if self.wanted.program() != *program {
-            self.wanted = Arc::new(self.wanted.with_program(program));
+        if self.observer.wanted.program() != *program {
+            self.observer.wanted = Arc::new(self.observer.wanted.with_program(program));
         }
     }
 
     async fn check_program(&mut self) -> Result<(), Error> {
-        self.server_program().await.map(drop).map_err(Error::refused)
-    }
-
-    async fn observe(&mut self) -> Result<ClusterState, Error> {
-        self.observe_cluster().await
+        self.observer.server_program().await.map(drop).map_err(Error::refused)
     }
 
     async fn ensure(&mut self, ensure: &Ensure) -> Result<(), Error> {
         match ensure {
             Ensure::Certificates { tls, members } => {
                 self.store_first_authorities(tls).map_err(Error::runtime)?;
-                let running: Vec<Timestamp> = self.start_times();
-                let mut wanted = ClusterSpec::clone(&self.wanted);
+                let running: Vec<Timestamp> = self.observer.start_times();
+                let mut wanted = ClusterSpec::clone(&self.observer.wanted);
                 // While the engine changes, some members may still run upstream etcd.
                 if !self.all_run(&template(&wanted)) {
                     wanted.engine = Engine::Etcd;
@@ -229,14 +213,20 @@ impl Runtime for LocalRuntime {
                 // A missing volume gets no certificates: creating its directory again would hide the loss.
                 let members: Vec<String> = members
                     .iter()
-                    .filter(|name| self.layout.member(name).is_dir())
+                    .filter(|name| self.observer.layout.member(name).is_dir())
                     .cloned()
                     .collect();
-                let rotated = secure::ensure(&self.layout, &wanted, tls, &members, &running).map_err(Error::runtime)?;
-                self.connections
-                    .trust(secure::access(&self.layout, tls).map_err(Error::runtime)?);
+                let rotated =
+                    secure::ensure(&self.observer.layout, &wanted, tls, &members, &running).map_err(Error::runtime)?;
+                self.observer
+                    .connections
+                    .trust(secure::access(&self.observer.layout, tls).map_err(Error::runtime)?);
                 for message in rotated {
-                    log_event(&self.layout, &Event::normal("Certificates", message), self.verbose);
+                    log_event(
+                        &self.observer.layout,
+                        &Event::normal("Certificates", message),
+                        self.verbose,
+                    );
                 }
                 Ok(())
             }
@@ -245,14 +235,15 @@ impl Runtime for LocalRuntime {
                 clients,
                 cluster,
             } => {
-                let endpoints = self.endpoints.values();
+                let endpoints = self.observer.endpoints.values();
                 self.access
-                    .ensure(&self.connections, endpoints, *enabled, clients, *cluster)
+                    .ensure(&self.observer.connections, endpoints, *enabled, clients, *cluster)
                     .await
             }
             Ensure::ClientSecrets(clients) => {
-                let endpoints = self.endpoints.values().cloned().collect();
-                clients::publish(&self.layout, &self.wanted, clients, endpoints).map_err(Error::runtime)
+                let endpoints = self.observer.endpoints.values().cloned().collect();
+                clients::publish(&self.observer.layout, &self.observer.wanted, clients, endpoints)
+                    .map_err(Error::runtime)
             }
             // Endpoints are published with the status. One machine has no Services, budgets or network policies.
             Ensure::PeerService
@@ -265,61 +256,32 @@ impl Runtime for LocalRuntime {
         }
     }
 
-    async fn persist(&mut self, journal: &Journal) -> Result<(), Error> {
-        Ok(journal::save(&self.layout, journal)?)
+    /// Each operation checks the member's directory itself.
+    async fn check_volume(&mut self, _member: &str) -> Result<(), Error> {
+        Ok(())
     }
 
-    async fn publish(&mut self, plan: &Plan) -> Result<(), Error> {
-        self.write_client_env(plan)?;
-        Ok(self.write_status(plan)?)
+    async fn resize_in_place(&mut self, _member: &str) -> Result<bool, Error> {
+        Ok(false)
     }
 
-    async fn emit(&mut self, event: &Event) {
-        log_event(&self.layout, event, self.verbose);
-    }
-
-    fn connections(&self) -> Arc<Connections> {
-        Arc::clone(&self.connections)
-    }
-
-    fn endpoints(&self) -> &BTreeMap<String, String> {
-        &self.endpoints
-    }
-
-    async fn apply_backup(&mut self, action: &Action) -> Result<(), Error> {
-        self.apply_backup_action(action).await
-    }
-
-    async fn search_backups(&mut self, id: ClusterId) -> Result<Vec<FoundBackup>, Error> {
-        let has_data = |name: &String| presence::of_log(&self.layout, name, false) == Presence::Present;
-        // A store that does not answer would delay the recovery from this data.
-        if self.record.volumes.keys().any(has_data) {
-            return Ok(Vec::new());
-        }
-        Ok(self.search_stores(id).await?)
-    }
-
-    fn volume(&self, member: &str) -> Option<MemberVolume> {
-        let own = self.record.volumes.get(member).map(|volume| MemberVolume {
-            uid: volume.uid.clone(),
-            state: volume.state.clone(),
-        });
-        own.or_else(|| self.external.volume(member))
+    async fn expand_volume(&mut self, _member: &str, _bytes: u64) -> Result<(), Error> {
+        Err(Error::refused("a directory cannot be expanded"))
     }
 
     async fn save_volume(&mut self, member: &str, state: VolumeState) -> Result<(), Error> {
-        let Some(mut volume) = self.record.volumes.get(member).cloned() else {
+        let Some(mut volume) = self.observer.record.volumes.get(member).cloned() else {
             return Ok(());
         };
         if state.refused.is_none() {
             volume.refused_print = None;
         }
         volume.state = state;
-        Ok(self.record.put_volume(&self.layout, member, volume)?)
+        Ok(self.observer.record.put_volume(&self.observer.layout, member, volume)?)
     }
 
     async fn is_running(&mut self, member: &str) -> Result<bool, Error> {
-        Ok(self.find_process(member).is_some())
+        Ok(self.observer.find_process(member).is_some())
     }
 
     async fn create_member(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {
@@ -335,7 +297,7 @@ impl Runtime for LocalRuntime {
     }
 
     async fn drain_clients(&mut self, member: &str) {
-        if self.endpoints.contains_key(member) {
+        if self.observer.endpoints.contains_key(member) {
             tokio::time::sleep(DRAIN_TIME).await;
         }
     }
@@ -353,20 +315,12 @@ impl Runtime for LocalRuntime {
     }
 
     async fn copy_data(&mut self, member: &str) -> Result<(), Error> {
-        let copies = self.layout.copies();
+        let copies = self.observer.layout.copies();
         Ok(self.data_dir(member).copy(copies, &format!("{member}-")).await?)
     }
 
     async fn recover_data(&mut self, member: &str, above_revision: i64, hash: &str) -> Result<(), Error> {
         self.recover(member, above_revision, hash).await
-    }
-
-    async fn release(&mut self, delete_data: bool) -> Result<(), Error> {
-        self.stop_all().await;
-        if delete_data {
-            files::remove(self.layout.root())?;
-        }
-        Ok(())
     }
 }
 
@@ -382,11 +336,14 @@ impl LocalRuntime {
             Next::Settled | Next::Wait { .. } | Next::Blocked { .. } => None,
         };
         let own = self
+            .observer
             .record
             .volumes
             .iter()
-            .filter(|(name, volume)| volume.state.started && self.layout.member(name).is_dir() && leaving != Some(name))
-            .map(|(_, volume)| arguments::client_url(&self.wanted, &volume.ports));
+            .filter(|(name, volume)| {
+                volume.state.started && self.observer.layout.member(name).is_dir() && leaving != Some(name)
+            })
+            .map(|(_, volume)| arguments::client_url(&self.observer.wanted, &volume.ports));
         let external = plan
             .status
             .members
@@ -399,20 +356,24 @@ impl LocalRuntime {
             return Ok(());
         }
         let mut text = format!("export ETCDCTL_ENDPOINTS={}\n", endpoints.join(","));
-        let external = self.wanted.external.as_ref();
-        if self.wanted.tls.client.is_some() || external.is_some_and(|external| external.secret.is_some()) {
-            let tls = self.layout.file("tls");
+        let external = self
+            .observer
+            .wanted
+            .external_source()
+            .filter(|_| self.observer.wanted.is_external());
+        if self.observer.wanted.tls.client.is_some() || external.is_some_and(|external| external.secret.is_some()) {
+            let tls = self.observer.layout.file("tls");
             for (variable, file) in [("CACERT", "ca.crt"), ("CERT", "client.crt"), ("KEY", "client.key")] {
                 text.push_str(&format!("export ETCDCTL_{variable}={}\n", quoted(&tls.join(file))));
             }
         }
-        files::write(&self.layout.file("client.env"), text.as_bytes()).map(drop)
+        files::write(&self.observer.layout.file("client.env"), text.as_bytes()).map(drop)
     }
 
     fn write_status(&self, plan: &Plan) -> Result<(), files::Error> {
         let mut status = crate::api::status::EtcdClusterStatus::from(plan);
-        status.endpoints = self.endpoints.values().cloned().collect();
-        let path = self.layout.file("status.yaml");
+        status.endpoints = self.observer.endpoints.values().cloned().collect();
+        let path = self.observer.layout.file("status.yaml");
         let text = serde_yaml::to_string(&status).map_err(|error| files::Error::Damaged {
             path: path.clone(),
             why: error.to_string(),
@@ -468,4 +429,34 @@ fn now() -> Timestamp {
 
 fn random_uid() -> String {
     format!("{:016x}", rand::random::<u64>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use crate::reconciler::{EventDeduplicator, reconcile};
+
+    #[tokio::test]
+    async fn reconciles_when_the_status_cannot_be_written() {
+        let directory = tempfile::tempdir().unwrap();
+        let programs = Programs::bundled(Path::new("unused"));
+        let mut runtime = LocalRuntime::open(directory.path(), "db", programs, Arc::default(), false).unwrap();
+        let text = "{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {name: db}, spec: {tls: {insecure: true}}}";
+        runtime
+            .observer
+            .update(&serde_yaml::from_str(text).unwrap(), Arc::default())
+            .unwrap();
+        std::fs::create_dir(runtime.layout().file("status.yaml")).unwrap();
+        let outcome = reconcile(&mut runtime, &mut EventDeduplicator::default())
+            .await
+            .unwrap();
+        assert_eq!(
+            outcome.step.map(|step| (step.kind, step.succeeded)),
+            Some(("Record", true))
+        );
+        assert!(journal::load(runtime.layout()).unwrap().bootstrap.is_some());
+        let events = std::fs::read_to_string(runtime.layout().file("events.log")).unwrap();
+        assert!(events.contains("cannot publish the status"), "{events}");
+    }
 }

@@ -10,7 +10,7 @@ use quorate::api::EtcdCluster;
 use quorate::controller::guard::Guard;
 use quorate::controller::lease::Gate;
 use quorate::reconciler::preview::preview;
-use quorate::runtime::kubernetes::{KubernetesRuntime, Settings};
+use quorate::runtime::kubernetes::{KubernetesObserver, Settings};
 use serde_json::Value;
 use std::sync::Arc;
 use tower::Layer as _;
@@ -52,9 +52,9 @@ async fn steps(world: &World, namespace: &str, cluster: &str, change: &Value) ->
     let changed: EtcdCluster = serde_json::from_value(changed).map_err(|error| text(&error))?;
     let changed = Arc::new(changed);
     let environment = Arc::new(SimEnvironment { world, caller: USER });
-    let mut runtime = KubernetesRuntime::open_read_only(client, Arc::clone(&changed), settings, environment);
-    runtime.update(changed, Vec::new()).map_err(|error| text(&error))?;
-    let plan = preview(&mut runtime).await.map_err(|error| text(&error))?;
+    let mut observer = KubernetesObserver::new(client, Arc::clone(&changed), Arc::new(settings), environment);
+    observer.update(changed, Vec::new()).map_err(|error| text(&error))?;
+    let plan = preview(&mut observer).await.map_err(|error| text(&error))?;
     let steps = plan.steps.iter().map(|step| step.step.to_owned());
     Ok(steps.chain([format!("{:?}", plan.end)]).collect())
 }

@@ -1,5 +1,6 @@
 //! Validation and conversion of `EtcdBackup`.
 
+use crate::api::etcd_backup::{BackupPhase, PRUNE};
 use kube::ResourceExt;
 
 use super::{Checker, FieldError, pod_template, store::store};
@@ -120,9 +121,9 @@ pub fn policy(object: &EtcdBackup, now: Timestamp) -> Option<backup::Policy> {
     })
 }
 
-/// Converts a single backup; `None` for a policy.
+/// Converts a single backup; `None` for a policy, and for a backup that retention is deleting.
 pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
-    if object.spec.schedule.is_some() {
+    if object.spec.schedule.is_some() || object.annotation(PRUNE).is_some() {
         return None;
     }
     let status = object.status.clone().unwrap_or_default();
@@ -135,12 +136,12 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         name: object.name_any(),
         policy: object.labels().get(SCHEDULED_BY_LABEL).cloned(),
         scheduled: tick.or(created(object)).unwrap_or_default(),
-        phase: match status.phase.as_deref() {
-            Some("Running") => backup::Phase::Running,
-            Some("Verifying") => backup::Phase::Verifying,
-            Some("Completed") => backup::Phase::Completed,
-            Some("Failed") => backup::Phase::Failed,
-            _ => backup::Phase::Pending,
+        phase: match object.phase() {
+            BackupPhase::Running => backup::Phase::Running,
+            BackupPhase::Verifying => backup::Phase::Verifying,
+            BackupPhase::Completed => backup::Phase::Completed,
+            BackupPhase::Failed => backup::Phase::Failed,
+            BackupPhase::Pending | BackupPhase::Scheduled | BackupPhase::Suspended => backup::Phase::Pending,
         },
         completed: status.completed_at.as_deref().and_then(parse_rfc3339),
         verified: status.verified.is_some(),

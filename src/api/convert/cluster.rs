@@ -192,9 +192,8 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         move_leader: None,
         progress_deadline: std::time::Duration::from_secs(progress),
         backups: Vec::new(),
-        plans_backups: true,
-        external: None,
-        migration: None,
+
+        mode: plan::Mode::Managed,
     };
     external(check, spec, &mut converted);
     adopt(check, spec, &mut converted);

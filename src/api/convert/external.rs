@@ -54,7 +54,7 @@ pub(super) fn external(check: &mut Checker, spec: &EtcdClusterSpec, converted: &
         peer: None,
         client_cert_auth: false,
     };
-    converted.external = Some(plan::External {
+    converted.mode = plan::Mode::External(plan::External {
         endpoints: without_slash(&external.endpoints),
         secret: external
             .client_tls_secret_ref
@@ -97,7 +97,7 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
     {
         side.first_ca.clone_from(&ca);
     }
-    converted.migration = Some(plan::Migration {
+    converted.mode = plan::Mode::Migrating(plan::Migration {
         goal: match adopt.goal {
             AdoptGoal::Join => plan::Goal::Join,
             AdoptGoal::Replace => plan::Goal::Replace,
@@ -121,7 +121,7 @@ pub(super) fn handover(check: &mut Checker, goal: &str, converted: &mut plan::Cl
             return check.reject("metadata.annotations[quorate.dev/handover]", problem);
         }
     };
-    converted.migration = Some(plan::Migration { goal, from: None });
+    converted.mode = plan::Mode::Migrating(plan::Migration { goal, from: None });
 }
 
 fn without_slash(urls: &[String]) -> Vec<String> {
@@ -176,7 +176,7 @@ mod tests {
         let spec = "{external: {endpoints: ['https://a:2379/'], clientTLSSecretRef: {name: s}, compactionRetention: 1h}, \
             maintenance: {defrag: {schedule: '0 3 * * *', window: 2h}}, replicas: 3}";
         let converted = converted(spec).unwrap();
-        let external = converted.external.unwrap();
+        let external = converted.external_source().unwrap().clone();
         assert_eq!(
             (external.endpoints, external.secret),
             (vec!["https://a:2379".into()], Some("s".into()))
@@ -214,10 +214,7 @@ mod tests {
             "{error}"
         );
         let spec = adopt(&format!("{https}, caSecretRef: {{name: ca}}"), "").expect("it is complete");
-        let from = spec
-            .migration
-            .and_then(|migration| migration.from)
-            .expect("an old cluster");
+        let from = spec.external_source().cloned().expect("an old cluster");
         assert_eq!(from.endpoints, ["https://a:2379"]);
         assert_eq!(spec.tls.peer.and_then(|side| side.first_ca).as_deref(), Some("ca"));
         let plain = "endpoints: ['http://a:2379']";

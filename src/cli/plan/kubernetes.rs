@@ -9,7 +9,7 @@ use crate::cli::plugin::{Selection, Target};
 use crate::environment::{Environment, SystemEnvironment};
 use crate::reconciler::preview::{ClusterPlan, preview};
 use crate::runtime::kubernetes::names::{CLUSTER, FIELD_MANAGER, ROLE};
-use crate::runtime::kubernetes::{KubernetesRuntime, Settings};
+use crate::runtime::kubernetes::{KubernetesObserver, Settings};
 use crate::runtime::local::manifests::Manifests;
 use anyhow::{Context, anyhow, bail};
 use k8s_openapi::api::core::v1::Pod;
@@ -71,8 +71,8 @@ pub async fn plan(
         let live = live.unwrap_or_else(|| applied.clone());
         let backups = backups(&client, &namespace, &manifests.backups).await?;
         let environment = Arc::new(ForwardingEnvironment::new(Api::namespaced(client.clone(), &namespace)));
-        let mut runtime = open(&client, &live, applied, backups, environment).await?;
-        let plan = preview(&mut runtime)
+        let mut observer = open(&client, &live, applied, backups, environment).await?;
+        let plan = preview(&mut observer)
             .await
             .with_context(|| format!("observing EtcdCluster {namespace}/{name}"))?;
         plans.push(ClusterPlan {
@@ -88,7 +88,7 @@ pub async fn open_live(
     client: &Client,
     object: EtcdCluster,
     environment: Arc<dyn Environment>,
-) -> anyhow::Result<KubernetesRuntime> {
+) -> anyhow::Result<KubernetesObserver> {
     let namespace = object.namespace().unwrap_or_default();
     let backups = backups(client, &namespace, &[]).await?;
     open(client, &object.clone(), object, backups, environment).await
@@ -101,15 +101,15 @@ async fn open(
     applied: EtcdCluster,
     backups: Vec<Arc<EtcdBackup>>,
     environment: Arc<dyn Environment>,
-) -> anyhow::Result<KubernetesRuntime> {
+) -> anyhow::Result<KubernetesObserver> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &applied.namespace().unwrap_or_default());
     let members = ListParams::default().labels(&format!("{CLUSTER}={},{ROLE}=member", applied.name_any()));
     let members = pods.list(&members).await.context("listing the members' pods")?;
     let settings = Settings::from_members(live, &members.items);
     let applied = Arc::new(applied);
-    let mut runtime = KubernetesRuntime::open_read_only(client.clone(), Arc::clone(&applied), settings, environment);
-    runtime.update(applied, backups)?;
-    Ok(runtime)
+    let mut observer = KubernetesObserver::new(client.clone(), Arc::clone(&applied), Arc::new(settings), environment);
+    observer.update(applied, backups)?;
+    Ok(observer)
 }
 
 /// The backups of the namespace as they are after `kubectl apply`.

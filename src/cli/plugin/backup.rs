@@ -6,6 +6,7 @@ use super::follow::WaitOptions;
 use super::table::{self, bytes};
 use super::target::Target;
 use super::{Format, Selection};
+use crate::api::etcd_backup::BackupPhase;
 use crate::api::etcd_backup::EtcdBackupStatus;
 use crate::api::{EtcdBackup, convert};
 use crate::planner::Timestamp;
@@ -62,7 +63,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         true => EtcdBackupStatus::default(),
         false => wait_for(&target, &known.name, &name, &options.wait).await?,
     };
-    let failed = status.phase.as_deref() == Some("Failed");
+    let failed = status.phase == Some(BackupPhase::Failed);
     let outcome = Outcome { name, status };
     table::print(&outcome, output, |_| text(&outcome))?;
     if failed {
@@ -136,16 +137,16 @@ async fn wait_for(target: &Target, cluster: &str, name: &str, wait: &WaitOptions
             .status
             .clone()
             .unwrap_or_default();
-        let phase = status.phase.clone().unwrap_or_else(|| "Pending".to_owned());
+        let phase = status.phase.unwrap_or_default();
         let line = match &status.message {
             Some(message) => format!("{phase}: {message}"),
-            None => phase.clone(),
+            None => phase.to_string(),
         };
         if line != printed {
             eprintln!("{name}: {line}");
             printed = line;
         }
-        if matches!(phase.as_str(), "Completed" | "Failed") {
+        if matches!(phase, BackupPhase::Completed | BackupPhase::Failed) {
             return Ok(status);
         }
         if Instant::now() > end {
@@ -161,7 +162,7 @@ async fn wait_for(target: &Target, cluster: &str, name: &str, wait: &WaitOptions
 fn text(outcome: &Outcome) -> String {
     let status = &outcome.status;
     let Some(artifact) = &status.artifact else {
-        return format!("{}: {}\n", outcome.name, status.phase.as_deref().unwrap_or("Pending"));
+        return format!("{}: {}\n", outcome.name, status.phase.unwrap_or_default());
     };
     let verified = match &status.verified {
         Some(verified) => format!(

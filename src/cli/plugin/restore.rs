@@ -89,7 +89,7 @@ fn plan(known: &KnownCluster, backup: &EtcdBackup, into: &str, now: i64) -> anyh
     let Some(artifact) = status.artifact else {
         bail!(
             "{name} has no artifact: {}",
-            status.message.or(status.phase).unwrap_or_default()
+            status.message.unwrap_or_else(|| backup.phase().to_string())
         );
     };
     let completed = status.completed_at.as_deref().and_then(parse_rfc3339);

@@ -8,6 +8,7 @@ use super::table::{self, Cell, Paint, bytes, plain};
 use super::target::{KnownCluster, Target};
 use super::{Format, Selection};
 use crate::api::EtcdBackup;
+use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::{EtcdClusterStatus, MemberStatus};
 use crate::environment::{Environment, SystemEnvironment};
@@ -280,14 +281,11 @@ fn row(member: &MemberStatus, place: Option<String>, now: i64) -> [Cell; 10] {
 
 fn backup_row(backup: &EtcdBackup) -> [Cell; 6] {
     let status = backup.status.clone().unwrap_or_default();
-    let policy = backup.spec.schedule.is_some();
-    let phase = status
-        .phase
-        .unwrap_or_else(|| if policy { "Scheduled" } else { "Pending" }.to_owned());
-    let style = match phase.as_str() {
-        "Failed" => Paint::Bad,
-        "Completed" => Paint::Good,
-        _ => Paint::Plain,
+    let phase = match backup.phase() {
+        BackupPhase::Pending if status.failures > 0 => ("Failed, retrying".to_owned(), Paint::Bad),
+        phase @ BackupPhase::Failed => (phase.to_string(), Paint::Bad),
+        phase @ BackupPhase::Completed => (phase.to_string(), Paint::Good),
+        phase => plain(phase.to_string()),
     };
     let name = match &backup.spec.schedule {
         Some(schedule) => format!("{} ({schedule})", backup.name_any()),
@@ -297,7 +295,7 @@ fn backup_row(backup: &EtcdBackup) -> [Cell; 6] {
     let dash = || plain("-");
     [
         plain(name),
-        (phase, style),
+        phase,
         artifact.map_or_else(dash, |artifact| plain(artifact.revision.to_string())),
         artifact.map_or_else(dash, |artifact| {
             plain(bytes(u64::try_from(artifact.size_bytes).unwrap_or(0)))

@@ -9,7 +9,7 @@ use crate::environment::SystemEnvironment;
 use crate::etcd_client::usage::{self, Usage};
 use crate::process::Programs;
 use crate::reconciler::preview::{ClusterPlan, preview};
-use crate::reconciler::runtime::Runtime;
+use crate::reconciler::runtime::Observer;
 use crate::runtime::local::arguments::member_process;
 use crate::runtime::local::manifests::Manifests;
 use crate::runtime::local::records::Layout;
@@ -166,8 +166,8 @@ impl Place {
                 let manifests = Manifests::read(manifest)?;
                 let name = &source.cluster.name;
                 anyhow::ensure!(manifests.clusters.contains_key(name), "{name} is not in the manifest");
-                let mut runtime = open_local(directory, name, &manifests, manifest, programs.clone())?;
-                Ok(preview(&mut runtime).await?)
+                let mut observer = open_local(directory, name, &manifests, programs.clone())?;
+                Ok(preview(&mut observer).await?)
             }
             Place::Kubernetes { client, .. } => {
                 let object = source.cluster.object.context("the EtcdCluster is not known")?;
@@ -190,13 +190,13 @@ impl Place {
             }
             Place::Kubernetes { client, .. } => {
                 let object = source.cluster.object.context("the EtcdCluster is not known")?;
-                let mut runtime = open_live(client, object, Arc::new(SystemEnvironment)).await?;
-                runtime.observe().await?;
-                let endpoints = runtime
+                let mut observer = open_live(client, object, Arc::new(SystemEnvironment)).await?;
+                observer.observe().await?;
+                let endpoints = observer
                     .endpoints()
                     .iter()
                     .map(|(name, url)| (name.as_str(), url.as_str()));
-                measure(runtime.connections(), endpoints, leader.as_deref()).await
+                measure(observer.connections(), endpoints, leader.as_deref()).await
             }
         }
     }

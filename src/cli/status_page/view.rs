@@ -4,6 +4,7 @@
 
 use super::history::Sample;
 use crate::api::EtcdBackup;
+use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::{Schedule, parse_rfc3339};
 use crate::api::status::{Condition, EtcdClusterStatus, MemberStatus};
 use crate::cli::plugin::Format;
@@ -329,7 +330,7 @@ pub fn failed_backup(backups: &[EtcdBackup]) -> Option<String> {
     let status = newest
         .status
         .as_ref()
-        .filter(|status| status.phase.as_deref() == Some("Failed"))?;
+        .filter(|status| status.phase == Some(BackupPhase::Failed))?;
     let why = status.message.as_deref().unwrap_or("unknown reason");
     Some(format!(
         "backup {} failed: {}",
@@ -450,9 +451,7 @@ fn backup(backup: &EtcdBackup, now: Timestamp) -> (bool, BackupData) {
     let artifact = status.artifact.as_ref();
     let row = BackupData {
         name: schedule.map_or_else(|| name.clone(), |schedule| format!("{name} ({schedule})")),
-        phase: status
-            .phase
-            .unwrap_or_else(|| if schedule.is_some() { "Scheduled" } else { "Pending" }.to_owned()),
+        phase: backup.phase().to_string(),
         at: at.map(|at| at.0),
         size_bytes: artifact.map(|artifact| artifact.size_bytes),
         revision: artifact.map(|artifact| artifact.revision),

@@ -10,6 +10,7 @@ use crate::api::parts::{NameRef, PodTemplate};
 use crate::backup::mounts;
 use crate::backup::pod::TLS;
 use crate::planner::resources::short_hash;
+use crate::reconciler::backups::{Attempt, Purpose};
 use crate::runtime::kubernetes::account;
 use k8s_openapi::api::core::v1::{
     Capabilities, Container, LocalObjectReference, Pod, PodSecurityContext, PodSpec, ResourceRequirements,
@@ -31,22 +32,6 @@ const USER: i64 = 65532;
 /// The kubelet terminates the pod this long after its timeout.
 const DEADLINE_GRACE: Duration = Duration::from_secs(60);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
-    Take,
-    /// Delete the artifact.
-    Remove,
-}
-
-impl Purpose {
-    fn suffix(self) -> &'static str {
-        match self {
-            Purpose::Take => "backup",
-            Purpose::Remove => "remove",
-        }
-    }
-}
-
 /// The cluster that a backup is read from.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Origin {
@@ -62,7 +47,10 @@ pub struct Origin {
 }
 
 pub fn name(backup: &str, purpose: Purpose) -> String {
-    let suffix = purpose.suffix();
+    let suffix = match purpose {
+        Purpose::Take => "backup",
+        Purpose::Remove => "remove",
+    };
     if backup.len() + suffix.len() < 63 {
         return format!("{backup}-{suffix}");
     }
@@ -77,7 +65,7 @@ pub fn name(backup: &str, purpose: Purpose) -> String {
     )
 }
 
-pub fn render(object: &EtcdBackup, purpose: Purpose, origin: &Origin, attempt: i32, image: &str) -> Pod {
+pub fn render(object: &EtcdBackup, attempt: &Attempt, origin: &Origin, image: &str) -> Pod {
     let own = object.spec.pod_template.clone().unwrap_or_default();
     let (mut volumes, mut volume_mounts) = mounts::store_volumes(&object.spec.destination, false);
     let (spool, spool_mount) = mounts::spool();
@@ -95,7 +83,7 @@ pub fn render(object: &EtcdBackup, purpose: Purpose, origin: &Origin, attempt: i
     let container = Container {
         name: CONTAINER.into(),
         image: Some(image.to_owned()),
-        args: Some(arguments(object, purpose, origin)),
+        args: Some(arguments(object, attempt.purpose, origin)),
         resources: Some(resources(object.spec.resources.as_ref(), origin.db_bytes)),
         security_context: Some(SecurityContext {
             allow_privilege_escalation: Some(false),
@@ -129,13 +117,13 @@ pub fn render(object: &EtcdBackup, purpose: Purpose, origin: &Origin, attempt: i
         ..template(&own)
     };
     Pod {
-        metadata: metadata(object, purpose, &own, attempt),
+        metadata: metadata(object, &own, attempt),
         spec: Some(spec),
         status: None,
     }
 }
 
-fn metadata(object: &EtcdBackup, purpose: Purpose, own: &PodTemplate, attempt: i32) -> ObjectMeta {
+fn metadata(object: &EtcdBackup, own: &PodTemplate, attempt: &Attempt) -> ObjectMeta {
     let given = own.metadata.clone().unwrap_or_default();
     let mut labels = given.labels;
     for (key, value) in [
@@ -151,9 +139,9 @@ fn metadata(object: &EtcdBackup, purpose: Purpose, own: &PodTemplate, attempt: i
         labels.insert(BACKUP_LABEL.into(), backup.clone());
     }
     let mut annotations = given.annotations;
-    annotations.insert(ATTEMPT.into(), attempt.to_string());
+    annotations.insert(ATTEMPT.into(), attempt.number.to_string());
     ObjectMeta {
-        name: Some(name(&backup, purpose)),
+        name: Some(name(&backup, attempt.purpose)),
         namespace: object.namespace(),
         labels: Some(labels),
         annotations: Some(annotations),
@@ -278,7 +266,15 @@ mod tests {
                 name: "registry".into(),
             }],
         };
-        let pod = render(&object("one"), Purpose::Take, &origin, 2, "image");
+        let pod = render(
+            &object("one"),
+            &Attempt {
+                purpose: Purpose::Take,
+                number: 2,
+            },
+            &origin,
+            "image",
+        );
         let spec = pod.spec.unwrap();
         let container = &spec.containers[0];
         assert_eq!(spec.active_deadline_seconds, Some(960));

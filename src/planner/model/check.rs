@@ -87,7 +87,7 @@ impl<'a> Facts<'a> {
             wrong.push("the bootstrap decision changed".into());
         }
         let latched_changed = before.cluster_id.is_some() && before.cluster_id != after.cluster_id;
-        if latched_changed && before.recovery.is_none() && self.spec.external.is_none() {
+        if latched_changed && before.recovery.is_none() && !self.spec.is_external() {
             wrong.push("the cluster id changed without a recovery".into());
         }
         if after.revision_high_water < before.revision_high_water {
@@ -133,7 +133,7 @@ impl<'a> Facts<'a> {
         let quorate = self.confirmed.is_some();
         let going_down = self.spec.replicas == 0 || self.spec.deleting.is_some();
         let recovering = self.state.journal.recovery.is_some();
-        let external = self.spec.external.is_some();
+        let external = self.spec.is_external();
         let api_only = matches!(
             step,
             Step::Compact { .. }

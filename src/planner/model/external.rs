@@ -3,6 +3,7 @@
 use super::{Database, Disk, Faults, World};
 use crate::planner::MemberId;
 use crate::planner::journal::Journal;
+use crate::planner::spec::Mode;
 use crate::planner::spec::{AutoCompaction, Bootstrap, Engine, External, Goal, Migration, MinorVersion};
 use crate::planner::state::{Alarm, AlarmKind, ListedMember};
 use crate::planner::step::CreateMode;
@@ -23,11 +24,11 @@ impl World {
             endpoints: vec!["http://a:2379".into()],
             secret: None,
         });
-        self.spec.migration = Some(Migration { goal, from });
+        self.spec.mode = Mode::Migrating(Migration { goal, from });
     }
 
     pub(super) fn adopt_goal(&mut self, goal: Goal) {
-        if let Some(migration) = &mut self.spec.migration {
+        if let Mode::Migrating(migration) = &mut self.spec.mode {
             migration.goal = goal;
         }
     }
@@ -38,7 +39,7 @@ impl World {
         self.spec.engine = Engine::Etcd;
         self.spec.options.auto_compaction = AutoCompaction::Off;
         self.spec.maintenance.corrupt_replace = false;
-        self.spec.external = Some(External {
+        self.spec.mode = Mode::External(External {
             endpoints: vec!["http://a:2379".into()],
             secret: None,
         });

@@ -30,6 +30,7 @@
 //!   block
 //! - `status` prints phase, members and the conditions that differ from a healthy cluster
 
+use crate::planner::spec::Mode;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
@@ -74,7 +75,7 @@ impl Script {
             "adopt" if rest.is_empty() => self.world.adopt(Goal::Join),
             "adopt" => self.world.adopt_goal(goal(rest[0])?),
             "handover" => {
-                self.world.spec.migration = Some(Migration {
+                self.world.spec.mode = Mode::Migrating(Migration {
                     goal: goal(rest[0])?,
                     from: None,
                 });

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! authority   own certificate authorities     cert_manager   certificates issued by cert-manager
+//! read        reads Secrets
 //! ```
 //!
 //! Invariants:
@@ -14,10 +15,11 @@
 
 mod authority;
 mod cert_manager;
+mod read;
 
 use super::names::Names;
-use super::{Failure, KubernetesRuntime, apply};
-use crate::certificates::{Identity, Signer, Usage, is_valid_for};
+use super::{Failure, KubernetesRuntime};
+use crate::certificates::{Identity, Signer, Usage};
 use crate::clock::{self, Instant};
 use crate::etcd_client::Access;
 use crate::planner::access::SecretFormat;
@@ -32,11 +34,6 @@ use kube::api::ListParams;
 use mutant::Bug;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::time::Duration;
-
-/// Users' Secrets are not watched, so they are read again after this long. Changes of our own are watched (see
-/// [`Secrets::invalidate`]).
-const USER_SECRET_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Clients of the members, with the common name that etcd uses as their user name.
 const USERS: [(&str, &str); 3] = [
@@ -74,27 +71,27 @@ pub(super) enum Source {
 impl KubernetesRuntime {
     /// Issues and renews all certificates.
     pub(super) async fn ensure_certificates(&mut self, tls: &Tls, members: &[String]) -> Result<(), Failure> {
-        if self.secrets.stale {
+        if self.observer.secrets.stale {
             // One request instead of a dozen. Secrets without our label are read by name.
             let of_cluster = match mutant::planted(Bug::ListAllSecrets) {
                 true => ListParams::default(),
-                false => self.render.names.list_params(),
+                false => self.observer.render.names.list_params(),
             };
             let list = self.api::<Secret>().list(&of_cluster).await?;
             let read = clock::now();
             let known = list.into_iter().map(|secret| (secret.name_any(), (Some(secret), read)));
-            self.secrets.known = known.collect();
-            self.secrets.stale = false;
+            self.observer.secrets.known = known.collect();
+            self.observer.secrets.stale = false;
         }
-        self.secrets.members = members.to_vec();
-        let external = self.reach().names;
+        self.observer.secrets.members = members.to_vec();
+        let external = self.observer.reach().names;
         let mut parts: BTreeMap<&str, BTreeMap<String, ByteString>> = BTreeMap::new();
         for (side, settings) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
             let Some(settings) = settings else { continue };
             let source = self.source(side, settings, members).await?;
             let (certificate, key) = (format!("{}.crt", side.leaf), format!("{}.key", side.leaf));
             for member in members {
-                let names = self.render.names.alternative_names(side, member, &external);
+                let names = self.observer.render.names.alternative_names(side, member, &external);
                 let old = self.pair(&Names::member_secret(member), &certificate, &key).await?;
                 let material = source.leaf(member, member, &names, Usage::Member, old)?;
                 parts.entry(member).or_default().extend([
@@ -109,12 +106,18 @@ impl KubernetesRuntime {
         }
         for (member, data) in parts {
             if let Some(certificate) = summary(|file| text(&data, file)) {
-                self.secrets.certificates.insert(member.to_owned(), certificate);
+                self.observer
+                    .secrets
+                    .certificates
+                    .insert(member.to_owned(), certificate);
             }
             self.put_secret(&Names::member_secret(member), "Opaque", data).await?;
         }
-        self.secrets.certificates.retain(|member, _| members.contains(member));
-        self.load_client_certificate().await
+        self.observer
+            .secrets
+            .certificates
+            .retain(|member, _| members.contains(member));
+        self.observer.load_client_certificate().await
     }
 
     /// The Secrets of the operator and of users.
@@ -123,9 +126,9 @@ impl KubernetesRuntime {
         // root, so that it can maintain a cluster that has auth enabled.
         for (what, subject) in USERS {
             let secret = match what {
-                "operator" => self.render.names.operator_secret(),
-                "client" => self.render.names.client_secret(),
-                _ => self.render.names.apiserver_secret(),
+                "operator" => self.observer.render.names.operator_secret(),
+                "client" => self.observer.render.names.client_secret(),
+                _ => self.observer.render.names.apiserver_secret(),
             };
             // Users must not get the members' key.
             if what != "operator" && matches!(source, Source::Provided(provided) if !provided.contains_key(what)) {
@@ -138,8 +141,12 @@ impl KubernetesRuntime {
                 identity: material.identity,
                 authorities: material.authorities,
                 authority_key: None,
-                endpoints: vec![self.render.client_url(&self.render.names.client_host())],
-                external_endpoints: self.reach().endpoints,
+                endpoints: vec![
+                    self.observer
+                        .render
+                        .client_url(&self.observer.render.names.client_host()),
+                ],
+                external_endpoints: self.observer.reach().endpoints,
             };
             let format = match what {
                 "apiserver" => SecretFormat::KubeApiServer,
@@ -163,11 +170,11 @@ impl KubernetesRuntime {
             Issuer::SelfSigned => Ok(Source::Own(Box::new(self.signer(side, settings).await?))),
             Issuer::Secret { name, clients } => {
                 let field = format!("spec.tls.{}.secretRef", side.name);
-                let members = self.user_material(name, &field, Some(side)).await?;
+                let members = self.observer.user_material(name, &field, Some(side)).await?;
                 let mut provided = BTreeMap::from([(String::new(), members)]);
                 if let Some(name) = clients {
                     let field = "spec.tls.client.clientSecretRef";
-                    let material = self.user_material(name, field, None).await?;
+                    let material = self.observer.user_material(name, field, None).await?;
                     provided.extend(USERS.map(|(what, _)| (what.to_owned(), material.clone())));
                 }
                 trust_all(&mut provided);
@@ -186,119 +193,27 @@ impl KubernetesRuntime {
         }
     }
 
-    /// The certificate in a user's Secret. With `side`, it must be valid for the members on that side.
-    pub(super) async fn user_material(
-        &mut self,
-        name: &str,
-        field: &str,
-        side: Option<Side>,
-    ) -> Result<Access, Failure> {
-        // Member names are random, so the certificate needs a wildcard.
-        let host = side.map(|_| self.render.names.member_host("*"));
-        let valid = match (&host, side) {
-            (Some(host), Some(CLIENT)) => {
-                format!(", valid for {host} and for {}", self.render.names.client_host())
-            }
-            (Some(host), _) => format!(", valid for {host}"),
-            (None, _) => String::new(),
-        };
-        let Some(secret) = self.secret(name).await? else {
-            return Err(Failure::Other(format!(
-                "{field}: Secret {name} does not exist; create it with ca.crt, tls.crt and tls.key{valid}"
-            )));
-        };
-        let data = secret.data.unwrap_or_default();
-        let part = |key: &str| {
-            text(&data, key).ok_or_else(|| {
-                Failure::Other(format!(
-                    "{field}: Secret {name} has no {key}; it needs ca.crt, tls.crt and tls.key"
-                ))
-            })
-        };
-        let identity = Identity {
-            certificate: part("tls.crt")?,
-            key: part("tls.key")?,
-        };
-        if let Some(host) = host
-            && !is_valid_for(&identity.certificate, &host, name)?
-        {
-            return Err(Failure::Other(format!(
-                "{field}: the certificate in Secret {name} is not valid for {host}, by which members are reached: issue it \
-                 again{valid}"
-            )));
-        }
-        Ok(Access {
-            authorities: part("ca.crt")?,
-            identity,
-        })
-    }
-
-    /// Uses the operator's certificate for connections to members.
-    pub(super) async fn load_client_certificate(&mut self) -> Result<(), Failure> {
-        if self.render.wanted.tls.client.is_none() {
-            self.connections.trust(None);
-            return Ok(());
-        }
-        let name = self.render.names.operator_secret();
-        let Some(secret) = self.secret(&name).await? else {
-            return Ok(());
-        };
-        self.must_be_ours(&secret)?;
-        let data = secret.data.unwrap_or_default();
-        if let (Some(authorities), Some(identity)) = (text(&data, "ca.crt"), identity(&data, "tls.crt", "tls.key")) {
-            self.connections.trust(Some(Access { authorities, identity }));
-        }
-        Ok(())
-    }
-
-    /// A member's certificate, from its Secret if this operator has not issued one yet.
-    pub(super) async fn certificate_of(&mut self, member: &str) -> Option<Certificate> {
-        let known = self.secrets.certificates.get(member).cloned();
-        if known.is_some() || !self.render.has_tls() {
-            return known;
-        }
-        let secret = self.secret(&Names::member_secret(member)).await.ok()??;
-        let data = secret.data.as_ref().filter(|_| self.is_ours(&secret))?;
-        summary(|file| text(data, file))
-    }
-
     pub(super) fn remember_secret(&mut self, secret: Secret) {
-        self.secrets
+        self.observer
+            .secrets
             .known
             .insert(secret.name_any(), (Some(secret), clock::now()));
     }
 
-    /// A Secret from the cache, or from the API server if the cached one is too old.
-    pub(super) async fn secret(&mut self, name: &str) -> Result<Option<Secret>, Failure> {
-        if let Some((Some(secret), at)) = self.secrets.known.get(name) {
-            let every = match secret.owner_references().is_empty() {
-                true => USER_SECRET_INTERVAL,
-                false => apply::RESYNC_INTERVAL,
-            };
-            if clock::since(*at) < every {
-                return Ok(Some(secret.clone()));
-            }
-        }
-        let secret = self.api::<Secret>().get_opt(name).await?;
-        let read = (secret.clone(), clock::now());
-        self.secrets.known.insert(name.to_owned(), read);
-        Ok(secret)
-    }
-
     async fn pair(&mut self, secret: &str, certificate: &str, key: &str) -> Result<Option<Identity>, Failure> {
-        let data = self.secret(secret).await?.and_then(|secret| secret.data);
+        let data = self.observer.secret(secret).await?.and_then(|secret| secret.data);
         Ok(data.and_then(|data| identity(&data, certificate, key)))
     }
 
     async fn put_secret(&mut self, name: &str, kind: &str, data: BTreeMap<String, ByteString>) -> Result<(), Failure> {
-        if let Some((Some(known), _)) = self.secrets.known.get(name)
+        if let Some((Some(known), _)) = self.observer.secrets.known.get(name)
             && known.data.as_ref() == Some(&data)
-            && self.is_ours(known)
+            && self.observer.is_ours(known)
         {
             return Ok(());
         }
         let secret = Secret {
-            metadata: self.render.meta(name),
+            metadata: self.observer.render.meta(name),
             type_: Some(kind.to_owned()),
             data: Some(data),
             ..Secret::default()

@@ -15,7 +15,7 @@ use kube::api::Api;
 impl KubernetesRuntime {
     /// Deletes unusable claims. The planner creates their members again, under the same names.
     pub(super) async fn recreate_unusable_claims(&mut self) -> Result<(), Failure> {
-        let Some(record) = self.record.clone() else {
+        let Some(record) = self.observer.record.clone() else {
             return Ok(());
         };
         if record.journal.cluster_id.is_some() {
@@ -36,8 +36,8 @@ impl KubernetesRuntime {
             let wrong = match &live {
                 None => retry,
                 Some(claim) => {
-                    let other = self.render.wanted.storage.class.is_some()
-                        && of_class(claim) != self.render.wanted.storage.class;
+                    let other = self.observer.render.wanted.storage.class.is_some()
+                        && of_class(claim) != self.observer.render.wanted.storage.class;
                     is_unbound(claim) && (other || retry)
                 }
             };
@@ -51,7 +51,7 @@ impl KubernetesRuntime {
         if recreated.is_empty() {
             return Ok(());
         }
-        if let Some(record) = &mut self.record {
+        if let Some(record) = &mut self.observer.record {
             record.volumes.retain(|name, _| !recreated.contains(&name));
         }
         self.persist(&record.journal)

@@ -43,9 +43,9 @@ impl KubernetesRuntime {
     pub(super) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), Failure> {
         let mut problems = Vec::new();
         let mut wanted = BTreeSet::new();
-        let tls = self.render.wanted.tls.client.clone();
+        let tls = self.observer.render.wanted.tls.client.clone();
         if let Some(settings) = tls.filter(|_| !clients.is_empty()) {
-            let members = self.secrets.members.clone();
+            let members = self.observer.secrets.members.clone();
             let source = self.source(CLIENT, &settings, &members).await?;
             for client in clients {
                 match self.publish_client(client, &source).await {
@@ -66,7 +66,7 @@ impl KubernetesRuntime {
 
     /// Returns the Secrets of the client.
     async fn publish_client(&mut self, client: &Client, source: &Source) -> Result<Vec<SecretKey>, Failure> {
-        let own = self.render.wanted.namespace.clone();
+        let own = self.observer.render.wanted.namespace.clone();
         let namespace = client.secret.namespace.clone().unwrap_or_else(|| own.clone());
         let allowed = &self.shared.settings.client_namespaces;
         if namespace != own && !allowed.iter().any(|name| name == "*" || *name == namespace) {
@@ -84,8 +84,12 @@ impl KubernetesRuntime {
             identity: issued.identity,
             authorities: issued.authorities,
             authority_key: source.key(),
-            endpoints: vec![self.render.client_url(&self.render.names.client_host())],
-            external_endpoints: self.reach().endpoints,
+            endpoints: vec![
+                self.observer
+                    .render
+                    .client_url(&self.observer.render.names.client_host()),
+            ],
+            external_endpoints: self.observer.reach().endpoints,
         };
         let mut published = Vec::new();
         for content in client_secret::secrets(client.secret.format, &client.secret.name, &credentials) {
@@ -96,12 +100,12 @@ impl KubernetesRuntime {
     }
 
     fn is_published(&self, secret: &Secret) -> bool {
-        secret.labels().get(CLIENT_OF) == Some(&self.render.wanted.uid)
+        secret.labels().get(CLIENT_OF) == Some(&self.observer.render.wanted.uid)
     }
 
     async fn published(&mut self, namespace: &str, name: &str) -> Result<Option<Secret>, Failure> {
-        if namespace == self.render.wanted.namespace {
-            return self.secret(name).await;
+        if namespace == self.observer.render.wanted.namespace {
+            return self.observer.secret(name).await;
         }
         let key = (namespace.to_owned(), name.to_owned());
         if let Some((secret, at)) = self.clients.elsewhere.get(&key)
@@ -150,7 +154,7 @@ impl KubernetesRuntime {
             }
         }
         let written = apply::write(&self.secrets_in(namespace), &secret, live.as_ref()).await?;
-        if namespace == self.render.wanted.namespace {
+        if namespace == self.observer.render.wanted.namespace {
             self.remember_secret(written);
         } else {
             let key = (namespace.to_owned(), name);
@@ -160,15 +164,15 @@ impl KubernetesRuntime {
     }
 
     fn render_client_secret(&self, client: &str, namespace: &str, content: SecretContent) -> Secret {
-        let mut metadata = self.render.meta(&content.name);
+        let mut metadata = self.observer.render.meta(&content.name);
         let mut labels = content.labels;
-        if namespace == self.render.wanted.namespace {
+        if namespace == self.observer.render.wanted.namespace {
             labels.extend(metadata.labels.take().unwrap_or_default());
         } else {
             labels.insert("app.kubernetes.io/managed-by".to_owned(), FIELD_MANAGER.to_owned());
             (metadata.namespace, metadata.owner_references) = (Some(namespace.to_owned()), None);
         }
-        labels.insert(CLIENT_OF.to_owned(), self.render.wanted.uid.clone());
+        labels.insert(CLIENT_OF.to_owned(), self.observer.render.wanted.uid.clone());
         metadata.labels = Some(labels);
         metadata.annotations = Some(BTreeMap::from([(CLIENT_NAME.to_owned(), client.to_owned())]));
         let bytes = |(key, text): (String, String)| (key, ByteString(text.into_bytes()));
@@ -193,7 +197,7 @@ impl KubernetesRuntime {
             .iter()
             .filter(|gone| !clients.iter().any(|client| client.name == **gone))
         {
-            self.delete_certificate(&self.render.names.client_certificate(client))
+            self.delete_certificate(&self.observer.render.names.client_certificate(client))
                 .await?;
         }
         self.clients.cleaned = Some((wanted, clock::now()));
@@ -202,7 +206,7 @@ impl KubernetesRuntime {
 
     /// Deletes all published Secrets but those in `kept`. Returns the names of their clients.
     pub(super) async fn delete_published(&mut self, kept: &BTreeSet<SecretKey>) -> Result<BTreeSet<String>, Failure> {
-        let own = self.render.wanted.namespace.clone();
+        let own = self.observer.render.wanted.namespace.clone();
         let mut places: Vec<Api<Secret>> = vec![self.secrets_in(&own)];
         let allowed = &self.shared.settings.client_namespaces;
         match allowed.iter().any(|name| name == "*") {
@@ -214,14 +218,14 @@ impl KubernetesRuntime {
                     .map(|name| self.secrets_in(name)),
             ),
         }
-        let selector = ListParams::default().labels(&format!("{CLIENT_OF}={}", self.render.wanted.uid));
+        let selector = ListParams::default().labels(&format!("{CLIENT_OF}={}", self.observer.render.wanted.uid));
         let mut clients = BTreeSet::new();
         for place in places {
             let listed = match place.list(&selector).await {
                 Ok(listed) => listed,
                 // The namespace was deleted, or the right to publish there was taken back.
                 Err(kube::Error::Api(refused)) if [403, 404].contains(&refused.code) => {
-                    tracing::warn!(cluster = self.render.wanted.name, %refused, "cannot look for Secrets of clients");
+                    tracing::warn!(cluster = self.observer.render.wanted.name, %refused, "cannot look for Secrets of clients");
                     continue;
                 }
                 Err(error) => return Err(error.into()),

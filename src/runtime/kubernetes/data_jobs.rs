@@ -31,8 +31,8 @@ impl KubernetesRuntime {
     pub(super) async fn recover(&self, member: &str, above_revision: i64, hash: &str) -> Result<(), Failure> {
         let arguments = vec![
             format!("--name={member}"),
-            format!("--peer-url={}", self.render.peer_url(member)),
-            format!("--token={}-{hash}", self.render.wanted.uid),
+            format!("--peer-url={}", self.observer.render.peer_url(member)),
+            format!("--token={}-{hash}", self.observer.render.wanted.uid),
             format!("--above-revision={above_revision}"),
             format!("--mark={hash}"),
         ];
@@ -51,10 +51,10 @@ impl KubernetesRuntime {
         else {
             return Ok(());
         };
-        let (location, search) = self.backup_location(backup)?;
+        let (location, search) = self.observer.backup_location(backup)?;
         let mut arguments = vec![
             format!("--name={member}"),
-            format!("--peer-url={}", self.render.peer_url(member)),
+            format!("--peer-url={}", self.observer.render.peer_url(member)),
             format!("--token={token}"),
             format!("--location={}", serde_json::to_string(&location).unwrap_or_default()),
         ];
@@ -90,17 +90,16 @@ impl KubernetesRuntime {
         let mut all = vec!["volume".to_owned(), work.to_owned()];
         all.extend(arguments);
         let name = Names::work_pod(member, work);
-        let mut pod = self.render.work_pod(&name, Some(member), all, store);
+        let mut pod = self.observer.render.work_pod(&name, Some(member), all, store);
         stale_pods::add_gate(&mut pod);
         let pods: Api<Pod> = self.api();
         let job = match pods.get_opt(&name).await? {
             Some(live) => {
-                self.must_be_ours(&live)?;
-                let arguments = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.containers.first()?.args.clone());
-                if arguments(&live) != arguments(&pod) {
+                self.observer.must_be_ours(&live)?;
+                if pods::job_arguments(&live) != pods::job_arguments(&pod) {
                     apply::delete(&pods, &live, None).await?;
                     return Err(Failure::Other(format!(
-                        "pod {name} did other work and is being deleted"
+                        "pod {name} belongs to a previous job and is being deleted"
                     )));
                 }
                 live

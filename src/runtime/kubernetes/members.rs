@@ -11,7 +11,7 @@ use super::{Failure, KubernetesRuntime, apply, pods, resources};
 use crate::clock;
 use crate::planner::resources::template;
 use crate::planner::step::{CreateMode, StartMode};
-use crate::reconciler::runtime::{Error, Runtime};
+use crate::reconciler::runtime::{Error, MemberRuntime, Observer};
 use crate::reconciler::volume::VolumeState;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceRequirements, Secret};
 use kube::ResourceExt;
@@ -28,14 +28,14 @@ const RESIZE_TIMEOUT: Duration = Duration::from_secs(20);
 impl KubernetesRuntime {
     pub(super) async fn create(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {
         let state = VolumeState::new(create.into());
-        let claim = self.render.claim(member, &state);
+        let claim = self.observer.render.claim(member, &state);
         let api: Api<PersistentVolumeClaim> = self.api();
         let created = match api.create(&apply::post(), &claim).await {
             Ok(created) => created,
             Err(kube::Error::Api(status)) if status.code == 409 => {
                 // A restore that was interrupted continues on its own claim.
-                let live = api.get(member).await.map_err(Failure::from)?;
-                let ours = live.annotations().get(CLUSTER_UID) == Some(&self.render.wanted.uid)
+                let live = api.get(member).await?;
+                let ours = live.annotations().get(CLUSTER_UID) == Some(&self.observer.render.wanted.uid)
                     && super::record::state_of(&live).is_some_and(|state| !state.started);
                 if !ours || !matches!(create, CreateMode::Restored { .. }) {
                     return Err(Error::refused(format!("PersistentVolumeClaim {member} exists")));
@@ -54,7 +54,7 @@ impl KubernetesRuntime {
             (volume.state.started, volume.state.wrote) = (true, true);
             self.write_state(member, &volume.uid, volume.state.clone()).await?;
         }
-        if let Some(record) = &mut self.record {
+        if let Some(record) = &mut self.observer.record {
             record.volumes.insert(member.to_owned(), volume);
         }
         Ok(())
@@ -62,8 +62,8 @@ impl KubernetesRuntime {
 
     pub(super) async fn start(&mut self, member: &str, start: &StartMode, state: VolumeState) -> Result<(), Error> {
         let pods: Api<Pod> = self.api();
-        let present = pods.list(&pods::of_member(member)).await.map_err(Failure::from)?;
-        for pod in present.items.into_iter().filter(|pod| self.is_ours(pod)) {
+        let present = pods.list(&pods::of_member(member)).await?;
+        for pod in present.items.into_iter().filter(|pod| self.observer.is_ours(pod)) {
             let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
             let ended = matches!(phase, Some("Failed" | "Succeeded"));
             // The job of an abandoned recovery is deleted; a member's pod is in use.
@@ -77,12 +77,12 @@ impl KubernetesRuntime {
             self.wait_until_gone(&pod, REPORT_DELAY * 2).await?;
         }
         self.save_volume(member, state).await?;
-        let pod = self.render.pod(member, start);
+        let pod = self.observer.render.pod(member, start);
         match pods.create(&apply::post(), &pod).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 409 => {
-                let live = pods.get(member).await.map_err(Failure::from)?;
-                self.must_be_ours(&live)?;
+                let live = pods.get(member).await?;
+                self.observer.must_be_ours(&live)?;
                 Err(Error::refused("its previous pod still exists"))
             }
             Err(error) => Err(Failure::from(error).into()),
@@ -113,7 +113,7 @@ impl KubernetesRuntime {
             }
             let live = match mutant::planted(Bug::ReadPodFromCacheBeforeDelete) {
                 true => pods.get_with(member, &kube::api::GetParams::any()).await.ok(),
-                false => self.find(member).await?,
+                false => self.observer.find(member).await?,
             };
             let Some(pod) = live else {
                 return Ok(first);
@@ -165,10 +165,10 @@ impl KubernetesRuntime {
     /// Updates a running pod if it needs no restart: nothing changes, or only its resources and the API server supports that.
     pub(super) async fn resize(&mut self, member: &str) -> Result<bool, Failure> {
         let pods: Api<Pod> = self.api();
-        let Some(live) = self.find::<Pod>(member).await? else {
+        let Some(live) = self.observer.find::<Pod>(member).await? else {
             return Ok(false);
         };
-        let next = self.render.pod(member, &StartMode::Resume);
+        let next = self.observer.render.pod(member, &StartMode::Resume);
         let running = pods::address(&live).is_some() && live.metadata.deletion_timestamp.is_none();
         let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
         let wanted = self.admitted_resources(&next).await?;
@@ -179,7 +179,7 @@ impl KubernetesRuntime {
         if !resources::equal(&current, &wanted) && !self.resize_pod(member, &wanted).await? {
             return Ok(false);
         }
-        let template = template(&self.render.wanted);
+        let template = template(&self.observer.render.wanted);
         let body = json!({ "metadata": { "uid": live.uid(), "annotations": { TEMPLATE: template } } });
         pods.patch(member, &apply::merge(), &Patch::Merge(&body)).await?;
         Ok(true)
@@ -208,24 +208,24 @@ impl KubernetesRuntime {
     }
 
     pub(super) async fn retire(&mut self, member: &str) -> Result<(), Failure> {
-        let Some(volume) = self.recorded_volume(member).cloned() else {
+        let Some(volume) = self.observer.recorded_volume(member).cloned() else {
             return Ok(());
         };
         let pods: Api<Pod> = self.api();
         for pod in pods.list(&pods::of_member(member)).await? {
-            if self.is_ours(&pod) && pods::is_data_job(&pod) {
+            if self.observer.is_ours(&pod) && pods::is_data_job(&pod) {
                 apply::delete(&pods, &pod, None).await?;
             }
         }
-        if let Some(pod) = self.find::<Pod>(member).await? {
-            if self.is_silent(&pods::node_name(&pod)).await {
+        if let Some(pod) = self.observer.find::<Pod>(member).await? {
+            if self.observer.is_silent(&pods::node_name(&pod)).await {
                 // No kubelet confirms that it is gone. The cluster refuses it, and its name and volume stay unused.
                 self.delete_pod(member).await?;
             } else {
                 self.stop(member).await?;
             }
         }
-        if let Some(secret) = self.find::<Secret>(&Names::member_secret(member)).await? {
+        if let Some(secret) = self.observer.find::<Secret>(&Names::member_secret(member)).await? {
             apply::delete(&self.api::<Secret>(), &secret, None).await?;
         }
         // A leftover Certificate costs a renewal now and then, which is no reason to keep the member.
@@ -234,12 +234,12 @@ impl KubernetesRuntime {
         }
         if self.live_claim(member, &volume.uid).await?.is_some() {
             let mut state = volume.state;
-            state.retired = Some(self.now().0);
+            state.retired = Some(self.observer.now().0);
             self.write_state(member, &volume.uid, state).await?;
-        } else if let Some(record) = &mut self.record {
+        } else if let Some(record) = &mut self.observer.record {
             record.volumes.remove(member);
         }
-        self.health.remove(member);
+        self.observer.health.remove(member);
         Ok(())
     }
 }

@@ -2,18 +2,18 @@
 //!
 //! Invariant: without permission to read them nothing is assumed lost, and the status says what is missing.
 
-use super::KubernetesRuntime;
+use super::KubernetesObserver;
 use super::pods::{creation_time, timestamp};
 use crate::clock::{self, Instant};
 use crate::planner::Timestamp;
 use crate::planner::state::{Member, NodeState};
-use crate::reconciler::runtime::Runtime;
+use crate::reconciler::runtime::Observer;
 use k8s_openapi::api::core::v1::{
     Node, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim, Taint, Toleration,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
-use kube::api::{Api, ListParams};
+use kube::api::ListParams;
 use kube::core::PartialObjectMeta;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,7 +48,7 @@ struct UsableNodes {
     occupied: Vec<String>,
 }
 
-impl KubernetesRuntime {
+impl KubernetesObserver {
     /// Why a claim cannot be bound, if its owner must act. The scheduler does not report it.
     pub(super) async fn why_unbound(&mut self, claim: &PersistentVolumeClaim) -> Option<String> {
         let class = claim.spec.as_ref()?.storage_class_name.clone();
@@ -58,10 +58,7 @@ impl KubernetesRuntime {
         if self.nodes.classes.contains(&class) {
             return None;
         }
-        match Api::<StorageClass>::all(self.client.clone())
-            .get_metadata_opt(&class)
-            .await
-        {
+        match self.reader.all::<StorageClass>().get_metadata_opt(&class).await {
             Ok(Some(_)) => {
                 self.nodes.classes.insert(class);
                 None
@@ -105,7 +102,7 @@ impl KubernetesRuntime {
 
     /// The only host of a volume, if it has one. `None`: there is no such volume.
     async fn host_of_volume(&self, name: &str) -> Result<Option<Option<String>>, kube::Error> {
-        let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
+        let volumes = self.reader.all::<PersistentVolume>();
         let Some(volume) = volumes.get_opt(name).await? else {
             return Ok(None);
         };
@@ -113,7 +110,7 @@ impl KubernetesRuntime {
             if ["metadata.name", HOSTNAME].contains(&key.as_str()) {
                 return Ok(Some(Some(value)));
             }
-            let nodes: Api<Node> = Api::all(self.client.clone());
+            let nodes = self.reader.all::<Node>();
             let labelled = nodes.list_metadata(&ListParams::default().labels(&key)).await?;
             if names_nodes(&key, &labelled.items) {
                 return Ok(Some(Some(value)));
@@ -144,7 +141,7 @@ impl KubernetesRuntime {
         {
             return usable.names.clone();
         }
-        let listed = Api::<Node>::all(self.client.clone()).list(&ListParams::default()).await;
+        let listed = self.reader.all::<Node>().list(&ListParams::default()).await;
         let usable: Vec<String> = match listed {
             Ok(nodes) => {
                 let at = self.now();
@@ -191,7 +188,7 @@ impl KubernetesRuntime {
 
     /// The node with this name or, as volumes name them, with this host name.
     async fn node(&self, name: &str) -> Result<Option<Node>, kube::Error> {
-        let nodes: Api<Node> = Api::all(self.client.clone());
+        let nodes = self.reader.all::<Node>();
         if let Some(node) = nodes.get_opt(name).await? {
             return Ok(Some(node));
         }

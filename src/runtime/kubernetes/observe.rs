@@ -5,30 +5,29 @@
 //! 2. All members are queried concurrently: an observation takes as long as the slowest, not as their sum.
 //! 3. A recorded volume that does not exist any more is reported as deleted, whatever is running.
 
+use super::chores::Chore;
 use super::names::{CLUSTER_UID, INITIAL_STATE, INSTANCE, TEMPLATE};
 use super::record::{Record, VolumeRecord, state_of};
 use super::volumes::{self, is_unbound};
-use super::{Failure, KubernetesRuntime, apply, pods};
+use super::{Failure, KubernetesObserver, pods};
 use crate::api::convert;
 use crate::api::schedule::parse_rfc3339;
 use crate::planner::resources::template;
 use crate::planner::spec::DeletionPolicy;
 use crate::planner::state::{ClusterState, Data, Health, HealthStatus, Member, Node, Process, RetiredVolume, Volume};
-use crate::planner::step::StartMode;
 use crate::planner::{ClusterSpec, Timestamp};
-use crate::reconciler::runtime::Runtime;
+use crate::reconciler::runtime::Observer;
 use crate::reconciler::{etcd, exit_log};
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
-use kube::api::{Api, Patch, PostParams};
 use mutant::Bug;
-use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-impl KubernetesRuntime {
+impl KubernetesObserver {
     pub(super) async fn observe_cluster(&mut self) -> Result<ClusterState, Failure> {
         let at = self.now();
+        self.chores.clear();
         // A record that was deleted stays in memory: it knows more than the volumes and the status.
         if self.record_may_differ
             && let Some(known) = self.record_version()
@@ -41,11 +40,7 @@ impl KubernetesRuntime {
         }
         self.record_may_differ = false;
         if self.record.is_none() {
-            let record = self.read_record().await?;
-            if !self.read_only {
-                self.must_be_managed_here(&record).await?;
-            }
-            self.record = Some(record);
+            self.record = Some(self.read_record().await?);
         }
         let mut complaints = Vec::new();
         self.load_client_certificate()
@@ -56,7 +51,7 @@ impl KubernetesRuntime {
 
         let render = Arc::clone(&self.render);
         let of_cluster = render.names.list_params();
-        let (claims_api, pods_api): (Api<PersistentVolumeClaim>, Api<Pod>) = (self.api(), self.api());
+        let (claims_api, pods_api) = (self.api::<PersistentVolumeClaim>(), self.api::<Pod>());
         let (claims, pods) = tokio::join!(claims_api.list(&of_cluster), pods_api.list(&of_cluster));
         let blind = claims.is_err() && mutant::planted(Bug::TreatTimeoutAsNotFound);
         let claims = if blind { Vec::new() } else { claims?.items };
@@ -64,9 +59,7 @@ impl KubernetesRuntime {
         let mut claims: BTreeMap<String, PersistentVolumeClaim> =
             claims.into_iter().map(|claim| (claim.name_any(), claim)).collect();
         let predecessor = self.observe_predecessor(&claims, &pods.items).await?;
-        if !self.read_only {
-            complaints.extend(self.delete_stale_pods(&pods.items, &claims).await);
-        }
+        self.find_stale_pods(&pods.items, &claims);
         let pods: BTreeMap<String, Pod> = pods
             .into_iter()
             .filter(|pod| self.is_ours(pod) && pods::is_member(pod))
@@ -82,15 +75,10 @@ impl KubernetesRuntime {
         }
         self.adopt_volumes(&claims);
         for (name, claim) in &claims {
-            if !self.read_only
-                && claim.labels().contains_key(INSTANCE)
-                && self.recorded_volume(name).is_some()
-                && let Err(error) = self.remove_instance_label(claim).await
-            {
-                complaints.push(format!("cannot remove the label {INSTANCE} of volume {name}: {error}"));
+            if claim.labels().contains_key(INSTANCE) && self.recorded_volume(name).is_some() {
+                self.chores.push(Chore::RemoveInstanceLabel(Box::new(claim.clone())));
             }
         }
-        self.claims = claims.keys().cloned().collect();
 
         let record = self.record.clone().unwrap_or_default();
         self.endpoints.clear();
@@ -128,8 +116,7 @@ impl KubernetesRuntime {
         }
         let mut members = etcd::observe_all(&self.connections, queries, at).await;
         for member in &mut members {
-            self.update_volume(member, claims.get(&member.name), pods.get(&member.name))
-                .await?;
+            self.update_volume(member, claims.get(&member.name), pods.get(&member.name));
         }
         let usable_nodes = self.usable_nodes(&members).await;
         match self.observe_external(&members, at).await {
@@ -137,13 +124,13 @@ impl KubernetesRuntime {
             Err(error) => complaints.push(error.to_string()),
         }
         complaints.extend(self.nodes.error.clone());
-        complaints.extend(self.ensure_errors.values().cloned());
+
         complaints.extend(version_mismatch(&render.wanted, &members));
         let schedule = convert::schedule_problem(&render.object.spec);
         complaints.extend(schedule.map(|problem| problem.to_string()));
         let needs_backup = render.wanted.deletion_policy == DeletionPolicy::SnapshotThenDelete;
-        if render.wanted.deleting.is_some() && needs_backup && !self.read_only {
-            self.namespace_terminating = self.is_namespace_terminating().await;
+        if render.wanted.deleting.is_some() && needs_backup {
+            self.chores.push(Chore::ProbeNamespace);
         }
 
         let retired = record.volumes.iter().filter_map(|(name, volume)| {
@@ -164,7 +151,7 @@ impl KubernetesRuntime {
         Ok(ClusterState {
             members,
             retired,
-            fresh_names: self.fresh_names(render.wanted.replicas as usize + 1),
+            fresh_names: self.fresh_names(&claims, render.wanted.replicas as usize + 1),
             journal: record.journal,
             backups,
             defrag_tick: convert::defrag_tick(&render.object.spec, at),
@@ -186,20 +173,6 @@ impl KubernetesRuntime {
             record.journal.cluster_id = Some(crate::planner::ClusterId(id));
         }
         Ok(record)
-    }
-
-    /// Whether the namespace is being deleted, so that the API server creates nothing in it.
-    async fn is_namespace_terminating(&self) -> bool {
-        let probe = ConfigMap {
-            metadata: self.render.meta(&format!("{}-probe", self.render.names.own())),
-            ..ConfigMap::default()
-        };
-        let dry = PostParams {
-            dry_run: true,
-            ..apply::post()
-        };
-        let refused = self.api::<ConfigMap>().create(&dry, &probe).await;
-        matches!(refused, Err(kube::Error::Api(said)) if said.code == 403 && said.message.contains("being terminated"))
     }
 
     /// Updates the record from the volumes: their latest state, and unrecorded volumes that this cluster created.
@@ -296,15 +269,10 @@ impl KubernetesRuntime {
         }
     }
 
-    /// Stores what a member's answer or exit says about its volume, and since when its health is what it is.
-    async fn update_volume(
-        &mut self,
-        member: &mut Member,
-        claim: Option<&PersistentVolumeClaim>,
-        pod: Option<&Pod>,
-    ) -> Result<(), Failure> {
+    /// Notes what a member's response or exit shows about its volume, and since when its health is what it is.
+    fn update_volume(&mut self, member: &mut Member, claim: Option<&PersistentVolumeClaim>, pod: Option<&Pod>) {
         let Some(volume) = self.recorded_volume(&member.name).cloned() else {
-            return Ok(());
+            return;
         };
         let mut state = volume.state.clone();
         if let Some(answer) = &member.report {
@@ -312,7 +280,8 @@ impl KubernetesRuntime {
             state.recovering = None;
             if !state.wrote || state.lost || state.refused.is_some() {
                 // A member that answers has written: its pod must never bootstrap or join again.
-                self.resume_only(pod).await?;
+                self.chores
+                    .extend(pod.map(|pod| Chore::ResumeOnly(Box::new(pod.clone()))));
                 (state.wrote, state.lost, state.refused) = (true, false, None);
             }
         } else if let Some(pod) = pod
@@ -340,11 +309,11 @@ impl KubernetesRuntime {
             let is_live = |claim: &PersistentVolumeClaim| {
                 claim.metadata.deletion_timestamp.is_none() && claim.uid().as_deref() == Some(&volume.uid)
             };
-            if claim.is_some_and(is_live) && !self.read_only {
-                self.write_state(&member.name, &volume.uid, state).await?;
-            } else {
-                self.record_state(&member.name, state);
+            if claim.is_some_and(is_live) {
+                let (member, uid, state) = (member.name.clone(), volume.uid, Box::new(state.clone()));
+                self.chores.push(Chore::SaveVolume { member, uid, state });
             }
+            self.record_state(&member.name, state);
         }
         let health = &mut member.health;
         let before = self
@@ -356,23 +325,6 @@ impl KubernetesRuntime {
             health.continue_from(&before);
         }
         self.health.insert(member.name.clone(), health.clone());
-        Ok(())
-    }
-
-    /// From its next start on, the container of this pod resumes from its data or exits.
-    async fn resume_only(&self, pod: Option<&Pod>) -> Result<(), Failure> {
-        let Some(pod) = pod.filter(|_| !self.read_only) else {
-            return Ok(());
-        };
-        let member = pod.name_any();
-        let body = json!({ "metadata": {
-            "uid": pod.uid(),
-            "annotations": self.render.initial(&member, &StartMode::Resume),
-        }});
-        self.api::<Pod>()
-            .patch(&member, &apply::merge(), &Patch::Merge(&body))
-            .await?;
-        Ok(())
     }
 
     /// Since when a member's health is what it is, as the previous operator published it.
@@ -400,15 +352,15 @@ impl KubernetesRuntime {
             .collect()
     }
 
-    fn fresh_names(&mut self, count: usize) -> Vec<String> {
+    fn fresh_names(&mut self, claims: &BTreeMap<String, PersistentVolumeClaim>, count: usize) -> Vec<String> {
         let record = self.record.as_ref();
         let bootstrap = record.and_then(|record| record.journal.bootstrap.as_ref());
         let is_used = |name: &str| {
             record.is_some_and(|record| record.volumes.contains_key(name))
-                || self.claims.contains(name)
+                || claims.contains_key(name)
                 || bootstrap.is_some_and(|decision| decision.members.iter().any(|member| member == name))
         };
-        let (environment, names) = (&self.shared.environment, &self.render.names);
+        let (environment, names) = (&self.environment, &self.render.names);
         self.fresh_names
             .list(count, is_used, || names.member(environment.random()))
     }

@@ -198,6 +198,12 @@ pub fn is_data_job(pod: &Pod) -> bool {
     pod.labels().get(ROLE).is_some_and(|role| role == WORK)
 }
 
+pub fn job_arguments(pod: &Pod) -> &[String] {
+    let mut containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let work = containers.find(|container| container.name == "work");
+    work.and_then(|container| container.args.as_deref()).unwrap_or_default()
+}
+
 /// The termination message of a job's pod once it has ended; an error if it failed.
 pub fn job_result(pod: &Pod) -> Option<Result<String, String>> {
     let status = pod.status.as_ref()?;

@@ -4,10 +4,9 @@
 
 use super::names::{CLUSTER_UID, MEMBER};
 use super::record::state_of;
-use super::{Failure, KubernetesRuntime, pods};
+use super::{Failure, KubernetesObserver, pods};
 use crate::planner::state::Predecessor;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
-use kube::api::Api;
 use kube::{Resource, ResourceExt};
 use std::collections::BTreeMap;
 
@@ -26,7 +25,7 @@ fn volumes_of_others(claims: &BTreeMap<String, PersistentVolumeClaim>, cluster_u
     claims.values().filter(is_other).map(ResourceExt::name_any).collect()
 }
 
-impl KubernetesRuntime {
+impl KubernetesObserver {
     /// `claims` and `pods` have the label of this cluster's name.
     pub(super) async fn observe_predecessor(
         &self,
@@ -41,7 +40,7 @@ impl KubernetesRuntime {
         let is_new = journal.is_some_and(|journal| journal.bootstrap.is_none() && journal.cluster_id.is_none());
         let mut restored = false;
         if is_new && !volumes.is_empty() {
-            let maps: Api<ConfigMap> = self.api();
+            let maps = self.api::<ConfigMap>();
             let maps = maps.list_metadata(&self.render.names.list_params()).await?;
             restored = maps.iter().any(has_no_owner);
         }

@@ -1,7 +1,7 @@
 //! How clients outside of the Kubernetes cluster reach the members: at the addresses in the spec, and at that of the load balancer.
 
 use super::names::CLIENT_PORT;
-use super::{Failure, KubernetesRuntime, apply};
+use super::{Failure, KubernetesObserver, apply};
 use crate::clock::{self, Instant};
 use crate::planner::spec::ClientService;
 use k8s_openapi::api::core::v1::Service;
@@ -29,7 +29,7 @@ pub struct Reach {
     pub endpoints: Vec<String>,
 }
 
-impl KubernetesRuntime {
+impl KubernetesObserver {
     /// Reads the client Service if it may have an address or port for clients outside.
     pub(super) async fn observe_service(&mut self) -> Result<(), Failure> {
         if self.render.wanted.client_service.kind == "ClusterIP" {

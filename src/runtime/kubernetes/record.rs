@@ -10,6 +10,7 @@
 //!    cluster's uid and the journal says that it was being created, or if there is no record at all.
 
 use super::names::{CLUSTER_UID, RELEASE, VOLUME};
+use super::reader::ReadApi;
 use super::{Failure, apply};
 use crate::api::journal::JournalRecord;
 use crate::clock::{self, Instant};
@@ -69,7 +70,7 @@ struct Written {
 
 impl Record {
     /// Reads the record `name` from the API server. It must be owned by the cluster with the uid `owner`.
-    pub async fn read(api: &Api<ConfigMap>, name: &str, owner: &str) -> Result<Record, Failure> {
+    pub async fn read(api: &ReadApi<ConfigMap>, name: &str, owner: &str) -> Result<Record, Failure> {
         let Some(map) = api.get_opt(name).await? else {
             return Ok(Record {
                 missing: true,

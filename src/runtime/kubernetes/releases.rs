@@ -5,7 +5,6 @@
 //! 1. A cluster belongs to the release that wrote its record. Another one neither changes it nor its objects.
 //! 2. A release has stopped if its Lease is gone, or was not renewed for [`TAKEOVER_AFTER`], measured by this process's own clock.
 
-use super::record::Record;
 use super::{Failure, KubernetesRuntime};
 use crate::clock::{self, Instant};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -53,9 +52,16 @@ impl OtherRelease {
 
 impl KubernetesRuntime {
     /// Refuses a cluster that another release manages.
-    pub(super) async fn must_be_managed_here(&mut self, record: &Record) -> Result<(), Failure> {
-        let refused = self.check_release(record).await;
-        let key = (self.render.wanted.namespace.clone(), self.render.wanted.name.clone());
+    pub(super) async fn must_be_managed_here(&mut self) -> Result<(), Failure> {
+        let refused = self.check_release().await;
+        if refused.is_err() {
+            // The other release keeps writing it.
+            self.observer.record = None;
+        }
+        let key = (
+            self.observer.render.wanted.namespace.clone(),
+            self.observer.render.wanted.name.clone(),
+        );
         let mut clusters = self.shared.managed_elsewhere.clusters();
         match &refused {
             Ok(()) => clusters.remove(&key),
@@ -64,12 +70,9 @@ impl KubernetesRuntime {
         refused
     }
 
-    async fn check_release(&mut self, record: &Record) -> Result<(), Failure> {
-        let Some(other) = record
-            .release
-            .clone()
-            .filter(|other| Some(other) != self.shared.release.as_ref())
-        else {
+    async fn check_release(&mut self) -> Result<(), Failure> {
+        let release = self.observer.record.as_ref().and_then(|record| record.release.clone());
+        let Some(other) = release.filter(|other| Some(other) != self.shared.release.as_ref()) else {
             return Ok(());
         };
         let (namespace, name) = other.split_once('/').unwrap_or_default();

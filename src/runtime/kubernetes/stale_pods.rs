@@ -4,11 +4,12 @@
 //!
 //! Invariants:
 //! 1. A job on a volume is created with a scheduling gate. The patch that removes the gate requires the pod's resource version.
-//! 2. Each observation deletes gated pods, pods of retired members, and finished search pods that are no longer needed.
+//! 2. Each observation deletes gated pods, pods of retired members, and finished search pods.
 
-use super::names::{MEMBER, WORK_GATE};
-use super::pods::{is_data_job, is_member, job_result};
-use super::{Failure, KubernetesRuntime, apply};
+use super::chores::Chore;
+use super::names::WORK_GATE;
+use super::pods::is_member;
+use super::{Failure, KubernetesObserver, apply};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSchedulingGate};
 use kube::ResourceExt;
 use kube::api::{Api, Patch};
@@ -42,32 +43,17 @@ fn is_gated(pod: &Pod) -> bool {
     gates(pod).any(|gate| gate.name == WORK_GATE)
 }
 
-/// Search pods are the only jobs without a member label.
-fn is_finished_search(pod: &Pod) -> bool {
-    is_data_job(pod) && !pod.labels().contains_key(MEMBER) && job_result(pod).is_some()
-}
-
-impl KubernetesRuntime {
-    /// Returns a complaint for each pod that could not be deleted.
-    pub(super) async fn delete_stale_pods(
-        &mut self,
-        pods: &[Pod],
-        claims: &BTreeMap<String, PersistentVolumeClaim>,
-    ) -> Vec<String> {
-        let was_searching = std::mem::take(&mut self.is_searching);
-        let mut complaints = Vec::new();
+impl KubernetesObserver {
+    pub(super) fn find_stale_pods(&mut self, pods: &[Pod], claims: &BTreeMap<String, PersistentVolumeClaim>) {
         for pod in pods {
-            let is_live = self.is_ours(pod) && pod.metadata.deletion_timestamp.is_none();
-            let is_unneeded =
-                is_gated(pod) || self.is_of_retired_member(pod, claims) || !was_searching && is_finished_search(pod);
-            if is_live
-                && is_unneeded
-                && let Err(error) = apply::delete(&self.api::<Pod>(), pod, None).await
-            {
-                complaints.push(format!("cannot delete the unneeded pod {}: {error}", pod.name_any()));
+            if !self.is_ours(pod) || pod.metadata.deletion_timestamp.is_some() {
+                continue;
+            }
+            let was_search = self.note_search_result(pod);
+            if was_search || is_gated(pod) || self.is_of_retired_member(pod, claims) {
+                self.chores.push(Chore::DeletePod(Box::new(pod.clone())));
             }
         }
-        complaints
     }
 
     fn is_of_retired_member(&self, pod: &Pod, claims: &BTreeMap<String, PersistentVolumeClaim>) -> bool {

@@ -3,7 +3,6 @@
 //! Invariant: a claim is the member's only if it has the recorded uid.
 
 use super::names::{INSTANCE, MEMBER, RETIRED, VOLUME};
-use super::record::VolumeRecord;
 use super::{Failure, KubernetesRuntime, apply};
 use crate::api::quantity::Quantity;
 use crate::reconciler::volume::VolumeState;
@@ -42,17 +41,6 @@ pub fn usable_bytes(claim: &PersistentVolumeClaim) -> Option<u64> {
 }
 
 impl KubernetesRuntime {
-    pub(super) fn recorded_volume(&self, member: &str) -> Option<&VolumeRecord> {
-        self.record.as_ref()?.volumes.get(member)
-    }
-
-    pub(super) fn record_state(&mut self, member: &str, state: VolumeState) {
-        let volume = self.record.as_mut().and_then(|record| record.volumes.get_mut(member));
-        if let Some(volume) = volume {
-            volume.state = state;
-        }
-    }
-
     /// The member's claim, if it still is the one with this uid.
     pub(super) async fn live_claim(&self, member: &str, uid: &str) -> Result<Option<PersistentVolumeClaim>, Failure> {
         let live = self.api::<PersistentVolumeClaim>().get_opt(member).await?;
@@ -73,7 +61,7 @@ impl KubernetesRuntime {
         self.api::<PersistentVolumeClaim>()
             .patch(member, &apply::merge(), &Patch::Merge(&body))
             .await?;
-        self.record_state(member, state);
+        self.observer.record_state(member, state);
         Ok(())
     }
 
@@ -87,11 +75,11 @@ impl KubernetesRuntime {
     }
 
     pub(super) async fn expand(&self, member: &str, bytes: u64) -> Result<(), Failure> {
-        let Some(volume) = self.recorded_volume(member) else {
+        let Some(volume) = self.observer.recorded_volume(member) else {
             return Ok(());
         };
         // The size as its owner wrote it, if that is the one.
-        let size = &self.render.object.spec.storage.size;
+        let size = &self.observer.render.object.spec.storage.size;
         let size = match size.bytes() {
             Ok(written) if written == bytes => size.to_string(),
             _ => bytes.to_string(),
@@ -101,6 +89,7 @@ impl KubernetesRuntime {
             "spec": { "resources": { "requests": { "storage": size } } },
         });
         let class = self
+            .observer
             .render
             .wanted
             .storage
@@ -121,6 +110,7 @@ impl KubernetesRuntime {
     /// Deletes the data of a retired volume.
     pub(super) async fn purge(&mut self, member: &str, uid: &str) -> Result<(), Failure> {
         let retired = self
+            .observer
             .recorded_volume(member)
             .is_some_and(|volume| volume.uid == uid && volume.state.retired.is_some());
         if !retired {
@@ -137,16 +127,16 @@ impl KubernetesRuntime {
     /// Deletes all pods of the cluster, its volumes if asked to, and then removes the finalizer.
     pub(super) async fn release_cluster(&mut self, delete_data: bool) -> Result<(), Failure> {
         let pods: Api<Pod> = self.api();
-        let of_cluster = self.render.names.list_params();
+        let of_cluster = self.observer.render.names.list_params();
         for pod in pods.list(&of_cluster).await? {
-            if self.is_ours(&pod) && pod.labels().contains_key(MEMBER) {
+            if self.observer.is_ours(&pod) && pod.labels().contains_key(MEMBER) {
                 apply::delete(&pods, &pod, None).await?;
             }
         }
         if delete_data {
             let claims: Api<PersistentVolumeClaim> = self.api();
             for claim in claims.list(&of_cluster).await? {
-                let recorded = self.recorded_volume(&claim.name_any());
+                let recorded = self.observer.recorded_volume(&claim.name_any());
                 if recorded.is_some_and(|volume| claim.uid().as_deref() == Some(&volume.uid)) {
                     apply::delete(&claims, &claim, None).await?;
                 }
@@ -155,7 +145,7 @@ impl KubernetesRuntime {
         self.delete_published(&BTreeSet::new()).await?;
         // The cluster owns their Secrets, so that little is lost.
         if let Err(error) = self.delete_all_certificates().await {
-            tracing::warn!(cluster = self.render.wanted.name, %error, "cannot delete its cert-manager Certificates");
+            tracing::warn!(cluster = self.observer.render.wanted.name, %error, "cannot delete its cert-manager Certificates");
         }
         self.set_finalizer(false).await
     }

@@ -1,14 +1,15 @@
 //! External members, here or on other machines.
 
+use super::LocalObserver;
 use super::{LocalRuntime, now, secure};
 use crate::certificates::{self, CertificateAuthority, Identity, Usage};
 use crate::etcd_client::Access;
 use crate::files;
-use crate::planner::spec::{External, Issuer, Tls, TlsSide};
+use crate::planner::spec::{Issuer, Tls, TlsSide};
 use crate::planner::state::Member;
 use crate::planner::{Journal, Timestamp};
 use crate::reconciler::certificates::{CLIENT, PEER, policy};
-use crate::reconciler::external::members::{Credentials, Source};
+use crate::reconciler::external::{Credentials, Source};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -17,15 +18,44 @@ use std::time::SystemTime;
 pub enum Error {
     #[error(transparent)]
     File(#[from] files::Error),
-    #[error("the manifest has no Secret {0}, which the EtcdCluster names: add it, with ca.crt, tls.crt and tls.key")]
-    NoSecret(String),
-    #[error("Secret {secret} has no {entry}: it needs ca.crt, tls.crt and tls.key")]
-    Incomplete { secret: String, entry: &'static str },
+    #[error("{0}")]
+    Secret(String),
     #[error("spec.bootstrap.adopt.caSecretRef: Secret {secret}: {error}")]
     Authority { secret: String, error: certificates::Error },
 }
 
 impl LocalRuntime {
+    /// Stores the client certificate of an external cluster for users, as for other clusters.
+    pub(super) fn store_external_access(&self) -> Result<(), files::Error> {
+        let wanted = &self.observer.wanted;
+        let secret = wanted.external_source().and_then(|external| external.secret.as_deref());
+        if let Some(Ok(access)) = secret
+            .filter(|_| wanted.is_external())
+            .map(|name| self.observer.manifests.access(name))
+        {
+            let tls = self.observer.layout.file("tls");
+            let Identity { certificate, key } = &access.identity;
+            secure::write_pair(&tls, "client", certificate.as_bytes(), key.as_bytes())?;
+            files::write(&tls.join("ca.crt"), access.authorities.as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Stores the first authorities, before any other is created.
+    pub(super) fn store_first_authorities(&self, tls: &Tls) -> Result<(), Error> {
+        for (name, side) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
+            let file = secure::authority_file(&self.observer.layout, name);
+            if let Some(side) = side.as_ref().filter(|_| !file.exists())
+                && let Some(authority) = self.observer.first_authority(side)?
+            {
+                files::write_json(&file, &authority)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl LocalObserver {
     /// The external members of this cluster, beside the `own` ones of this directory.
     pub(super) async fn observe_external(&mut self, own: &[Member], journal: &Journal) -> Result<Vec<Member>, Error> {
         let wanted = Arc::clone(&self.wanted);
@@ -33,18 +63,11 @@ impl LocalRuntime {
             return Ok(Vec::new());
         }
         let external = wanted.external_source();
-        let credentials = match external {
-            Some(external) => Credentials::Other(self.external_access(external)?),
-            None => Credentials::Own,
-        };
-        if let (Credentials::Other(Some(access)), Some(_), false) = (&credentials, &wanted.external, self.read_only) {
-            // For users, as for other clusters.
-            let tls = self.layout.file("tls");
-            let Identity { certificate, key } = &access.identity;
-            super::secure::write_pair(&tls, "client", certificate.as_bytes(), key.as_bytes())?;
-            files::write(&tls.join("ca.crt"), access.authorities.as_bytes())?;
-        }
-        let adopts = wanted.migration.is_some() && external.is_some();
+        let access = external
+            .and_then(|external| external.secret.as_deref())
+            .map(|name| self.manifests.access(name));
+        let access = access.transpose().map_err(Error::Secret)?;
+        let credentials = external.map_or(Credentials::Own, |_| Credentials::Other(access));
         let source = Source {
             endpoints: external.map_or(&[][..], |external| &external.endpoints),
             known_endpoints: journal.external_urls().cloned().collect(),
@@ -54,7 +77,7 @@ impl LocalRuntime {
             own,
             own_endpoints: self.endpoints.values().cloned().collect(),
             peer: match &wanted.tls.peer {
-                Some(side) if adopts && own.is_empty() => Some(self.peer_access(side)),
+                Some(side) if wanted.adopts() && own.is_empty() => Some(self.peer_access(side)),
                 _ => None,
             },
         };
@@ -63,55 +86,15 @@ impl LocalRuntime {
         Ok(members)
     }
 
-    fn external_access(&self, external: &External) -> Result<Option<Access>, Error> {
-        let Some(name) = &external.secret else { return Ok(None) };
-        Ok(Some(Access {
-            authorities: self.secret_entry(name, "ca.crt")?,
-            identity: self.secret_identity(name)?,
-        }))
-    }
-
-    fn secret_identity(&self, name: &str) -> Result<Identity, Error> {
-        Ok(Identity {
-            certificate: self.secret_entry(name, "tls.crt")?,
-            key: self.secret_entry(name, "tls.key")?,
-        })
-    }
-
-    fn secret_entry(&self, name: &str, entry: &'static str) -> Result<String, Error> {
-        let secret = self
-            .backups
-            .secret(name)
-            .ok_or_else(|| Error::NoSecret(name.to_owned()))?;
-        let bytes = secret.get(entry).ok_or_else(|| Error::Incomplete {
-            secret: name.to_owned(),
-            entry,
-        })?;
-        Ok(String::from_utf8_lossy(bytes).into_owned())
-    }
-
     /// The authority that the certificates of one side start with: that of the cluster that is taken over.
     fn first_authority(&self, side: &TlsSide) -> Result<Option<CertificateAuthority>, Error> {
         let Some(name) = &side.first_ca else { return Ok(None) };
-        let identity = self.secret_identity(name)?;
+        let identity = self.manifests.identity(name).map_err(Error::Secret)?;
         let authority = CertificateAuthority::existing(identity, &policy(side), SystemTime::now());
         authority.map(Some).map_err(|error| Error::Authority {
             secret: name.clone(),
             error,
         })
-    }
-
-    /// Stores the first authorities, before any other is created.
-    pub(super) fn store_first_authorities(&self, tls: &Tls) -> Result<(), Error> {
-        for (name, side) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
-            let file = secure::authority_file(&self.layout, name);
-            if let Some(side) = side.as_ref().filter(|_| !file.exists())
-                && let Some(authority) = self.first_authority(side)?
-            {
-                files::write_json(&file, &authority)?;
-            }
-        }
-        Ok(())
     }
 
     /// A certificate as the members of this directory will present it to their peers.

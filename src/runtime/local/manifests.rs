@@ -1,7 +1,12 @@
 //! The manifest file of the local runtime.
 
 use super::{Layout, journal};
+use crate::api::parts::Store;
 use crate::api::{self, Document, EtcdBackup, EtcdCluster, convert};
+use crate::backup::location::{Secrets, StoreContext, StoreLocation};
+use crate::backup::store;
+use crate::certificates::Identity;
+use crate::etcd_client::Access;
 use crate::files;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
@@ -37,6 +42,26 @@ pub struct Manifests {
     pub clusters: BTreeMap<String, EtcdCluster>,
     pub backups: Vec<EtcdBackup>,
     pub secrets: BTreeMap<String, Secret>,
+    /// Base directory of relative paths.
+    pub base: PathBuf,
+}
+
+impl Secrets for Manifests {
+    fn secret(&self, name: &str) -> Option<BTreeMap<String, Vec<u8>>> {
+        let secret = self.secrets.get(name)?;
+        let plain = secret
+            .string_data
+            .iter()
+            .flatten()
+            .map(|(key, text)| (key.clone(), text.clone().into_bytes()));
+        let encoded = secret
+            .data
+            .iter()
+            .flatten()
+            .map(|(key, bytes)| (key.clone(), bytes.0.clone()));
+        // As with an API server, stringData wins.
+        Some(encoded.chain(plain).collect())
+    }
 }
 
 impl Manifests {
@@ -48,7 +73,10 @@ impl Manifests {
 
     /// The objects of the texts, which were read from `path`.
     pub fn from_texts(path: &Path, texts: Vec<(PathBuf, String)>) -> Result<Manifests, Error> {
-        let mut manifests = Manifests::default();
+        let mut manifests = Manifests {
+            base: Manifests::base(path),
+            ..Manifests::default()
+        };
         for (file, text) in texts {
             manifests.add(&file, &text)?;
         }
@@ -56,7 +84,7 @@ impl Manifests {
     }
 
     fn not_empty(self, path: &Path) -> Result<Manifests, Error> {
-        if self == Manifests::default() {
+        if self.clusters.is_empty() && self.backups.is_empty() && self.secrets.is_empty() {
             let problem = "  it contains no EtcdCluster, EtcdBackup or Secret: write one";
             return Err(Error::refused(path, vec![problem.to_owned()]));
         }
@@ -71,6 +99,36 @@ impl Manifests {
             path.parent().unwrap_or(Path::new(""))
         };
         std::path::absolute(base).unwrap_or_else(|_| base.to_owned())
+    }
+
+    pub(super) fn location(&self, store: &Store) -> Result<StoreLocation, store::Error> {
+        StoreLocation::open(store, self, StoreContext::Local(&self.base))
+    }
+
+    /// The client certificate in a Secret, with its CA.
+    pub(super) fn access(&self, secret: &str) -> Result<Access, String> {
+        Ok(Access {
+            authorities: self.entry(secret, "ca.crt")?,
+            identity: self.identity(secret)?,
+        })
+    }
+
+    pub(super) fn identity(&self, secret: &str) -> Result<Identity, String> {
+        Ok(Identity {
+            certificate: self.entry(secret, "tls.crt")?,
+            key: self.entry(secret, "tls.key")?,
+        })
+    }
+
+    fn entry(&self, name: &str, entry: &str) -> Result<String, String> {
+        let needs = "ca.crt, tls.crt and tls.key";
+        let secret = self
+            .secret(name)
+            .ok_or_else(|| format!("the manifest has no Secret {name}: add it, with {needs}"))?;
+        let bytes = secret
+            .get(entry)
+            .ok_or_else(|| format!("Secret {name} has no {entry}: it needs {needs}"))?;
+        Ok(String::from_utf8_lossy(bytes).into_owned())
     }
 
     /// Adds the objects of one file.

@@ -1,10 +1,9 @@
 //! Observes a cluster on this machine: its directories, its processes, and what the members report.
-//!
-//! Invariant: an observation writes nothing if the runtime is read-only.
 
 use super::presence::{self, Presence};
 use super::records::ProcessRecord;
-use super::{LocalRuntime, arguments, journal, now, secure};
+use super::{LocalObserver, arguments, journal, now, secure};
+use crate::api::convert;
 use crate::files;
 use crate::planner::state::{
     ClusterState, Data, Health, HealthStatus, Member, Node, Process as Seen, RetiredVolume, Volume,
@@ -24,7 +23,7 @@ const READY: &str = "ready to serve client requests";
 /// Restart-count cap for a process that became ready but exited within [`EARLY_EXIT`].
 const READY_RESTARTS_MAX: u32 = 3;
 
-impl LocalRuntime {
+impl LocalObserver {
     pub(super) async fn observe_cluster(&mut self) -> Result<ClusterState, Error> {
         self.record.adopt_volumes(&self.layout)?;
         let wanted = Arc::clone(&self.wanted);
@@ -49,10 +48,8 @@ impl LocalRuntime {
             queries.push((member, endpoint));
         }
         observed.members = etcd::observe_all(&self.connections, queries, now()).await;
-        if !self.read_only {
-            for member in &mut observed.members {
-                self.update_volume(member)?;
-            }
+        for member in &mut observed.members {
+            self.update_volume(member);
         }
         match self.observe_external(&observed.members, &observed.journal).await {
             Ok(external) => observed.members.extend(external),
@@ -74,10 +71,10 @@ impl LocalRuntime {
                 at: Timestamp(retired.at),
             })
             .collect();
-        if !self.read_only {
-            self.start_backups(&observed.members)?;
-        }
-        observed.backups = self.backup_runs()?;
+        observed.backups = super::backups::objects(&self.layout)?
+            .iter()
+            .filter_map(convert::run)
+            .collect();
         observed.defrag_tick = self.defrag_tick;
         observed.fresh_names = self.fresh_names(&wanted.name, wanted.replicas as usize + 1);
         Ok(observed)
@@ -90,9 +87,7 @@ impl LocalRuntime {
         // Refused data that has changed since is tried again.
         if volume.state.refused.is_some() && volume.refused_print != presence::fingerprint(&self.layout, name) {
             (volume.state.refused, volume.refused_print) = (None, None);
-            if !self.read_only {
-                self.record.put_volume(&self.layout, name, volume.clone())?;
-            }
+            self.record.note_volume(name, volume.clone());
         }
         let directory = self.layout.member(name).is_dir();
         let found = self.find_process(name);
@@ -102,7 +97,7 @@ impl LocalRuntime {
                 since: Timestamp(record.since),
             },
             None if !record.wanted => Seen::Absent,
-            None => self.exited(name, &mut record, at)?,
+            None => self.exited(name, &mut record, at),
         };
         let presence = presence::of_log(&self.layout, name, volume.own_disk);
         let state = &volume.state;
@@ -145,8 +140,8 @@ impl LocalRuntime {
         Ok((member, found.is_some()))
     }
 
-    /// Stores the identity that a member reported with its volume, and since when its health is what it is.
-    fn update_volume(&mut self, member: &mut Member) -> Result<(), files::Error> {
+    /// Notes the identity that a member reported with its volume, and since when its health is what it is.
+    fn update_volume(&mut self, member: &mut Member) {
         let mut volume = self.record.volumes[&member.name].clone();
         if let Some(answer) = &member.report {
             volume.state.identify(answer.member_id, answer.cluster_id);
@@ -159,12 +154,11 @@ impl LocalRuntime {
         if member.data == Data::Present {
             volume.own_disk = presence::own_disk(&self.layout, &member.name);
         }
-        self.record.put_volume(&self.layout, &member.name, volume)?;
+        self.record.note_volume(&member.name, volume);
         if let Some(before) = self.health.get(&member.name) {
             member.health.continue_from(before);
         }
         self.health.insert(member.name.clone(), member.health.clone());
-        Ok(())
     }
 
     pub(super) fn find_process(&mut self, name: &str) -> Option<Process> {
@@ -202,26 +196,8 @@ impl LocalRuntime {
         Ok(files::read_json(&self.layout.of(name, "process.json"))?.unwrap_or_default())
     }
 
-    /// Does nothing if the member's directory is gone.
-    pub(super) fn put_process_record(&self, name: &str, record: &ProcessRecord) -> Result<(), files::Error> {
-        if self.layout.member(name).is_dir() {
-            files::write_json(&self.layout.of(name, "process.json"), record)?;
-        }
-        Ok(())
-    }
-
-    /// Records that the member is meant to be stopped.
-    pub(super) fn forget_process(&mut self, name: &str) -> Result<(), files::Error> {
-        self.processes.remove(name);
-        let record = ProcessRecord {
-            wanted: false,
-            ..self.process_record(name)?
-        };
-        self.put_process_record(name, &record)
-    }
-
     /// How a process ended that should be running. Recorded by the first observation that notices.
-    fn exited(&mut self, name: &str, record: &mut ProcessRecord, at: Timestamp) -> Result<Seen, files::Error> {
+    fn exited(&mut self, name: &str, record: &mut ProcessRecord, at: Timestamp) -> Seen {
         if record.ended.is_none() {
             let how = self.processes.remove(name).and_then(|known| known.exit.describe());
             let lines = process::last_lines(&self.layout.of(name, "log"), exit_log::LINES_READ);
@@ -242,18 +218,20 @@ impl LocalRuntime {
                 (false, true) => more.min(READY_RESTARTS_MAX),
                 (false, false) => more,
             };
-            if self.read_only {
-                return Ok(exited_process(record, at));
-            }
-            self.put_process_record(name, record)?;
+            self.exits.insert(name.to_owned(), record.clone());
             if !came_up && let Some(refusal) = exit_log::refusal(lines.iter().map(String::as_str)) {
                 let mut volume = self.record.volumes[name].clone();
                 volume.state.refused = Some(refusal);
                 volume.refused_print = presence::fingerprint(&self.layout, name);
-                self.record.put_volume(&self.layout, name, volume)?;
+                self.record.note_volume(name, volume);
             }
         }
-        Ok(exited_process(record, at))
+        Seen::Exited {
+            at: Timestamp(record.ended.unwrap_or(at.0)),
+            restarts: record.restarts,
+            message: record.message.clone(),
+            restarts_automatically: false,
+        }
     }
 
     fn fresh_names(&mut self, cluster: &str, count: usize) -> Vec<String> {
@@ -263,15 +241,6 @@ impl LocalRuntime {
         };
         self.fresh_names
             .list(count, is_used, || format!("{cluster}-{}", suffix(rand::random())))
-    }
-}
-
-fn exited_process(record: &ProcessRecord, at: Timestamp) -> Seen {
-    Seen::Exited {
-        at: Timestamp(record.ended.unwrap_or(at.0)),
-        restarts: record.restarts,
-        message: record.message.clone(),
-        restarts_automatically: false,
     }
 }
 

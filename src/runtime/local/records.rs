@@ -21,6 +21,7 @@ use crate::files;
 use crate::reconciler::volume::VolumeState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// Where everything of one cluster lies.
@@ -85,6 +86,9 @@ pub struct ClusterRecord {
     /// Volumes of former members by name.
     #[serde(default)]
     pub retired: BTreeMap<String, RetiredRecord>,
+    /// Volumes that have changed in memory only.
+    #[serde(skip)]
+    changed: BTreeSet<String>,
 }
 
 /// A member's volume.
@@ -153,6 +157,7 @@ impl ClusterRecord {
             created,
             volumes: BTreeMap::new(),
             retired: BTreeMap::new(),
+            changed: BTreeSet::new(),
         }
     }
 
@@ -189,16 +194,28 @@ impl ClusterRecord {
         Ok(())
     }
 
-    /// Writes a volume's record beside its data, if that exists, and in the record of the cluster.
-    pub fn put_volume(&mut self, layout: &Layout, name: &str, volume: VolumeRecord) -> Result<(), files::Error> {
-        if self.volumes.get(name) == Some(&volume) {
-            return Ok(());
+    /// Changes a volume's record in memory.
+    pub fn note_volume(&mut self, name: &str, volume: VolumeRecord) {
+        if self.volumes.get(name) != Some(&volume) {
+            self.volumes.insert(name.to_owned(), volume);
+            self.changed.insert(name.to_owned());
         }
-        if layout.member(name).is_dir() {
-            files::write_json(&layout.of(name, "volume.json"), &volume)?;
+    }
+
+    /// Writes the record of each changed volume beside its data, if that exists, and then the record of the cluster.
+    pub fn save_changes(&mut self, layout: &Layout) -> Result<(), files::Error> {
+        for (name, volume) in &self.volumes {
+            if self.changed.contains(name) && layout.member(name).is_dir() {
+                files::write_json(&layout.of(name, "volume.json"), volume)?;
+            }
         }
-        self.volumes.insert(name.to_owned(), volume);
+        self.changed.clear();
         self.save(layout)
+    }
+
+    pub fn put_volume(&mut self, layout: &Layout, name: &str, volume: VolumeRecord) -> Result<(), files::Error> {
+        self.note_volume(name, volume);
+        self.save_changes(layout)
     }
 }
 

@@ -7,18 +7,16 @@
 //! 3. Clusters never wait for each other: each has its own task.
 //! 4. A shutdown stops the members and keeps their data. If the operator is killed, they keep running.
 
+use super::backups::{LocalBackups, Sources};
 use super::manifests::{self, Manifests};
 use super::{Layout, LocalRuntime, lock, now};
+use crate::api::EtcdCluster;
 use crate::api::schedule::rfc3339;
-use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::files;
-use crate::planner::spec::Engine;
 use crate::process::Programs;
-use crate::reconciler::runtime::{self, Event, Runtime};
+use crate::reconciler::runtime::{Event, Runtime};
 use crate::reconciler::{EventDeduplicator, reconcile};
 use futures_util::FutureExt;
-use k8s_openapi::api::core::v1::Secret;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -26,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 const FILE_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Retry interval after a failed reconciliation, for example with a full disk.
@@ -36,7 +35,7 @@ const REQUESTS: &str = "requests.json";
 /// The file of a directory with the reason why the manifest is refused, while it is.
 const REFUSAL: &str = "refused.json";
 /// When the deletion of the cluster was requested, in that file.
-const DELETED_AT: &str = "quorate.dev/deleted-at";
+pub(super) const DELETED_AT: &str = "quorate.dev/deleted-at";
 
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -57,16 +56,6 @@ pub enum Error {
     Manifest(#[from] manifests::Error),
 }
 
-/// The desired state of one cluster.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Desired {
-    pub cluster: EtcdCluster,
-    pub backups: Vec<EtcdBackup>,
-    pub secrets: BTreeMap<String, Secret>,
-    /// Base directory for relative paths in the manifests.
-    pub base: PathBuf,
-}
-
 /// Runs until `stop` is set, then stops all members.
 pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<(), Error> {
     let _lock = lock::Lock::take(&options.directory)?;
@@ -78,6 +67,17 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
     let mut running: BTreeMap<String, Running> = BTreeMap::new();
     // Deleted clusters that are still in the file.
     let mut deleted: BTreeSet<String> = BTreeSet::new();
+    let (accepted, manifests) = watch::channel(Arc::new(good.clone()));
+    let sources = Sources::default();
+    let backups = LocalBackups::new(
+        &directory,
+        options.programs.clone(),
+        options.verbose,
+        manifests.clone(),
+        Arc::clone(&sources),
+    );
+    let mut backups = Some(backups);
+    let mut backup_task = None;
     loop {
         running.retain(|name, cluster| match (&mut cluster.task).now_or_never() {
             Some(Ok(Ended::Deleted)) => {
@@ -89,7 +89,9 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
             None => true,
         });
         deleted.retain(|name| good.clusters.contains_key(name));
-        apply(&good, options, &directory, &stop, &mut running, &deleted)?;
+        apply(&manifests, options, &directory, &stop, &mut running, &deleted, &sources)?;
+        // The directories of the clusters exist now.
+        backup_task = backup_task.or_else(|| Some(AbortOnDropHandle::new(tokio::spawn(backups.take()?.run()))));
         tokio::select! {
             () = tokio::time::sleep(FILE_POLL_INTERVAL) => {}
             _ = stop.wait_for(|stop| *stop) => break,
@@ -114,7 +116,10 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
                     eprintln!("{} is accepted again", options.file.display());
                     files::remove(&directory.join(REFUSAL))?;
                 }
-                good = edited;
+                if good != edited {
+                    good = edited;
+                    accepted.send_replace(Arc::new(good.clone()));
+                }
             }
             Err(text) => {
                 if refused.as_ref() != Some(&text) {
@@ -124,6 +129,7 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
             }
         }
     }
+    drop(backup_task);
     for (_, cluster) in running {
         // The members of a panicked task keep running, and are found by the next start.
         let _ = cluster.task.await;
@@ -132,7 +138,6 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
 }
 
 struct Running {
-    desired: watch::Sender<Desired>,
     task: JoinHandle<Ended>,
     /// It is not in the file, which was reported.
     missing: bool,
@@ -144,51 +149,33 @@ enum Ended {
     Deleted,
 }
 
-/// Starts a task for every cluster, and updates its desired state.
+/// Starts a task for every new cluster.
 fn apply(
-    manifests: &Manifests,
+    receiver: &watch::Receiver<Arc<Manifests>>,
     options: &Options,
     directory: &Path,
     stop: &watch::Receiver<bool>,
     running: &mut BTreeMap<String, Running>,
     deleted: &BTreeSet<String>,
+    sources: &Sources,
 ) -> Result<(), Error> {
-    let base = Manifests::base(&options.file);
+    let manifests = Arc::clone(&receiver.borrow());
     for (name, cluster) in manifests.clusters.iter().filter(|(name, _)| !deleted.contains(*name)) {
-        let desired = Desired {
-            cluster: cluster.clone(),
-            backups: manifests.backups.clone(),
-            secrets: manifests.secrets.clone(),
-            base: base.clone(),
-        };
-        match running.get_mut(name) {
-            Some(cluster) => {
-                cluster.missing = false;
-                cluster.desired.send_if_modified(|before| {
-                    let changed = *before != desired;
-                    *before = desired;
-                    changed
-                });
-            }
-            None => {
-                let wake = Arc::new(Notify::new());
-                let platform = LocalRuntime::open(
-                    directory,
-                    name,
-                    options.programs.clone(),
-                    Arc::clone(&wake),
-                    options.verbose,
-                )?;
-                let (sender, receiver) = watch::channel(desired);
-                let task = tokio::spawn(manage(platform, receiver, stop.clone(), wake));
-                let cluster = Running {
-                    desired: sender,
-                    task,
-                    missing: false,
-                };
-                running.insert(name.clone(), cluster);
-            }
+        if let Some(cluster) = running.get_mut(name) {
+            cluster.missing = false;
+            continue;
         }
+        let wake = Arc::new(Notify::new());
+        let mut runtime = LocalRuntime::open(
+            directory,
+            name,
+            options.programs.clone(),
+            Arc::clone(&wake),
+            options.verbose,
+        )?;
+        runtime.sources = Arc::clone(sources);
+        let task = tokio::spawn(manage(runtime, cluster.clone(), receiver.clone(), stop.clone(), wake));
+        running.insert(name.clone(), Running { task, missing: false });
     }
     for (name, cluster) in running {
         if !manifests.clusters.contains_key(name) && !std::mem::replace(&mut cluster.missing, true) {
@@ -228,7 +215,8 @@ fn report(options: &Options, directory: &Path, good: &Manifests, text: &str) {
 /// Reconciles one cluster until it is deleted or the operator stops.
 async fn manage(
     mut runtime: LocalRuntime,
-    mut desired: watch::Receiver<Desired>,
+    mut cluster: EtcdCluster,
+    mut desired: watch::Receiver<Arc<Manifests>>,
     mut stop: watch::Receiver<bool>,
     wake: Arc<Notify>,
 ) -> Ended {
@@ -236,10 +224,13 @@ async fn manage(
     let mut failed: Option<String> = None;
     let mut serves = false;
     loop {
-        let now_desired = desired.borrow_and_update().clone();
+        let manifests = Arc::clone(&desired.borrow_and_update());
+        if let Some(written) = manifests.clusters.get(&cluster.name_any()) {
+            cluster.clone_from(written);
+        }
         let next = tokio::select! {
             // An interrupted step is resumed by the next operator, as after a crash.
-            next = once(&mut runtime, &now_desired, &mut events) => next,
+            next = once(&mut runtime, &cluster, manifests, &mut events) => next,
             _ = stop.wait_for(|stop| *stop) => break,
         };
         let pause = match next {
@@ -279,38 +270,19 @@ async fn manage(
 /// Returns the requeue interval and whether the cluster is settled, or `None` once it is deleted.
 async fn once(
     runtime: &mut LocalRuntime,
-    desired: &Desired,
+    cluster: &EtcdCluster,
+    manifests: Arc<Manifests>,
     events: &mut EventDeduplicator,
 ) -> Result<Option<(Duration, bool)>, String> {
-    runtime.update(desired).map_err(|error| error.to_string())?;
+    runtime
+        .observer
+        .update(cluster, manifests)
+        .map_err(|error| error.to_string())?;
     let outcome = reconcile(runtime, events).await.map_err(|error| error.to_string())?;
     if outcome.released {
         forget_deletion(runtime.layout()).map_err(|error| error.to_string())?;
     }
     Ok((!outcome.released).then_some((outcome.requeue, outcome.settled)))
-}
-
-impl LocalRuntime {
-    /// Sets the desired state, with the metadata that an API server would add. Call it before each reconciliation.
-    pub fn update(&mut self, desired: &Desired) -> Result<(), runtime::Error> {
-        let mut cluster = desired.cluster.clone();
-        let mut asked = requests(&self.layout).map_err(runtime::Error::runtime)?;
-        let deleted = asked.remove(DELETED_AT).and_then(|at| at.parse().ok());
-        cluster.metadata.deletion_timestamp = deleted.map(Time);
-        cluster.annotations_mut().extend(asked);
-        let spec = serde_json::to_string(&cluster.spec).map_err(runtime::Error::runtime)?;
-        cluster.metadata.uid = Some(self.uid().to_owned());
-        cluster.metadata.generation = Some(self.generation(&spec).map_err(runtime::Error::runtime)?);
-        let backups = self.adopt_backups(desired).map_err(runtime::Error::runtime)?;
-        self.defrag_tick = convert::defrag_tick(&cluster.spec, now());
-        let mut wanted = convert::cluster_spec(&cluster, &backups, now()).map_err(runtime::Error::runtime)?;
-        // On one machine, the version alone selects the program of upstream etcd.
-        if wanted.engine == Engine::Etcd {
-            wanted.image = Some(wanted.program().to_string());
-        }
-        self.wanted = Arc::new(wanted);
-        Ok(())
-    }
 }
 
 /// Requests the deletion of a cluster, which its `deletionPolicy` governs.
@@ -334,7 +306,7 @@ fn forget_deletion(layout: &Layout) -> Result<(), files::Error> {
 }
 
 /// Annotations that were set by commands. They override those of the manifest.
-fn requests(layout: &Layout) -> Result<BTreeMap<String, String>, files::Error> {
+pub(super) fn requests(layout: &Layout) -> Result<BTreeMap<String, String>, files::Error> {
     Ok(files::read_json(&layout.file(REQUESTS))?.unwrap_or_default())
 }
 

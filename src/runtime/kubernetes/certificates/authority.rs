@@ -29,10 +29,10 @@ impl KubernetesRuntime {
     pub(super) async fn signer(&mut self, side: Side, settings: &TlsSide) -> Result<Signer, Failure> {
         let policy = policy(settings);
         let now = self.shared.environment.now();
-        let name = self.render.names.authority(side.name);
-        let title = format!("{} {}s", self.render.wanted.name, side.name);
+        let name = self.observer.render.names.authority(side.name);
+        let title = format!("{} {}s", self.observer.render.wanted.name, side.name);
         let api: Api<Secret> = self.api();
-        let Some(secret) = self.secret(&name).await? else {
+        let Some(secret) = self.observer.secret(&name).await? else {
             // The authority of an adopted cluster comes with its key.
             let lost = match &settings.first_ca {
                 Some(_) => None,
@@ -45,7 +45,7 @@ impl KubernetesRuntime {
             };
             let secret = self.authority_secret(&name, &authority, now, None);
             api.create(&apply::post(), &secret).await?;
-            self.secrets.known.remove(&name);
+            self.observer.secrets.known.remove(&name);
             if lost.is_some() {
                 let message = format!(
                     "Secret {name} with the {} authority was deleted: a new authority replaces it, and the old one stays trusted \
@@ -56,7 +56,7 @@ impl KubernetesRuntime {
             }
             return Ok(Signer { authority, policy, now });
         };
-        self.must_be_ours(&secret)?;
+        self.observer.must_be_ours(&secret)?;
         let stored = secret.data.as_ref().and_then(|data| data.get(TRUST));
         let authority = stored.and_then(|bytes| serde_json::from_slice(&bytes.0).ok());
         let authority = authority.ok_or_else(|| {
@@ -69,18 +69,18 @@ impl KubernetesRuntime {
         if signer.authority.advance(&title, &signer.policy, now, ready)? {
             let secret = self.authority_secret(&name, &signer.authority, now, secret.resource_version());
             api.replace(&name, &apply::post(), &secret).await?;
-            self.secrets.known.remove(&name);
+            self.observer.secrets.known.remove(&name);
         }
         Ok(signer)
     }
 
     /// The certificate of the authority that issued the members' certificates, if there are any.
     async fn trusted_authority(&mut self, side: Side) -> Result<Option<String>, Failure> {
-        for member in self.secrets.members.clone() {
-            let Some(secret) = self.secret(&Names::member_secret(&member)).await? else {
+        for member in self.observer.secrets.members.clone() {
+            let Some(secret) = self.observer.secret(&Names::member_secret(&member)).await? else {
                 continue;
             };
-            let data = secret.data.as_ref().filter(|_| self.is_ours(&secret));
+            let data = secret.data.as_ref().filter(|_| self.observer.is_ours(&secret));
             let part = |name: &str| data.and_then(|data| text(data, name));
             let (Some(leaf), Some(bundle)) = (part(&format!("{}.crt", side.leaf)), part(side.bundle)) else {
                 continue;
@@ -101,6 +101,7 @@ impl KubernetesRuntime {
     ) -> Result<CertificateAuthority, Failure> {
         let field = "spec.bootstrap.adopt.caSecretRef";
         let data = self
+            .observer
             .secret(name)
             .await?
             .and_then(|secret| secret.data)
@@ -125,7 +126,7 @@ impl KubernetesRuntime {
         now: SystemTime,
         resource_version: Option<String>,
     ) -> Secret {
-        let mut metadata = self.render.meta(name);
+        let mut metadata = self.observer.render.meta(name);
         metadata.resource_version = resource_version;
         let changed = Timestamp::from(now).0.to_string();
         metadata.annotations = Some(BTreeMap::from([(CHANGED.to_owned(), changed)]));
@@ -156,10 +157,13 @@ impl KubernetesRuntime {
             return false;
         };
         let bundle = authority.bundle();
-        for (member, address) in &self.running {
+        for (member, address) in &self.observer.running {
             let handshake = match address {
                 Some(address) => {
-                    let (dialer, host) = (self.connections.dialer(), self.render.names.member_host(member));
+                    let (dialer, host) = (
+                        self.observer.connections.dialer(),
+                        self.observer.render.names.member_host(member),
+                    );
                     handshake::handshake(dialer, signer.now, address, port, &host, &bundle, &identity).await
                 }
                 None => Err("it does not answer".to_owned()),

@@ -29,8 +29,8 @@ impl KubernetesRuntime {
         issuer: &serde_json::Value,
         authority: Option<&str>,
     ) -> Result<Source, Failure> {
-        let external = self.reach().names;
-        let names = &self.render.names;
+        let external = self.observer.reach().names;
+        let names = &self.observer.render.names;
         // By member or client: the name of the Certificate and its Secret, the subject, and alternative names.
         let of_member = |member: &String| {
             let name = format!("{member}-{}", side.leaf);
@@ -47,7 +47,7 @@ impl KubernetesRuntime {
                 let name = format!("{}-issued-{what}", names.own());
                 (what.to_owned(), name, subject.to_owned(), Vec::new())
             }));
-            requests.extend(self.render.wanted.clients.iter().map(|client| {
+            requests.extend(self.observer.render.wanted.clients.iter().map(|client| {
                 let (what, name) = (Source::client_key(&client.name), names.client_certificate(&client.name));
                 (what, name, client.name.clone(), Vec::new())
             }));
@@ -76,17 +76,17 @@ impl KubernetesRuntime {
                 "{field}: cert-manager has not issued Certificate {name} yet: kubectl describe certificate {name} shows what it waits for"
             ))
         };
-        let Some(mut secret) = self.secret(name).await? else {
+        let Some(mut secret) = self.observer.secret(name).await? else {
             return Err(waiting());
         };
-        if !self.is_ours(&secret) {
+        if !self.observer.is_ours(&secret) {
             secret = self.own_secret(&secret).await?;
         }
         let data = secret.data.unwrap_or_default();
         let identity = identity(&data, "tls.crt", "tls.key").ok_or_else(waiting)?;
         let authorities = match authority {
             Some(named) => {
-                let secret = self.secret(named).await?.and_then(|secret| secret.data);
+                let secret = self.observer.secret(named).await?.and_then(|secret| secret.data);
                 let found = secret.and_then(|data| text(&data, "ca.crt"));
                 Some(found.ok_or_else(|| {
                     Failure::Other(format!("{field}.caSecretRef: Secret {named} has no ca.crt: create it"))
@@ -113,7 +113,7 @@ impl KubernetesRuntime {
         let mut owners = secret.owner_references().to_vec();
         owners.push(OwnerReference {
             controller: None,
-            ..self.render.owner()
+            ..self.observer.render.owner()
         });
         let version = secret.resource_version();
         let body = json!({ "metadata": { "resourceVersion": version, "ownerReferences": owners } });
@@ -129,7 +129,7 @@ impl KubernetesRuntime {
         let certificate = json!({
             "apiVersion": "cert-manager.io/v1",
             "kind": "Certificate",
-            "metadata": self.render.meta(name),
+            "metadata": self.observer.render.meta(name),
             "spec": spec,
         });
         let hash = short_hash(&certificate.to_string());
@@ -145,7 +145,7 @@ impl KubernetesRuntime {
             other => other.into(),
         };
         if let Some(live) = api.get_opt(name).await.map_err(absent)?
-            && !self.is_ours(&live)
+            && !self.observer.is_ours(&live)
         {
             return Err(Failure::taken("Certificate", name));
         }
@@ -160,7 +160,7 @@ impl KubernetesRuntime {
 
     fn certificate_api(&self) -> Api<DynamicObject> {
         let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("cert-manager.io", "v1", "Certificate"));
-        Api::namespaced_with(self.client.clone(), &self.render.wanted.namespace, &kind)
+        Api::namespaced_with(self.client.clone(), &self.observer.render.wanted.namespace, &kind)
     }
 
     /// Deletes the Certificates of a removed member and their Secrets.
@@ -174,13 +174,17 @@ impl KubernetesRuntime {
     /// Deletes all Certificates of the cluster and their Secrets. Owner references alone would delete a Secret before its Certificate,
     /// and cert-manager would issue it again.
     pub(in super::super) async fn delete_all_certificates(&mut self) -> Result<(), Failure> {
-        let members = self.record.iter().flat_map(|record| record.volumes.keys().cloned());
+        let members = self
+            .observer
+            .record
+            .iter()
+            .flat_map(|record| record.volumes.keys().cloned());
         for member in members.collect::<Vec<_>>() {
             self.delete_certificates(&member).await?;
         }
-        let names = &self.render.names;
+        let names = &self.observer.render.names;
         let users = USERS.map(|(what, _)| format!("{}-issued-{what}", names.own()));
-        let clients = self.render.wanted.clients.iter();
+        let clients = self.observer.render.wanted.clients.iter();
         let clients: Vec<String> = clients.map(|client| names.client_certificate(&client.name)).collect();
         for name in users.iter().chain(&clients) {
             self.delete_certificate(name).await?;
@@ -190,7 +194,7 @@ impl KubernetesRuntime {
 
     /// Deletes a Certificate of the cluster and its Secret, if cert-manager issues certificates of the cluster.
     pub(in super::super) async fn delete_certificate(&mut self, name: &str) -> Result<(), Failure> {
-        let tls = &self.render.wanted.tls;
+        let tls = &self.observer.render.wanted.tls;
         let is_issued =
             |side: &Option<TlsSide>| matches!(side, Some(side) if matches!(side.issuer, Issuer::CertManager { .. }));
         if !is_issued(&tls.client) && !is_issued(&tls.peer) {
@@ -198,7 +202,7 @@ impl KubernetesRuntime {
         }
         let (certificates, secrets): (_, Api<Secret>) = (self.certificate_api(), self.api());
         let certificate = certificates.get_opt(name).await?;
-        if let Some(certificate) = certificate.filter(|found| self.is_ours(found)) {
+        if let Some(certificate) = certificate.filter(|found| self.observer.is_ours(found)) {
             apply::delete(&certificates, &certificate, None).await?;
         }
         let is_issued = |secret: &Secret| {

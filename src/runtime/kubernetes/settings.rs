@@ -1,37 +1,35 @@
-//! Observes a cluster that an operator manages, for previews of its plan.
-//!
-//! Invariant: nothing is written, neither to the API server nor to a member.
+//! Settings of the operator that apply to every cluster.
 
-use super::events::Recorder;
 use super::pods::creation_time;
-use super::{KubernetesRuntime, ManagedElsewhere, Settings, Shared};
 use crate::api::EtcdCluster;
 use crate::api::etcd_cluster::Engine;
-use crate::environment::Environment;
 use k8s_openapi::api::core::v1::Pod;
-use kube::Client;
-use std::sync::Arc;
-use tokio::sync::Semaphore;
 
-impl KubernetesRuntime {
-    /// Observes the cluster of `object` with the settings of its operator.
-    pub fn open_read_only(
-        client: Client,
-        object: Arc<EtcdCluster>,
-        settings: Settings,
-        environment: Arc<dyn Environment>,
-    ) -> KubernetesRuntime {
-        let shared = Shared {
-            settings: Arc::new(settings),
-            events: Recorder::new(client.clone(), "read-only", Arc::clone(&environment)),
-            environment,
-            restarts: Arc::new(Semaphore::new(1)),
-            release: None,
-            managed_elsewhere: ManagedElsewhere::default(),
-        };
-        KubernetesRuntime {
-            read_only: true,
-            ..KubernetesRuntime::new(client, object, shared)
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    /// Image of the operator, which also runs the jobs on volumes of stopped members.
+    pub operator_image: String,
+    /// Image of members with engine `quorate`, unless `spec.image` names another.
+    pub server_image: String,
+    /// Repository of upstream's image, for engine `etcd` without `spec.image`; the tag is `v` and the version.
+    pub etcd_repository: String,
+    /// DNS domain of the Kubernetes cluster, unless `spec.clusterDomain` names another.
+    pub cluster_domain: String,
+    /// Namespace of the operator, which network policies admit; `None` outside of Kubernetes.
+    pub operator_namespace: Option<String>,
+    /// Other namespaces in which credentials of clients may be published; `*` for all.
+    pub client_namespaces: Vec<String>,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings {
+            operator_image: "localhost/quorate:dev".to_owned(),
+            server_image: "localhost/quorate-server:dev".to_owned(),
+            etcd_repository: "registry.k8s.io/etcd".to_owned(),
+            cluster_domain: "cluster.local".to_owned(),
+            operator_namespace: None,
+            client_namespaces: Vec::new(),
         }
     }
 }

@@ -1,0 +1,114 @@
+//! What the pod of a backup shows about its job. Pure.
+
+use super::pod::ATTEMPT;
+use crate::api::schedule::parse_rfc3339;
+use crate::backup::run::Outcome;
+use crate::reconciler::backups::{Attempt, Job, JobState, Purpose};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+
+pub fn job(pod: &Pod, purpose: Purpose) -> Job {
+    let number = pod.annotations().get(ATTEMPT).and_then(|text| text.parse().ok());
+    let created = pod
+        .creation_timestamp()
+        .and_then(|time| parse_rfc3339(&time.0.to_string()));
+    let is_running = pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
+    Job {
+        attempt: Attempt {
+            purpose,
+            number: number.unwrap_or(0),
+        },
+        created: created.unwrap_or_default(),
+        state: match outcome(pod) {
+            Some(outcome) => JobState::Ended(Box::new(outcome)),
+            None if is_running => JobState::Running,
+            None => JobState::Starting(pending_reason(pod)),
+        },
+        terminating: pod.metadata.deletion_timestamp.is_some(),
+    }
+}
+
+/// The result of a pod that has ended.
+fn outcome(pod: &Pod) -> Option<Outcome> {
+    let status = pod.status.as_ref()?;
+    let ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+    let container = status.container_statuses.iter().flatten().next();
+    let terminated = container
+        .and_then(|container| container.state.as_ref())
+        .and_then(|state| state.terminated.as_ref());
+    if !ended && terminated.is_none() {
+        return None;
+    }
+    if let Some(outcome) = terminated
+        .and_then(|terminated| terminated.message.as_deref())
+        .and_then(Outcome::parse)
+    {
+        return Some(outcome);
+    }
+    let why = match (status.reason.as_deref(), terminated) {
+        (Some("DeadlineExceeded"), _) => "it timed out: raise spec.timeout".to_owned(),
+        (Some(reason), _) => format!(
+            "its pod was terminated ({reason}: {})",
+            status.message.as_deref().unwrap_or_default()
+        ),
+        (None, Some(end)) if end.reason.as_deref() == Some("OOMKilled") => {
+            "its pod was killed for exceeding the memory limit: raise spec.resources".to_owned()
+        }
+        (None, Some(end)) => {
+            let log = end.message.as_deref().unwrap_or_default().trim();
+            let log = log.lines().last().unwrap_or_default();
+            format!("its pod exited with code {} and no result: {log}", end.exit_code)
+        }
+        (None, None) => "its pod ended without a result".to_owned(),
+    };
+    Some(Outcome::failure(&why, true))
+}
+
+/// Why a pod has not started.
+fn pending_reason(pod: &Pod) -> String {
+    let status = pod.status.as_ref();
+    let container = status.and_then(|status| status.container_statuses.iter().flatten().next());
+    let state = container.and_then(|container| container.state.as_ref());
+    if let Some(waiting) = state.and_then(|state| state.waiting.as_ref()) {
+        let reason = waiting.reason.as_deref().unwrap_or_default();
+        return format!("{reason} {}", waiting.message.as_deref().unwrap_or_default());
+    }
+    let scheduled = status
+        .and_then(|status| status.conditions.iter().flatten().find(|c| c.type_ == "PodScheduled"))
+        .filter(|condition| condition.status == "False");
+    match scheduled {
+        Some(condition) => condition.message.clone().unwrap_or_default(),
+        None => "see the events of the pod".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn state(phase: &str, container: &str) -> JobState {
+        let status = format!(
+            "{{phase: {phase}, containerStatuses: [{{name: backup, image: i, imageID: i, ready: false, restartCount: 0, state: {container}}}]}}"
+        );
+        let pod = Pod {
+            status: serde_yaml::from_str(&status).unwrap(),
+            ..Pod::default()
+        };
+        job(&pod, Purpose::Take).state
+    }
+
+    #[test]
+    fn reads_the_state_of_a_pod() {
+        let waiting = state(
+            "Pending",
+            "{waiting: {reason: ImagePullBackOff, message: no such image}}",
+        );
+        assert_eq!(waiting, JobState::Starting("ImagePullBackOff no such image".into()));
+        let done = state("Succeeded", r#"{terminated: {exitCode: 0, message: '{"status":{}}'}}"#);
+        assert_eq!(done, JobState::Ended(Box::default()));
+        let killed = state("Failed", "{terminated: {exitCode: 137, reason: OOMKilled}}");
+        assert!(
+            matches!(killed, JobState::Ended(outcome) if outcome.retryable && outcome.error().unwrap().contains("memory limit"))
+        );
+    }
+}

@@ -1,0 +1,244 @@
+//! Reconciles one `EtcdBackup`, on every runtime: a policy creates and prunes backups, a backup runs its jobs.
+//!
+//! ```text
+//! lifecycle   the next action for one backup (pure)      policy   the schedule and the status of a policy
+//! ```
+//! A runtime stores the objects and runs [`Job`]s: as pods, or as tasks. Work that belongs to a policy, such as a backup that
+//! runs continuously, is another [`Purpose`].
+//!
+//! Invariants:
+//! 1. Schedules are carried out in [`policy`] and nowhere else.
+//! 2. The status explains what a backup waits for, with the field and the remedy.
+
+pub mod lifecycle;
+mod policy;
+
+use super::runtime::{Error, Event};
+use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus};
+use crate::api::schedule::rfc3339;
+use crate::api::{EtcdBackup, convert};
+use crate::backup::run::Outcome;
+use crate::planner::Timestamp;
+use crate::planner::backup::{Request, Run};
+use lifecycle::Next;
+use std::time::Duration;
+
+/// Requeue interval while waiting for something that causes no event.
+pub const REQUEUE_WAITING: Duration = Duration::from_secs(10);
+/// The longest pause, whatever the schedule: the clock may be adjusted.
+pub const RESYNC: Duration = Duration::from_secs(300);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    Take,
+    /// Delete the artifact.
+    Remove,
+}
+
+/// One attempt at a purpose.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attempt {
+    pub purpose: Purpose,
+    /// From 1.
+    pub number: i32,
+}
+
+/// A pod or task that carries out an attempt. A backup has at most one.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Job {
+    pub attempt: Attempt,
+    pub created: Timestamp,
+    pub state: JobState,
+    /// It is being deleted, and may still be running.
+    pub terminating: bool,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum JobState {
+    /// With what it is waiting for.
+    Starting(String),
+    Running,
+    Verifying,
+    Ended(Box<Outcome>),
+}
+
+/// Why a job cannot start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Obstacle {
+    Invalid(String),
+    SecretMissing(String),
+    NoCluster(String),
+    /// The cluster exists, but no member is healthy.
+    NoMember(String),
+    /// No job will ever start, because the namespace is being deleted.
+    Terminating,
+}
+
+impl Obstacle {
+    /// The reason and the message of the condition `Ready`.
+    fn describe(&self) -> (&'static str, &str) {
+        match self {
+            Obstacle::Invalid(why) => ("Invalid", why),
+            Obstacle::SecretMissing(why) => ("SecretMissing", why),
+            Obstacle::NoCluster(why) | Obstacle::NoMember(why) => ("NoSource", why),
+            Obstacle::Terminating => ("Terminating", "the namespace is being deleted"),
+        }
+    }
+}
+
+/// Stores `EtcdBackup`s and runs their jobs.
+pub trait BackupRuntime: Send + Sync {
+    fn now(&self) -> Timestamp;
+
+    /// The backups that a policy has created.
+    fn runs(&self, policy: &EtcdBackup) -> Vec<Run>;
+
+    /// Creates a backup of a policy, unless it exists.
+    fn create(&self, policy: &EtcdBackup, request: &Request) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Sets the annotation [`crate::api::etcd_backup::PRUNE`] on a backup of a policy.
+    fn prune(&self, policy: &EtcdBackup, name: &str) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Fails if the status has changed since `object` was read.
+    fn put_status(
+        &self,
+        object: &EtcdBackup,
+        status: EtcdBackupStatus,
+    ) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Adds [`lifecycle::FINALIZER`].
+    fn protect(&self, object: &EtcdBackup) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Deletes the object, whose artifact is deleted or is to be retained.
+    fn release(&self, object: &EtcdBackup) -> impl Future<Output = Result<(), Error>> + Send;
+
+    fn emit(&self, object: &EtcdBackup, event: &Event) -> impl Future<Output = ()> + Send;
+
+    /// Counts an attempt to take a backup: `completed`, `retried` or `failed`.
+    fn count(&self, result: &'static str);
+
+    fn job(&self, object: &EtcdBackup) -> impl Future<Output = Result<Option<Job>, Error>> + Send;
+
+    /// What prevents a job with this purpose now.
+    fn obstacle(
+        &self,
+        object: &EtcdBackup,
+        purpose: Purpose,
+    ) -> impl Future<Output = Result<Option<Obstacle>, Error>> + Send;
+
+    fn start_job(&self, object: &EtcdBackup, attempt: &Attempt) -> impl Future<Output = Result<(), Error>> + Send;
+
+    fn delete_job(&self, object: &EtcdBackup, job: &Job) -> impl Future<Output = Result<(), Error>> + Send;
+}
+
+/// Takes one action for a backup or a policy. Returns when to call it again at the latest, or `None` if nothing is left to do.
+pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Result<Option<Duration>, Error> {
+    if object.spec.schedule.is_some() {
+        return policy::reconcile(runtime, object).await.map(Some);
+    }
+    let (job, now) = (runtime.job(object).await?, runtime.now());
+    let mut status = object.status.clone().unwrap_or_default();
+    match lifecycle::decide(object, job.as_ref(), now) {
+        Next::Done => return Ok(None),
+        Next::Wait(pause) => return Ok(Some(pause)),
+        Next::Protect => runtime.protect(object).await?,
+        Next::Start(attempt) => return start(runtime, object, &attempt).await.map(Some),
+        Next::SetPhase(phase) => {
+            status.phase = Some(phase);
+            status.started_at.get_or_insert_with(|| rfc3339(now));
+            publish(runtime, object, status, None).await?;
+        }
+        Next::Record(attempt, outcome) => record(runtime, object, &attempt, &outcome).await?,
+        Next::DeleteJob(job) => runtime.delete_job(object, &job).await?,
+        Next::Release => {
+            runtime.release(object).await?;
+            return Ok(Some(REQUEUE_WAITING));
+        }
+    }
+    Ok(Some(Duration::ZERO))
+}
+
+async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Attempt) -> Result<Duration, Error> {
+    match (obstacle(runtime, object, attempt.purpose).await?, attempt.purpose) {
+        (None, _) => runtime.start_job(object, attempt).await?,
+        (Some(obstacle), Purpose::Take) => {
+            let mut status = object.status.clone().unwrap_or_default();
+            status.phase = Some(BackupPhase::Pending);
+            report(runtime, object, status, &obstacle).await?;
+            return Ok(REQUEUE_WAITING);
+        }
+        (Some(Obstacle::Terminating), Purpose::Remove) => {
+            let uri = object.artifact().map(|artifact| artifact.uri.as_str());
+            tracing::warn!(
+                uri,
+                "the namespace is being deleted, so the stored backup is not deleted"
+            );
+            runtime.release(object).await?;
+            return Ok(REQUEUE_WAITING);
+        }
+        (Some(obstacle), _) => record(runtime, object, attempt, &Outcome::failure(obstacle.describe().1, true)).await?,
+    }
+    Ok(Duration::ZERO)
+}
+
+async fn obstacle(
+    runtime: &impl BackupRuntime,
+    object: &EtcdBackup,
+    purpose: Purpose,
+) -> Result<Option<Obstacle>, Error> {
+    let problems: Vec<String> = convert::check_backup(object).iter().map(ToString::to_string).collect();
+    match purpose == Purpose::Take && !problems.is_empty() {
+        true => Ok(Some(Obstacle::Invalid(problems.join("; ")))),
+        false => runtime.obstacle(object, purpose).await,
+    }
+}
+
+async fn record(
+    runtime: &impl BackupRuntime,
+    object: &EtcdBackup,
+    attempt: &Attempt,
+    outcome: &Outcome,
+) -> Result<(), Error> {
+    let (status, event) = lifecycle::record(object, attempt, outcome, runtime.now());
+    let result = match status.phase {
+        Some(BackupPhase::Completed) => "completed",
+        Some(BackupPhase::Failed) => "failed",
+        _ => "retried",
+    };
+    publish(runtime, object, status, event).await?;
+    if attempt.purpose == Purpose::Take {
+        runtime.count(result);
+    }
+    Ok(())
+}
+
+/// Publishes why no backup can be taken.
+async fn report(
+    runtime: &impl BackupRuntime,
+    object: &EtcdBackup,
+    mut status: EtcdBackupStatus,
+    obstacle: &Obstacle,
+) -> Result<(), Error> {
+    let (reason, why) = obstacle.describe();
+    let event = (status.message.as_deref() != Some(why)).then(|| Event::warning(reason, why));
+    status.message = Some(why.to_owned());
+    lifecycle::set_condition(&mut status, "Ready", "False", reason, why, runtime.now());
+    publish(runtime, object, status, event).await
+}
+
+/// Updates the status and emits the event, if the status has changed.
+async fn publish(
+    runtime: &impl BackupRuntime,
+    object: &EtcdBackup,
+    mut status: EtcdBackupStatus,
+    event: Option<Event>,
+) -> Result<(), Error> {
+    status.observed_generation = object.metadata.generation;
+    if object.status.as_ref() != Some(&status) {
+        runtime.put_status(object, status).await?;
+        if let Some(event) = event {
+            runtime.emit(object, &event).await;
+        }
+    }
+    Ok(())
+}

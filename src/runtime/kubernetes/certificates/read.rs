@@ -1,0 +1,112 @@
+//! Reads the Secrets with certificates, through a cache.
+
+use super::{identity, text};
+use crate::certificates::{Identity, is_valid_for};
+use crate::clock;
+use crate::etcd_client::Access;
+use crate::planner::state::Certificate;
+use crate::reconciler::certificates::{CLIENT, Side, summary};
+use crate::runtime::kubernetes::names::Names;
+use crate::runtime::kubernetes::{Failure, KubernetesObserver, apply};
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use std::time::Duration;
+
+/// Users' Secrets are not watched, so they are read again after this long. Changes of our own are watched (see
+/// [`super::Secrets::invalidate`]).
+const USER_SECRET_INTERVAL: Duration = Duration::from_secs(20);
+
+impl KubernetesObserver {
+    /// The certificate in a user's Secret. With `side`, it must be valid for the members on that side.
+    pub(in crate::runtime::kubernetes) async fn user_material(
+        &mut self,
+        name: &str,
+        field: &str,
+        side: Option<Side>,
+    ) -> Result<Access, Failure> {
+        // Member names are random, so the certificate needs a wildcard.
+        let host = side.map(|_| self.render.names.member_host("*"));
+        let valid = match (&host, side) {
+            (Some(host), Some(CLIENT)) => {
+                format!(", valid for {host} and for {}", self.render.names.client_host())
+            }
+            (Some(host), _) => format!(", valid for {host}"),
+            (None, _) => String::new(),
+        };
+        let Some(secret) = self.secret(name).await? else {
+            return Err(Failure::Other(format!(
+                "{field}: Secret {name} does not exist; create it with ca.crt, tls.crt and tls.key{valid}"
+            )));
+        };
+        let data = secret.data.unwrap_or_default();
+        let part = |key: &str| {
+            text(&data, key).ok_or_else(|| {
+                Failure::Other(format!(
+                    "{field}: Secret {name} has no {key}; it needs ca.crt, tls.crt and tls.key"
+                ))
+            })
+        };
+        let identity = Identity {
+            certificate: part("tls.crt")?,
+            key: part("tls.key")?,
+        };
+        if let Some(host) = host
+            && !is_valid_for(&identity.certificate, &host, name)?
+        {
+            return Err(Failure::Other(format!(
+                "{field}: the certificate in Secret {name} is not valid for {host}, by which members are reached: issue it \
+                 again{valid}"
+            )));
+        }
+        Ok(Access {
+            authorities: part("ca.crt")?,
+            identity,
+        })
+    }
+
+    /// Uses the operator's certificate for connections to members.
+    pub(in crate::runtime::kubernetes) async fn load_client_certificate(&mut self) -> Result<(), Failure> {
+        if self.render.wanted.tls.client.is_none() {
+            self.connections.trust(None);
+            return Ok(());
+        }
+        let name = self.render.names.operator_secret();
+        let Some(secret) = self.secret(&name).await? else {
+            return Ok(());
+        };
+        self.must_be_ours(&secret)?;
+        let data = secret.data.unwrap_or_default();
+        if let (Some(authorities), Some(identity)) = (text(&data, "ca.crt"), identity(&data, "tls.crt", "tls.key")) {
+            self.connections.trust(Some(Access { authorities, identity }));
+        }
+        Ok(())
+    }
+
+    /// A member's certificate, from its Secret if this operator has not issued one yet.
+    pub(in crate::runtime::kubernetes) async fn certificate_of(&mut self, member: &str) -> Option<Certificate> {
+        let known = self.secrets.certificates.get(member).cloned();
+        if known.is_some() || !self.render.has_tls() {
+            return known;
+        }
+        let secret = self.secret(&Names::member_secret(member)).await.ok()??;
+        let data = secret.data.as_ref().filter(|_| self.is_ours(&secret))?;
+        summary(|file| text(data, file))
+    }
+
+    /// A Secret from the cache, or from the API server if the cached one is too old.
+    pub(in crate::runtime::kubernetes) async fn secret(&mut self, name: &str) -> Result<Option<Secret>, Failure> {
+        if let Some((Some(secret), at)) = self.secrets.known.get(name) {
+            let every = match secret.owner_references().is_empty() {
+                true => USER_SECRET_INTERVAL,
+                false => apply::RESYNC_INTERVAL,
+            };
+            if clock::since(*at) < every {
+                return Ok(Some(secret.clone()));
+            }
+        }
+        let secret = self.api::<Secret>().get_opt(name).await?;
+        let read = (secret.clone(), clock::now());
+        self.secrets.known.insert(name.to_owned(), read);
+        Ok(secret)
+    }
+}

@@ -1,0 +1,97 @@
+//! The writes that follow from an observation. They come before the plan is made, and disrupt no member.
+
+use super::{Failure, KubernetesRuntime, apply};
+use crate::certificates::Usage;
+use crate::etcd_client::Access;
+use crate::planner::spec::TlsSide;
+use crate::planner::step::StartMode;
+use crate::reconciler::certificates::PEER;
+use crate::reconciler::volume::VolumeState;
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
+use kube::ResourceExt;
+use kube::api::{Patch, PostParams};
+use serde_json::json;
+
+pub(super) enum Chore {
+    DeletePod(Box<Pod>),
+    CreateJob(Box<Pod>),
+    /// From its next start on, the container of this pod resumes from its data or exits.
+    ResumeOnly(Box<Pod>),
+    SaveVolume {
+        member: String,
+        uid: String,
+        state: Box<VolumeState>,
+    },
+    RemoveInstanceLabel(Box<PersistentVolumeClaim>),
+    /// Issue the certificate with which the peers of an adopted cluster are checked.
+    IssuePeerCertificate(TlsSide),
+    /// Find out whether the namespace is being deleted.
+    ProbeNamespace,
+}
+
+impl KubernetesRuntime {
+    /// Fails if a fact about a member's data cannot be stored. Returns the other failures, which do not affect the plan.
+    pub(super) async fn do_chores(&mut self) -> Result<Vec<String>, Failure> {
+        let mut problems = Vec::new();
+        for chore in std::mem::take(&mut self.observer.chores) {
+            let mut report = |what: &str, name: String, result: Result<(), Failure>| {
+                problems.extend(result.err().map(|error| format!("cannot {what} {name}: {error}")));
+            };
+            match chore {
+                Chore::DeletePod(pod) => {
+                    let deleted = apply::delete(&self.api::<Pod>(), &*pod, None).await;
+                    report("delete the unneeded pod", pod.name_any(), deleted);
+                }
+                Chore::CreateJob(pod) => report("create pod", pod.name_any(), self.create_job(&pod).await.map(drop)),
+                Chore::ResumeOnly(pod) => self.resume_only(&pod).await?,
+                Chore::SaveVolume { member, uid, state } => self.write_state(&member, &uid, *state).await?,
+                Chore::RemoveInstanceLabel(claim) => {
+                    let removed = self.remove_instance_label(&claim).await;
+                    report("remove an outdated label of volume", claim.name_any(), removed);
+                }
+                // Nothing is created before the finalizer is set.
+                Chore::IssuePeerCertificate(_) if !self.has_finalizer => {}
+                Chore::IssuePeerCertificate(settings) => {
+                    let issued = self.peer_access(&settings).await;
+                    self.observer.peer_access = Some(issued.map_err(|error| error.to_string()));
+                }
+                Chore::ProbeNamespace => self.observer.namespace_terminating = self.is_namespace_terminating().await,
+            }
+        }
+        Ok(problems)
+    }
+
+    async fn resume_only(&self, pod: &Pod) -> Result<(), Failure> {
+        let member = pod.name_any();
+        let body = json!({ "metadata": {
+            "uid": pod.uid(),
+            "annotations": self.observer.render.initial(&member, &StartMode::Resume),
+        }});
+        self.api::<Pod>()
+            .patch(&member, &apply::merge(), &Patch::Merge(&body))
+            .await?;
+        Ok(())
+    }
+
+    async fn peer_access(&mut self, settings: &TlsSide) -> Result<Access, Failure> {
+        let source = self.source(PEER, settings, &[]).await?;
+        source.leaf("", "migration-check", &[], Usage::Member, None)
+    }
+
+    /// Whether the namespace is being deleted, so that the API server creates nothing in it.
+    async fn is_namespace_terminating(&self) -> bool {
+        let probe = ConfigMap {
+            metadata: self
+                .observer
+                .render
+                .meta(&format!("{}-probe", self.observer.render.names.own())),
+            ..ConfigMap::default()
+        };
+        let dry = PostParams {
+            dry_run: true,
+            ..apply::post()
+        };
+        let refused = self.api::<ConfigMap>().create(&dry, &probe).await;
+        matches!(refused, Err(kube::Error::Api(said)) if said.code == 403 && said.message.contains("being terminated"))
+    }
+}

@@ -1,0 +1,177 @@
+//! The part of the runtime that reads. It has no client that can write: changes that an observation calls for are left as
+//! [`Chore`]s, which a preview drops.
+
+use super::backup_search::Search;
+use super::certificates::Secrets;
+use super::chores::Chore;
+use super::nodes::NodeCache;
+use super::reach::ObservedService;
+use super::reader::{ReadApi, Reader};
+use super::record::{Record, VolumeRecord};
+use super::render::Render;
+use super::{Failure, Settings, apply};
+use crate::api::{EtcdBackup, EtcdCluster, convert};
+use crate::environment::Environment;
+use crate::etcd_client::{Access, Connections};
+use crate::planner::spec::DeletionPolicy;
+use crate::planner::state::Health;
+use crate::planner::{ClusterId, ClusterSpec, ClusterState, Timestamp};
+use crate::reconciler::external::ExternalMembers;
+use crate::reconciler::member_names::FreshNames;
+use crate::reconciler::runtime::{Error, FoundBackup, MemberVolume, Observer};
+use crate::reconciler::volume::VolumeState;
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::{Client, Resource, ResourceExt};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Observes one cluster on Kubernetes.
+pub struct KubernetesObserver {
+    pub(super) reader: Reader,
+    pub(super) environment: Arc<dyn Environment>,
+    pub(super) render: Arc<Render>,
+    /// All `EtcdBackup`s of the namespace.
+    pub(super) backups: Vec<Arc<EtcdBackup>>,
+    pub(super) connections: Arc<Connections>,
+    /// `None` before the first observation, and after another client wrote it.
+    pub(super) record: Option<Record>,
+    /// The stored record may have changed, for example by a late write of the previous leader.
+    pub(super) record_may_differ: bool,
+    pub(super) health: BTreeMap<String, Health>,
+    pub(super) fresh_names: FreshNames,
+    /// Client URLs of the members that were running when they were last observed.
+    pub(super) endpoints: BTreeMap<String, String>,
+    pub(super) external: ExternalMembers,
+    /// A certificate as the operator's members will present it to the peers of an adopted cluster.
+    pub(super) peer_access: Option<Result<Access, String>>,
+    /// Members that may be running, with the addresses of those that can be called.
+    pub(super) running: BTreeMap<String, Option<String>>,
+    pub(super) nodes: NodeCache,
+    pub(super) client_service: ObservedService,
+    pub(super) secrets: Secrets,
+    /// Results of the pods that searched for backups, by pod.
+    pub(super) searches: BTreeMap<String, Search>,
+    /// The namespace is being deleted, so nothing can be created in it.
+    pub(super) namespace_terminating: bool,
+    pub(super) chores: Vec<Chore>,
+}
+
+impl KubernetesObserver {
+    pub fn new(
+        client: Client,
+        object: Arc<EtcdCluster>,
+        settings: Arc<Settings>,
+        environment: Arc<dyn Environment>,
+    ) -> KubernetesObserver {
+        let mut wanted = ClusterSpec::new(&object.name_any(), &object.uid().unwrap_or_default(), 0);
+        wanted.namespace = object.namespace().unwrap_or_default();
+        KubernetesObserver {
+            reader: Reader::new(client),
+            render: Arc::new(Render::new(wanted, object, settings)),
+            connections: Connections::with_dialer(environment.dialer()),
+            environment,
+            backups: Vec::new(),
+            record: None,
+            record_may_differ: false,
+            health: BTreeMap::new(),
+            fresh_names: FreshNames::default(),
+            endpoints: BTreeMap::new(),
+            external: ExternalMembers::default(),
+            peer_access: None,
+            running: BTreeMap::new(),
+            nodes: NodeCache::default(),
+            client_service: ObservedService::default(),
+            secrets: Secrets::default(),
+            searches: BTreeMap::new(),
+            namespace_terminating: false,
+            chores: Vec::new(),
+        }
+    }
+
+    /// Sets the latest object and the `EtcdBackup`s of its namespace.
+    pub fn update(&mut self, object: Arc<EtcdCluster>, backups: Vec<Arc<EtcdBackup>>) -> Result<(), convert::Invalid> {
+        let mut wanted = convert::cluster_spec(&object, backups.iter().map(Arc::as_ref), self.now())?;
+
+        // No last backup can be taken there any more, and the deletion of the namespace waits for this cluster.
+        if self.namespace_terminating {
+            wanted.deletion_policy = DeletionPolicy::Retain;
+        }
+        self.render = Arc::new(Render::new(wanted, object, Arc::clone(&self.render.settings)));
+        self.backups = backups;
+        Ok(())
+    }
+
+    pub(super) fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(&self) -> ReadApi<K> {
+        self.reader.namespaced(&self.render.wanted.namespace)
+    }
+
+    pub(super) fn is_ours<K: Resource>(&self, object: &K) -> bool {
+        apply::is_ours(object, &self.render.wanted.uid)
+    }
+
+    pub(super) fn must_be_ours<K: Resource<DynamicType = ()>>(&self, object: &K) -> Result<(), Failure> {
+        apply::must_be_ours(object, &self.render.wanted.uid)
+    }
+
+    /// The object with this name, if this cluster owns it.
+    pub(super) async fn find<K: apply::Object>(&self, name: &str) -> Result<Option<K>, Failure> {
+        let found = self.api::<K>().get_opt(name).await?;
+        Ok(found.filter(|object| self.is_ours(object)))
+    }
+
+    pub(super) fn record_version(&self) -> Option<&str> {
+        self.record.as_ref()?.resource_version()
+    }
+
+    pub(super) async fn stored_record_version(&self) -> Result<Option<String>, Failure> {
+        let api = self.api::<ConfigMap>();
+        let stored = api.get_metadata_opt(&self.render.names.record()).await?;
+        Ok(stored.and_then(|stored| stored.metadata.resource_version))
+    }
+
+    pub(super) fn recorded_volume(&self, member: &str) -> Option<&VolumeRecord> {
+        self.record.as_ref()?.volumes.get(member)
+    }
+
+    pub(super) fn record_state(&mut self, member: &str, state: VolumeState) {
+        let volume = self.record.as_mut().and_then(|record| record.volumes.get_mut(member));
+        if let Some(volume) = volume {
+            volume.state = state;
+        }
+    }
+}
+
+impl Observer for KubernetesObserver {
+    fn now(&self) -> Timestamp {
+        self.environment.timestamp()
+    }
+
+    fn wanted(&self) -> Arc<ClusterSpec> {
+        Arc::clone(&self.render.wanted)
+    }
+
+    async fn observe(&mut self) -> Result<ClusterState, Error> {
+        Ok(self.observe_cluster().await?)
+    }
+
+    async fn search_backups(&mut self, id: ClusterId) -> Result<Vec<FoundBackup>, Error> {
+        Ok(self.search_stores(id).await?)
+    }
+
+    fn connections(&self) -> Arc<Connections> {
+        Arc::clone(&self.connections)
+    }
+
+    fn endpoints(&self) -> &BTreeMap<String, String> {
+        &self.endpoints
+    }
+
+    fn volume(&self, member: &str) -> Option<MemberVolume> {
+        let own = self.recorded_volume(member).map(|volume| MemberVolume {
+            uid: volume.uid.clone(),
+            state: volume.state.clone(),
+        });
+        own.or_else(|| self.external.volume(member))
+    }
+}
