@@ -16,6 +16,11 @@ use std::path::Path;
 pub use memory::{MemoryDisk, MemoryFile};
 pub use real::{RealDisk, RealFile, disable_sync};
 
+/// Whether a call failed because the file system or the user's quota is full.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 /// How [`Disk::open`] treats a missing or existing file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Open {

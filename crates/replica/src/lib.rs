@@ -17,6 +17,7 @@ mod acks;
 mod bootstrap;
 mod compactor;
 mod config;
+mod damage;
 mod error;
 mod ids;
 mod io;
@@ -28,6 +29,7 @@ mod writer;
 
 pub use bootstrap::{has_data, new_cluster, stored_incarnation};
 pub use config::{AutoCompaction, Config, Identity, Incarnation, Start};
+pub use damage::Damage;
 pub use error::{Fatal, OpenError};
 pub use ids::RequestIds;
 pub use io::{DatabaseJob, DatabaseReport, Input, Output};

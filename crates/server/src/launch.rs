@@ -1,7 +1,8 @@
 //! The server process.
 //!
 //! Invariants: the exit code is 0 after a requested stop, `--help` and `--version`, 2 for an invalid command line, and
-//! 1 for all other errors, which are logged.
+//! 1 for all other errors, which are logged. The field `damage` of a fatal log line classifies the state of the data
+//! directory ([`replica::Damage`]).
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -126,7 +127,7 @@ async fn run_until_stopped(config: Config) -> ExitCode {
                     "keep this member's directories until the cluster works again: they may hold the last copy of its data"
                 );
             }
-            tracing::error!(fatal = true, name, %error, "failed to start");
+            tracing::error!(fatal = true, name, %error, damage = error.damage().name(), "failed to start");
             return ExitCode::FAILURE;
         }
     };
@@ -155,7 +156,7 @@ async fn run_until_stopped(config: Config) -> ExitCode {
             ExitCode::SUCCESS
         }
         ExitReason::Failed(error) => {
-            tracing::error!(fatal = true, name, %error, "fatal error, shutting down");
+            tracing::error!(fatal = true, name, %error, damage = error.damage().name(), "fatal error, shutting down");
             ExitCode::FAILURE
         }
     }

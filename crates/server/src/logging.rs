@@ -187,6 +187,10 @@ impl Visit for Fields {
 fn line(format: Format, event: &Event<'_>, now: SystemTime) -> String {
     let mut fields = Fields::default();
     event.record(&mut fields);
+    // The operator relies on this field in every fatal line.
+    if fields.fatal && !fields.rest.iter().any(|(name, _)| name == "damage") {
+        fields.rest.push(("damage".into(), replica::Damage::None.name().into()));
+    }
     let metadata = event.metadata();
     let level = match *metadata.level() {
         _ if fields.fatal => "fatal",
@@ -305,6 +309,7 @@ mod tests {
         assert!(first["caller"].as_str().unwrap().starts_with("server/logging.rs:"));
         assert!(lines[0].starts_with("{\"level\":\"info\",\"ts\":\"1970-01-01T00:00:00.000000Z\",\"caller\":"));
         assert!(lines[1].starts_with("{\"level\":\"fatal\""));
+        assert!(lines[1].ends_with(",\"damage\":\"none\"}\n"), "{}", lines[1]);
         assert!(
             lines[2].ends_with(",\"msg\":\"started\",\"urls\":[\"a\",\"b\"],\"count\":2}\n"),
             "{}",

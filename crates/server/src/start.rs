@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use disk::RealDisk;
-use replica::{OpenError, Replica};
+use replica::{Damage, Fatal, OpenError, Replica};
 use tokio::sync::watch;
 
 use crate::auth::{Authentication, Tokens};
@@ -49,7 +49,10 @@ pub enum StartError {
     #[error(transparent)]
     Data(#[from] OpenError),
     #[error("--bootstrap-defrag-threshold-megabytes: cannot defragment the database: {0}")]
-    Defragment(String),
+    Defragment(Fatal),
+    /// The database cannot be read for the comparison with the peers.
+    #[error("initial corruption check: {0}")]
+    CorruptionCheck(replica::state_machine::Error),
     /// `--auth-token` is invalid.
     #[error("{0}")]
     Tokens(String),
@@ -58,6 +61,22 @@ pub enum StartError {
     Bootstrap(String),
     #[error("cannot start a thread: {0}")]
     Thread(#[from] io::Error),
+}
+
+impl StartError {
+    /// What the error shows about the data directory.
+    pub fn damage(&self) -> Damage {
+        match self {
+            StartError::Data(error) => error.damage(),
+            StartError::Defragment(error) => error.damage(),
+            StartError::CorruptionCheck(error) => Damage::of_storage(error),
+            StartError::Bind(_)
+            | StartError::Tls(_)
+            | StartError::Tokens(_)
+            | StartError::Bootstrap(_)
+            | StartError::Thread(_) => Damage::None,
+        }
+    }
 }
 
 /// Starts a member. It joins the cluster in the background; [`Server::ready`] waits until it serves clients.

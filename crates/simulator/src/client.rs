@@ -424,7 +424,7 @@ impl World {
             }
             Request::Propose(_) => return,
         };
-        if let Reply::Range(Err(Error::Storage(reason))) = &reply {
+        if let Reply::Range(Err(Error::Storage(reason) | Error::StorageCorrupt(reason))) = &reply {
             let member = self.members.get(&pid.member);
             if !member.is_some_and(|member| member.disk.is_off() || member.may_fail) {
                 return self.fail(format!("a read failed: {reason}"));

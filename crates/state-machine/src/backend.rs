@@ -97,9 +97,15 @@ struct Layers<D: Disk> {
     file: bolt::ReadTx<D>,
 }
 
-pub(crate) fn storage_error(error: bolt::Error) -> Error {
-    match error {
+/// Converts an error of the file. The variant keeps the cause: corruption, a full disk, or any other failure.
+pub fn storage_error(error: bolt::Error) -> Error {
+    match &error {
         bolt::Error::NoSpace { .. } => Error::DiskFull(error.to_string()),
+        bolt::Error::Io { source, .. } if disk::is_full(source) => Error::StorageFull(error.to_string()),
+        bolt::Error::Invalid { .. }
+        | bolt::Error::Corrupt { .. }
+        | bolt::Error::IsBucket { .. }
+        | bolt::Error::NotBucket { .. } => Error::StorageCorrupt(error.to_string()),
         _ => Error::Storage(error.to_string()),
     }
 }
@@ -108,7 +114,7 @@ impl<D: Disk> Backend<D> {
     /// Opens or creates the file, and creates missing buckets of [`Bucket::REQUIRED`].
     ///
     /// # Errors
-    /// [`Error::Storage`] if the file cannot be opened, is locked or is not a bolt file.
+    /// [`Error::Storage`] if the file cannot be opened or is locked, [`Error::StorageCorrupt`] if it is not a bolt file.
     pub fn open(disk: D, path: &Path, options: Options) -> Result<Backend<D>, Error> {
         let db = Arc::new(bolt::Db::open(disk, path, options.file.clone()).map_err(storage_error)?);
         let file = db.read().map_err(storage_error)?;

@@ -4,8 +4,8 @@
 //! - Clients map errors by message (`etcd api/v3/v3rpc/rpctypes/error.go`), so [`Error::message`] is part of the API.
 //! - Errors without a gRPC mapping reach the client as [`Code::Unknown`] with their plain message. So do the two errors
 //!   that etcd maps to its client-side type (`etcd server/etcdserver/api/v3rpc/util.go`).
-//! - An error caused by a log entry is the same on every member, because it depends only on the state. The exception is
-//!   [`Error::Storage`], after which the member must stop.
+//! - An error caused by a log entry is the same on every member, because it depends only on the state. The exceptions
+//!   are storage failures ([`Error::is_fatal`]), after which the member must stop.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -49,6 +49,10 @@ macro_rules! errors {
             /// The member's disk or database failed. The member must stop, because its state may differ from that of
             /// the others.
             Storage(String),
+            /// Like [`Error::Storage`], where the cause is that the content of the database is damaged or incomplete.
+            StorageCorrupt(String),
+            /// Like [`Error::Storage`], where the cause is a full file system. Unlike after [`Error::DiskFull`], a retry is not safe.
+            StorageFull(String),
         }
 
         impl Error {
@@ -60,14 +64,16 @@ macro_rules! errors {
                 match self {
                     $(Error::$name => Cow::Borrowed($text),)*
                     Error::Other(text) => Cow::Borrowed(text),
-                    Error::DiskFull(text) | Error::Storage(text) => Cow::Owned(format!("etcdserver: storage failed: {text}")),
+                    Error::DiskFull(text) | Error::Storage(text) | Error::StorageCorrupt(text) | Error::StorageFull(text) => {
+                        Cow::Owned(format!("etcdserver: storage failed: {text}"))
+                    }
                 }
             }
 
             pub fn code(&self) -> Code {
                 match self {
                     $(Error::$name => Code::$code,)*
-                    Error::Other(_) | Error::DiskFull(_) | Error::Storage(_) => Code::Unknown,
+                    Error::Other(_) | Error::DiskFull(_) | Error::Storage(_) | Error::StorageCorrupt(_) | Error::StorageFull(_) => Code::Unknown,
                 }
             }
         }
@@ -187,7 +193,10 @@ errors! {
 impl Error {
     /// Whether the member must stop: its storage failed, so its state may differ from that of the others.
     pub fn is_fatal(&self) -> bool {
-        matches!(self, Error::Storage(_))
+        matches!(
+            self,
+            Error::Storage(_) | Error::StorageCorrupt(_) | Error::StorageFull(_)
+        )
     }
 }
 

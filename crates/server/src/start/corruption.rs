@@ -26,7 +26,7 @@ pub(super) async fn check_before_start(
     let hashed = tokio::task::spawn_blocking(move || kv.hash_kv(0)).await;
     let (own, _) = hashed
         .map_err(|error| failed(&error))?
-        .map_err(|error| failed(&error))?;
+        .map_err(StartError::CorruptionCheck)?;
     tracing::info!(
         local_member_id = own_id_text,
         revision = own.revision,

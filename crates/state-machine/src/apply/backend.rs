@@ -50,10 +50,12 @@ impl<D: Disk> StateMachine<D> {
         }
         let fits = self.fits(&request);
         let mut result = self.execute(request, entry, now, actions)?;
-        if let Err(error @ Error::Storage(_)) = result {
+        if let Err(error) = &result
+            && error.is_fatal()
+        {
             return Err(ApplyError::Storage {
                 index: entry.index,
-                error,
+                error: error.clone(),
             });
         }
         if result.is_ok() && !fits {

@@ -293,7 +293,7 @@ impl<D: Disk> ReadView<D> {
 
 fn missing(revision: Revision) -> Error {
     let Revision { main, sub } = revision;
-    Error::Storage(format!(
+    Error::StorageCorrupt(format!(
         "the record of revision {main}/{sub} is missing: restore the member from a snapshot"
     ))
 }

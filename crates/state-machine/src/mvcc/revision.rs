@@ -48,10 +48,10 @@ impl Revision {
     /// Decodes a key of the `key` bucket. The flag is true for a deletion.
     ///
     /// # Errors
-    /// [`Error::Storage`] if the bytes are not a revision because the file is corrupt.
+    /// [`Error::StorageCorrupt`] if the bytes are not a revision because the file is corrupt.
     pub fn decode(bytes: &[u8]) -> Result<(Revision, bool), Error> {
         let wrong = || {
-            Error::Storage(format!(
+            Error::StorageCorrupt(format!(
                 "{bytes:02x?} is not a revision: restore the member from a snapshot"
             ))
         };

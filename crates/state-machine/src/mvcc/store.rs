@@ -161,7 +161,7 @@ impl<D: Disk> LoadedStore<D> {
     /// Reads all records. This takes seconds for gigabytes of data.
     ///
     /// # Errors
-    /// [`Error::Storage`] if the file cannot be read or contains a malformed record.
+    /// [`Error::Storage`] if the file cannot be read, [`Error::StorageCorrupt`] if it contains a malformed record.
     pub fn read(backend: &Backend<D>) -> Result<Self, Error> {
         let backend = backend.reader();
         let finished = read_compact_revision(&backend, FINISHED_COMPACT)?;
@@ -233,7 +233,7 @@ pub(super) fn read_compact_revision<D: Disk>(backend: &Reader<D>, name: &[u8]) -
 pub(super) fn decode_record(revision: Revision, record: Bytes) -> Result<KeyValue, Error> {
     KeyValue::decode(record).map_err(|error| {
         let Revision { main, sub } = revision;
-        Error::Storage(format!(
+        Error::StorageCorrupt(format!(
             "the record of revision {main}/{sub} is corrupt ({error}): restore the member from a snapshot"
         ))
     })

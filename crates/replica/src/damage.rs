@@ -1,0 +1,172 @@
+//! Classifies the errors that end a member by what they show about its data directory.
+//!
+//! Invariants:
+//! - The class depends on the type of an error, never on its message.
+//! - An error that a configuration change or another binary can fix is not damage, because the operator replaces damaged members.
+
+use std::io;
+
+use state_machine::{ApplyError, EntryError};
+
+use crate::error::{Fatal, OpenError};
+
+/// What is wrong with the data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Damage {
+    /// The error has another cause.
+    None,
+    /// The database, the log or a snapshot file is damaged or incomplete.
+    Corrupt,
+    /// The data belongs to another cluster or member.
+    Foreign,
+    DiskFull,
+}
+
+impl Damage {
+    /// The value of the field `damage` in a fatal log line. The operator parses it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Damage::None => "none",
+            Damage::Corrupt => "corrupt",
+            Damage::Foreign => "foreign",
+            Damage::DiskFull => "disk-full",
+        }
+    }
+
+    /// Classifies an error of the database.
+    pub fn of_storage(error: &state_machine::Error) -> Damage {
+        use state_machine::Error;
+        match error {
+            Error::StorageCorrupt(_) => Damage::Corrupt,
+            Error::DiskFull(_) | Error::StorageFull(_) => Damage::DiskFull,
+            _ => Damage::None,
+        }
+    }
+
+    fn of_io(error: &io::Error) -> Damage {
+        if disk::is_full(error) {
+            Damage::DiskFull
+        } else {
+            Damage::None
+        }
+    }
+
+    fn of_log(error: &wal::Error) -> Damage {
+        use wal::Error;
+        match error {
+            Error::Io { source, .. } => Damage::of_io(source),
+            Error::NoSpace { .. } => Damage::DiskFull,
+            Error::NoSegment { .. }
+            | Error::SequenceGap { .. }
+            | Error::Torn { .. }
+            | Error::Corrupt { .. }
+            | Error::SnapshotMissing { .. }
+            | Error::CommitBeyondLog { .. } => Damage::Corrupt,
+            Error::Exists { .. }
+            | Error::Locked { .. }
+            | Error::SnapshotWithoutConfState { .. }
+            | Error::Poisoned { .. } => Damage::None,
+        }
+    }
+
+    fn of_database(error: &state_machine::OpenError) -> Damage {
+        use state_machine::OpenError;
+        match error {
+            OpenError::Storage(error) => Damage::of_storage(error),
+            OpenError::Members(_) | OpenError::Record { .. } => Damage::Corrupt,
+            OpenError::StorageTooNew { .. } | OpenError::ServerTooOld { .. } => Damage::None,
+        }
+    }
+
+    fn of_raft(error: &raft::Error) -> Damage {
+        use raft::Error;
+        match error {
+            Error::CommitBeyondLog { .. } | Error::ConflictWithCommitted { .. } | Error::HardStateOutOfRange { .. } => {
+                Damage::Corrupt
+            }
+            _ => Damage::None,
+        }
+    }
+}
+
+impl OpenError {
+    /// What the error shows about the data directory.
+    pub fn damage(&self) -> Damage {
+        match self {
+            OpenError::Io { source, .. } => Damage::of_io(source),
+            OpenError::Log(error) => Damage::of_log(error),
+            OpenError::Database { source, .. } => Damage::of_database(source),
+            OpenError::Raft(error) => Damage::of_raft(error),
+            OpenError::Metadata { .. }
+            | OpenError::DatabaseBehindLog { .. }
+            | OpenError::DatabaseAheadOfLog { .. }
+            | OpenError::LogMissing { .. } => Damage::Corrupt,
+            OpenError::OtherIdentity { .. } | OpenError::ForeignDatabase { .. } => Damage::Foreign,
+            OpenError::NotInInitialCluster { .. } | OpenError::LogElsewhere { .. } | OpenError::NoData { .. } => {
+                Damage::None
+            }
+        }
+    }
+}
+
+impl Fatal {
+    /// What the error shows about the data directory.
+    pub fn damage(&self) -> Damage {
+        match self {
+            Fatal::Io { source, .. } => Damage::of_io(source),
+            Fatal::Log(error) => Damage::of_log(error),
+            Fatal::Storage(error) | Fatal::State(ApplyError::Storage { error, .. }) => Damage::of_storage(error),
+            Fatal::Database { source, .. } => Damage::of_database(source),
+            Fatal::Raft(error) => Damage::of_raft(error),
+            Fatal::ReceivedDatabase { .. }
+            | Fatal::State(ApplyError::Entry {
+                reason: EntryError::Gap { .. },
+                ..
+            }) => Damage::Corrupt,
+            // The entry has a valid checksum, so every member has the same one.
+            Fatal::State(ApplyError::Entry { .. }) | Fatal::OutOfOrder { .. } => Damage::None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use disk::{Disk, File, MemoryDisk, Open};
+    use state_machine::{Config, StateMachine};
+
+    use super::*;
+
+    #[test]
+    fn io_errors_are_damage_only_on_a_full_disk() {
+        for (kind, damage) in [
+            (io::ErrorKind::StorageFull, Damage::DiskFull),
+            (io::ErrorKind::QuotaExceeded, Damage::DiskFull),
+            (io::ErrorKind::PermissionDenied, Damage::None),
+        ] {
+            let path = Path::new("crc mismatch");
+            assert_eq!(OpenError::io("creating", path)(kind.into()).damage(), damage);
+            let sync = wal::Error::Io {
+                operation: "syncing",
+                path: path.into(),
+                source: kind.into(),
+            };
+            assert_eq!(Fatal::Log(sync).damage(), damage);
+        }
+    }
+
+    #[test]
+    fn locked_database_is_not_corrupt() {
+        let (disk, path) = (MemoryDisk::new(0), Path::new("/db"));
+        let damage = || Damage::of_database(&StateMachine::open(disk.clone(), path, Config::default()).unwrap_err());
+        let running = StateMachine::open(disk.clone(), path, Config::default()).unwrap();
+        assert_eq!(damage(), Damage::None);
+        drop(running);
+        disk.open(path, Open::Write)
+            .unwrap()
+            .write_all_at(&[1; 8192], 0)
+            .unwrap();
+        assert_eq!(damage(), Damage::Corrupt);
+    }
+}
