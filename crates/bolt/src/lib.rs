@@ -8,6 +8,7 @@
 //! page, meta, node, freelist         the file format
 //! check    consistency check         stream  a snapshot as a database file
 //! compact  online compaction         cache   tree pages in memory
+//! salvage  reads a damaged file
 //! ```
 //!
 //! Invariants:
@@ -31,6 +32,7 @@ mod meta;
 mod node;
 mod page;
 mod read;
+pub mod salvage;
 mod stream;
 mod update;
 mod write;

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::command_line::{self, Invocation, ParseResult};
 use crate::migrate::{self, Migration, Outcome};
+use crate::salvage::{self, SalvageConfig};
 use crate::snapshot::RestoreConfig;
 use crate::{API_VERSION, VERSION, completion, database, gotext, inspect, snapshot, write_out};
 use commands::PROGRAM;
@@ -23,6 +24,9 @@ const BAD_ARGUMENTS: u8 = 128;
 
 /// Exit code of etcd's tools for unsupported output formats.
 const BAD_FEATURE: u8 = 4;
+
+/// Exit code of `salvage` for a snapshot that is not complete.
+const PARTIAL: u8 = 3;
 
 /// An error with its exit code.
 #[derive(Debug)]
@@ -133,6 +137,7 @@ fn run(call: &Invocation) -> Result<(), Exit> {
             format.hash_kv(&database::hash_kv(&path(call, 0), call.int("rev"), timeout)?)?;
         }
         ["migrate"] => migrate(call, timeout)?,
+        ["salvage"] => salvage(call)?,
         ["snapshot", "status"] => {
             if call.arguments.len() != 1 {
                 return Err(Exit::new(
@@ -196,6 +201,38 @@ fn restore(call: &Invocation) -> Result<(), Exit> {
         ],
     );
     Ok(())
+}
+
+fn salvage(call: &Invocation) -> Result<(), Exit> {
+    let is_json = match print::Format::parse(&call.text("write-out"))? {
+        print::Format::Json => true,
+        print::Format::Simple => false,
+        _ => {
+            return Err(Exit::new(
+                BAD_FEATURE,
+                "salvage supports the output formats simple and json",
+            ));
+        }
+    };
+    let wal_dir = call.text("wal-dir");
+    let config = SalvageConfig {
+        data_dir: call.text("data-dir").into(),
+        wal_dir: (!wal_dir.is_empty()).then(|| wal_dir.into()),
+        output: path(call, 0),
+    };
+    let report = salvage::salvage(&config)?;
+    write_out(match is_json {
+        true => serde_json::to_string(&report)? + "\n",
+        false => report.to_string(),
+    });
+    if report.complete || call.bool("allow-partial") {
+        return Ok(());
+    }
+    let text = format!(
+        "{} was written, but is not complete: read the report before you restore it (--allow-partial accepts such a result)",
+        config.output.display()
+    );
+    Err(Exit::new(PARTIAL, text))
 }
 
 fn migrate(call: &Invocation, timeout: Option<Duration>) -> Result<(), Exit> {

@@ -1,7 +1,7 @@
 //! Commands compatible with etcdctl and etcdutl.
 //!
 //! [`etcdctl()`] is the client of a running cluster. [`etcdutl()`] works on the files of a stopped member, with
-//! [`snapshot`], [`database`] and [`migrate`]. Both parse their command lines with `command_line`.
+//! [`snapshot`], [`database`], [`migrate`] and [`salvage`]. Both parse their command lines with `command_line`.
 //!
 //! Invariants:
 //! - Flags, output and exit codes equal those of etcd's tools, so that scripts work with both.
@@ -20,6 +20,7 @@ mod etcdutl;
 mod gotext;
 pub mod inspect;
 pub mod migrate;
+pub mod salvage;
 pub mod snapshot;
 mod table;
 

@@ -12,6 +12,7 @@ mod names;
 mod read;
 mod record;
 mod repair;
+pub mod salvage;
 mod snapshotter;
 
 pub use error::Error;

@@ -75,12 +75,7 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
         match record.kind {
             Kind::Entry => {
                 let entry = Entry::decode(record.data.clone()).map_err(|error| undecodable(&decoder, error))?;
-                let valid = match entry.r#type() {
-                    EntryType::EntryNormal => entry.r#type == 0,
-                    EntryType::EntryConfChange => !entry.data.is_empty(),
-                    EntryType::EntryConfChangeV2 => false,
-                };
-                if !valid || entry.term == 0 || entry.index == 0 {
+                if !is_valid(&entry) {
                     return Err(decoder.corrupt(record.offset, "invalid entry"));
                 }
                 scan.last_entry = entry.index;
@@ -118,6 +113,16 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
     scan.contents.metadata = metadata.unwrap_or_default();
     (scan.end, scan.crc) = (decoder.offset(), decoder.crc());
     Ok(scan)
+}
+
+/// Whether etcd can have written this entry.
+pub(crate) fn is_valid(entry: &Entry) -> bool {
+    let has_valid_type = match entry.r#type() {
+        EntryType::EntryNormal => entry.r#type == 0,
+        EntryType::EntryConfChange => !entry.data.is_empty(),
+        EntryType::EntryConfChangeV2 => false,
+    };
+    has_valid_type && entry.term != 0 && entry.index != 0
 }
 
 /// Checks that the snapshot `start` has a record and that the commit index is within the log.

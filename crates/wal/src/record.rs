@@ -25,7 +25,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    fn from_number(number: i64) -> Option<Kind> {
+    pub fn from_number(number: i64) -> Option<Kind> {
         [Kind::Metadata, Kind::Entry, Kind::State, Kind::Crc, Kind::Snapshot]
             .into_iter()
             .find(|kind| *kind as i64 == number)
@@ -34,7 +34,7 @@ impl Kind {
 
 /// Disks write a sector completely or not at all.
 pub(crate) const SECTOR: u64 = 512;
-const FRAME_HEADER: u64 = 8;
+pub(crate) const FRAME_HEADER: u64 = 8;
 /// etcd considers a record incomplete if one of its sectors is all zeros. This many zeros at the end of a sector are
 /// also enough: the sector was partially written.
 const MIN_ZERO_TAIL: usize = 64;
@@ -370,12 +370,12 @@ impl<'a, F: File> Decoder<'a, F> {
 }
 
 /// Splits a length field into the record length (low 56 bits) and the top byte.
-fn split_length(head: u64) -> (u64, u64) {
+pub(crate) fn split_length(head: u64) -> (u64, u64) {
     (head & ((1 << 56) - 1), head >> 56)
 }
 
 /// The top byte of the length field: 0, or the top bit and the number of padding bytes.
-fn padding_byte(body: u64) -> u64 {
+pub(crate) fn padding_byte(body: u64) -> u64 {
     match (8 - body % 8) % 8 {
         0 => 0,
         padding => 0x80 | padding,

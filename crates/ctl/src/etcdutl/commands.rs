@@ -84,6 +84,20 @@ The items in the lists are hash, revision, total keys, total size.
             },
             // etcd does not have this command.
             Command {
+                flags: &[
+                    Flag::text("data-dir", "", "Path to the damaged data dir, which is only read").required(),
+                    Flag::text("wal-dir", "", "Path to the WAL directory, if it is not in the data dir"),
+                    Flag::bool("allow-partial", "Exit with 0 instead of 3 if the snapshot is not complete"),
+                ],
+                arguments: Arguments::Exactly(1),
+                hidden: true,
+                ..Command::new(
+                    "salvage <output file> --data-dir {damaged dir} [options]",
+                    "Writes a snapshot of what can be recovered from a damaged data directory",
+                )
+            },
+            // etcd does not have this command.
+            Command {
                 flags: &[Flag::bool("identity", "print the member and cluster ids instead")],
                 arguments: Arguments::Exactly(1),
                 hidden: true,
