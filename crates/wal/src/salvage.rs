@@ -173,7 +173,9 @@ impl<D: Disk> DamagedLog<D> {
                 (_, Some(previous)) => at > 0 && crc32c::crc32c_append(previous, &content) == record.crc,
                 (_, None) => false,
             };
-            if kind == Kind::Metadata && is_valid && *self.metadata.get_or_insert_with(|| content.clone()) != content {
+            // A slice would keep the whole segment in memory.
+            let copy = || Bytes::copy_from_slice(&content);
+            if kind == Kind::Metadata && is_valid && *self.metadata.get_or_insert_with(copy) != content {
                 // The segment belongs to another member.
                 *crc = None;
                 return 0;

@@ -24,8 +24,8 @@ use super::{Error, Progress, Report, io_error};
 const BATCH_BYTES: usize = 16 << 20;
 /// Approximate memory of a pending write besides its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 200;
-/// etcd's fill percentage for sequential keys.
-const FILL: f64 = 0.9;
+/// Nothing is inserted between revisions later. With full pages, the copy does not exceed a quota that the original met.
+const FILL: f64 = 1.0;
 
 /// The temporary directory, which is removed when this is dropped.
 pub(super) struct Workspace {
