@@ -90,15 +90,17 @@ pub(super) fn find<'a>(sources: &'a [Source], log: &Log) -> Vec<Root<'a>> {
     for source in sources {
         let metas = source.file.meta_roots();
         let current = source.last_commit();
-        // The free pages of a restored database contain roots of the previous cluster, with indexes of another log.
+        // A restored database still contains roots of the previous cluster, with indexes of another log.
         let index_max = match &current {
             Some(root) => root.index,
             None if log.is_end_lost => u64::MAX,
             None => log.last_index().max(log.commit),
         };
+        let has_current = current.is_some();
         roots.extend(current);
         let origin = ["the only valid meta page", "the older meta page"][usize::from(metas.len() == 2)];
-        roots.extend(metas.last().and_then(|page| Root::read(source, *page, false, origin)));
+        let older = metas.last().and_then(|page| Root::read(source, *page, false, origin));
+        roots.extend(older.filter(|root| !has_current || root.index <= index_max));
         let others = source.root_pages.iter().filter(|page| !metas.contains(page));
         let others = others.filter_map(|page| Root::read(source, *page, false, "a root page without a meta page"));
         roots.extend(others.filter(|root| root.index <= index_max && root.has_term_of(log)));

@@ -80,6 +80,12 @@ async fn log_of_a_restored_member_is_not_the_whole_history() {
     let (directory, history) = record(async |workload| workload.run(30).await).await;
     let (salvaged, identity) = (Salvaged::from(&directory, &history).unwrap(), Identity::new("restored"));
     let data_dir = salvaged.restore(our_etcdutl(), &identity);
+    // The older meta page still has the log index of the previous cluster.
+    assert!(
+        Salvaged::from(&Directory::read(&data_dir), &history)
+            .unwrap()
+            .is_complete()
+    );
     let (mut directory, history) =
         record_in(&identity, &data_dir, history, async |workload| workload.run(30).await).await;
     assert!(Salvaged::from(&directory, &history).unwrap().is_complete());
