@@ -1,6 +1,8 @@
 //! The file system of the operating system.
 //!
-//! Invariant: directories have mode 0700 and files 0600, so that other users cannot read keys.
+//! Invariants:
+//! - Directories have mode 0700 and files 0600, so that other users cannot read keys.
+//! - The empty path, which is the parent of a bare name, is the working directory.
 
 use std::fs;
 use std::io;
@@ -24,6 +26,14 @@ pub fn disable_sync() {
 
 fn sync_enabled() -> bool {
     !SYNC_DISABLED.load(Ordering::Relaxed)
+}
+
+fn or_working_dir(dir: &Path) -> &Path {
+    if dir.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        dir
+    }
 }
 
 #[derive(Debug)]
@@ -69,7 +79,7 @@ impl Disk for RealDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(dir)? {
+        for entry in fs::read_dir(or_working_dir(dir))? {
             // Our names are always valid UTF-8.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
@@ -85,7 +95,7 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         if sync_enabled() {
-            fs::File::open(dir)?.sync_all()
+            fs::File::open(or_working_dir(dir))?.sync_all()
         } else {
             Ok(())
         }
@@ -207,6 +217,13 @@ mod tests {
             drop(first);
             second.try_lock(kind).unwrap();
         }
+    }
+
+    #[test]
+    fn the_parent_of_a_bare_name_is_the_working_directory() {
+        let parent = Path::new("Cargo.toml").parent().unwrap();
+        RealDisk.sync_dir(parent).unwrap();
+        assert!(RealDisk.list(parent).unwrap().contains(&"Cargo.toml".to_owned()));
     }
 
     #[test]

@@ -4,7 +4,11 @@
 //! - Existing data takes precedence: [`Start`] is used only if there is no log.
 //! - The database is never behind the snapshot with which the log starts, and never ahead of the log.
 //! - A new log appears atomically, together with the entries that add the first members: an interrupted bootstrap leaves no data.
+//! - A rejected start changes neither the log nor the name of the directory: all checks come first.
 //! - A restored snapshot is not the data that a member had before: its directory gets a name that peers of that member reject.
+
+use std::collections::BTreeMap;
+use std::path::Path;
 
 use bytes::Bytes;
 use disk::{Disk, File, Open};
@@ -61,7 +65,7 @@ pub fn has_data<D: Disk>(disk: &D, config: &Config) -> Result<bool, OpenError> {
 }
 
 /// The id of a new cluster and its members, sorted by id.
-pub fn new_cluster(members: &std::collections::BTreeMap<String, Vec<String>>, token: &str) -> (u64, Vec<Member>) {
+pub fn new_cluster(members: &BTreeMap<String, Vec<String>>, token: &str) -> (u64, Vec<Member>) {
     let make = |(name, urls): (&String, &Vec<String>)| Member::new(name, urls, token, None);
     let mut all: Vec<Member> = members.iter().map(make).collect();
     all.sort_by_key(|member| member.id);
@@ -83,7 +87,6 @@ pub(crate) fn open<D: Disk>(disk: &D, config: &Config) -> Result<MemberStorage<D
 
 /// The first start of a member.
 fn create<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Result<MemberStorage<D>, OpenError> {
-    let incarnation = incarnation(disk, config, false)?;
     let (identity, members, entries) = match &config.start {
         Start::New { members, token } => {
             let (cluster_id, all) = new_cluster(members, token);
@@ -131,6 +134,10 @@ fn create<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         });
     }
     let wal_dir = config.wal_dir();
+    if config.wal_dir.is_some() {
+        check_empty(disk, &wal_dir)?;
+    }
+    let incarnation = incarnation(disk, config, false)?;
     if let Some(parent) = wal_dir.parent() {
         disk.create_dir_all(parent).map_err(OpenError::io("creating", parent))?;
     }
@@ -161,6 +168,21 @@ fn create<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         members,
         incarnation,
     })
+}
+
+/// A new log replaces its directory, with everything in it.
+fn check_empty<D: Disk>(disk: &D, wal_dir: &Path) -> Result<(), OpenError> {
+    if !disk.exists(wal_dir).map_err(OpenError::io("looking for", wal_dir))? {
+        return Ok(());
+    }
+    let names = disk.list(wal_dir).map_err(OpenError::io("listing", wal_dir))?;
+    match names.into_iter().next() {
+        None => Ok(()),
+        Some(found) => Err(OpenError::LogDirectoryInUse {
+            wal_dir: wal_dir.to_owned(),
+            found,
+        }),
+    }
 }
 
 /// The entry that adds an initial member.
@@ -230,7 +252,6 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     if applied > last {
         return Err(OpenError::DatabaseAheadOfLog { path, applied, last });
     }
-    let incarnation = incarnation(disk, config, !is_restored(&newest, applied, &contents.entries))?;
     let me = identity.member_id;
     let cluster = state.membership();
     let must_be_member =
@@ -238,6 +259,11 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     if must_be_member && cluster.members().next().is_some() && cluster.member(me).is_none() && !cluster.is_removed(me) {
         return Err(OpenError::ForeignDatabase { path, member: me });
     }
+    let forced_out = match config.force_new_cluster {
+        true => Some(other_members(&state, &contents.entries, me)?),
+        false => None,
+    };
+    let incarnation = incarnation(disk, config, !is_restored(&newest, applied, &contents.entries))?;
     snapshotter.remove_leftovers(snapshot + 1)?;
 
     let mut wal = wal;
@@ -250,11 +276,11 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         // Raft does not store it again, and a snapshot record is valid only if the log has a commit index that reaches it.
         wal.append(&hard_state, &[])?;
     }
-    if config.force_new_cluster {
+    if let Some(others) = forced_out {
         // etcd truncates the log at the commit index. But the stored index may be behind what was acknowledged, and committing the remaining
         // entries of the only survivor does no harm (decision 0003).
         hard_state.commit = last;
-        let changes = removals(&state, &entries, me, applied, hard_state);
+        let changes = removals(others, hard_state);
         hard_state.commit += changes.len() as u64;
         wal.save(&hard_state, &changes)?;
         wal.sync()?;
@@ -321,27 +347,40 @@ fn joined_by(me: u64, applied: u64, snapshot: &proto::walpb::Snapshot, entries: 
         })
 }
 
-/// Entries that remove all other members, for `--force-new-cluster` (etcd server/storage/util.go).
-fn removals<D: Disk>(
-    state: &StateMachine<D>,
-    entries: &[Entry],
-    me: u64,
-    applied: u64,
-    hard_state: HardState,
-) -> Vec<Entry> {
-    let mut ids: std::collections::BTreeSet<u64> = state.membership().members().map(|member| member.id).collect();
+/// The members besides this one at the end of the log, which `--force-new-cluster` removes.
+///
+/// # Errors
+/// This member is not a voter there, so the cluster would be left without one.
+fn other_members<D: Disk>(state: &StateMachine<D>, entries: &[Entry], me: u64) -> Result<Vec<u64>, OpenError> {
+    let members = state.membership().members();
+    let mut is_voter: BTreeMap<u64, bool> = members.map(|member| (member.id, !member.is_learner)).collect();
+    let applied = state.applied().index;
     let later = entries
         .iter()
         .filter(|entry| entry.index > applied && entry.r#type() == EntryType::EntryConfChange);
     for change in later.filter_map(|entry| ConfChange::decode(entry.data.clone()).ok()) {
         match change.r#type() {
-            ConfChangeType::ConfChangeAddNode | ConfChangeType::ConfChangeAddLearnerNode => ids.insert(change.node_id),
-            ConfChangeType::ConfChangeRemoveNode => ids.remove(&change.node_id),
-            ConfChangeType::ConfChangeUpdateNode => false,
-        };
+            ConfChangeType::ConfChangeAddNode => {
+                is_voter.insert(change.node_id, true);
+            }
+            ConfChangeType::ConfChangeAddLearnerNode => {
+                is_voter.entry(change.node_id).or_insert(false);
+            }
+            ConfChangeType::ConfChangeRemoveNode => {
+                is_voter.remove(&change.node_id);
+            }
+            ConfChangeType::ConfChangeUpdateNode => {}
+        }
     }
-    let others = ids.into_iter().filter(|&id| id != me);
-    let changes = others.zip(hard_state.commit + 1..).map(|(id, index)| {
+    match is_voter.remove(&me) {
+        Some(true) => Ok(is_voter.into_keys().collect()),
+        _ => Err(OpenError::ForcedWithoutVote { member: me }),
+    }
+}
+
+/// Entries that remove members, for `--force-new-cluster` (etcd server/storage/util.go).
+fn removals(members: Vec<u64>, hard_state: HardState) -> Vec<Entry> {
+    let changes = members.into_iter().zip(hard_state.commit + 1..).map(|(id, index)| {
         let change = ConfChange {
             r#type: ConfChangeType::ConfChangeRemoveNode as i32,
             node_id: id,

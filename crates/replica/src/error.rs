@@ -86,6 +86,17 @@ pub enum OpenError {
         applied: u64,
         wal_dir: PathBuf,
     },
+    #[error(
+        "--wal-dir {} has no log, but contains {found:?}: choose a directory that is empty or does not exist",
+        wal_dir.display()
+    )]
+    LogDirectoryInUse { wal_dir: PathBuf, found: String },
+    #[error(
+        "--force-new-cluster: member {member:x} is not a voter according to its log (it is a learner, was removed or has not joined \
+         yet), and its data is unchanged; use the flag on a voter, or restore member/snap/db with 'etcdutl snapshot restore \
+         --skip-hash-check'"
+    )]
+    ForcedWithoutVote { member: u64 },
     #[error("{}: no data found, and neither a new cluster nor one to join is configured", dir.display())]
     NoData { dir: PathBuf },
 }

@@ -667,3 +667,46 @@ fn force_new_cluster_keeps_one_member() {
     world.must_put(survivor, "alone", "v");
     assert_eq!(world.node(survivor).replica.members().len(), 1);
 }
+
+#[test]
+fn force_new_cluster_is_rejected_on_a_learner_and_changes_nothing() {
+    let mut world = World::new(1, 11, defaults);
+    let voter = world.elect();
+    let learner = world.add_member(voter, "learner", true);
+    let force = |world: &mut World| {
+        world.ticks(20);
+        world.crash(learner);
+        let mut config = world.config(learner, Start::Resume);
+        config.force_new_cluster = true;
+        Replica::open(world.nodes[&learner].disk.clone(), config, world.now).map(drop)
+    };
+    let error = force(&mut world).unwrap_err();
+    assert!(matches!(error, OpenError::ForcedWithoutVote { .. }), "{error}");
+    world.restart(learner);
+    world.must_put(voter, "later", "v");
+    world.ticks(20);
+    world.assert_same();
+
+    world.promote(voter, learner).unwrap();
+    force(&mut world).unwrap();
+}
+
+#[test]
+fn rejected_first_start_changes_nothing() {
+    let world = World::new(1, 12, defaults);
+    let disk = world.nodes[&world.ids()[0]].disk.fork(1);
+    let start = Start::New {
+        members: [("m1".to_owned(), world::url("m1"))].into(),
+        token: "world".into(),
+    };
+    let config = Config {
+        data_dir: "/new".into(),
+        // It contains the files of another member.
+        wal_dir: Some("/data".into()),
+        ..world.config(world.ids()[0], start)
+    };
+    let error = Replica::open(disk.clone(), config, world.now).map(drop).unwrap_err();
+    assert!(matches!(error, OpenError::LogDirectoryInUse { .. }), "{error}");
+    assert!(disk.exists("/data/member/wal".as_ref()).unwrap());
+    assert!(!disk.exists("/new/member/incarnation".as_ref()).unwrap());
+}

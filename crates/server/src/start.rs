@@ -99,7 +99,9 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         clock,
         config.warning_apply_duration.positive(),
     )));
+    // Before the replica is opened, which may change the log.
     let incarnations_file = replica_config.member_dir().join("peer-incarnations");
+    let incarnations = Incarnations::open(incarnations_file).map_err(StartError::Bootstrap)?;
     let is_initialized = matches!(replica_config.start, replica::Start::Resume);
     let defragment_threshold = config.bootstrap_defrag_threshold_megabytes;
     let opened = tokio::task::spawn_blocking(move || {
@@ -118,7 +120,6 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     } else {
         tracing::info!(local_member_id, cluster_id = cluster, "starting local member");
     }
-    let incarnations = Incarnations::open(incarnations_file).map_err(StartError::Bootstrap)?;
     let (removed_sender, removed) = watch::channel(false);
     let transport = Transport::new(
         peer_client.with_identity(member_id, cluster_id, replica.incarnation()),

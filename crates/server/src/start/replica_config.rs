@@ -31,7 +31,8 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
     let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(replica::Config {
         data_dir: config.data_dir.clone(),
-        wal_dir: config.wal_dir.clone(),
+        // Without a trailing slash: the log is built beside its directory, under that name with a suffix.
+        wal_dir: config.wal_dir.as_ref().map(|dir| dir.components().collect()),
         name: config.name.clone(),
         client_urls: url_strings(&config.advertise_client_urls),
         start: Start::Resume,
