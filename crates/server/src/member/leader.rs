@@ -1,13 +1,16 @@
 //! Forwards requests that only the leader can serve (etcd server/etcdserver/v3_server.go).
 //!
-//! Invariant: a forwarded request is retried every 50 ms until the leader accepts or rejects it, or the request timeout
-//! is over.
+//! Invariants:
+//! - A forwarded request is retried every 50 ms until the leader accepts or rejects it, or the request timeout is over.
+//! - A call to the leader ends when another member leads: the previous one may be frozen, and never respond.
 
 use std::future::Future;
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 use super::Member;
-use crate::handle::Error;
+use crate::handle::{Error, Leadership};
 use crate::peer::PeerClient;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -25,9 +28,8 @@ impl Member {
         let timeout = self.handle.limits().request_timeout;
         let attempts = async {
             loop {
-                let urls = self.leader_urls().await?;
-                match request(self.transport.client().with_timeout(timeout), urls).await {
-                    Err(error) if !is_final(&error) => {
+                match self.call_leader(timeout, &request).await {
+                    Err(error) if error != Error::Stopped && !is_final(&error) => {
                         tracing::debug!(%error, "failed to forward a request to the leader; retrying");
                     }
                     result => return result,
@@ -42,8 +44,22 @@ impl Member {
         }
     }
 
-    /// Waits for a leader and returns its peer URLs.
-    pub(super) async fn leader_urls(&self) -> Result<Vec<String>, Error> {
+    /// Waits for a leader and calls it once, with its peer URLs.
+    pub(super) async fn call_leader<T, F>(
+        &self,
+        timeout: Duration,
+        request: impl FnOnce(PeerClient, Vec<String>) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (leader, urls) = self.wait_for_leader().await?;
+        let call = request(self.transport.client().with_timeout(timeout), urls);
+        until_replaced(leader, self.handle.leadership(), call).await
+    }
+
+    /// Returns the leader's ID and its peer URLs.
+    async fn wait_for_leader(&self) -> Result<(u64, Vec<String>), Error> {
         let mut leadership = self.handle.leadership();
         loop {
             let leader = leadership
@@ -53,9 +69,57 @@ impl Member {
                 .leader;
             let membership = self.handle.membership();
             if let Some(member) = membership.members.iter().find(|member| member.id == leader) {
-                return Ok(member.peer_ur_ls.clone());
+                return Ok((leader, member.peer_ur_ls.clone()));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// Runs a call to `leader`, and fails it with [`Error::NotLeader`] once another member leads. While there is no leader, the previous one
+/// is still the only member that may respond.
+async fn until_replaced<T>(
+    leader: u64,
+    mut leadership: watch::Receiver<Leadership>,
+    call: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    tokio::select! {
+        biased;
+        result = call => result,
+        changed = leadership.wait_for(|now| now.leader != 0 && now.leader != leader) => match changed {
+            Ok(_) => Err(Error::NotLeader),
+            Err(_) => Err(Error::Stopped),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+    use std::time::Instant;
+
+    use super::*;
+
+    #[test]
+    fn a_new_leader_interrupts_calls_to_the_previous_one() {
+        let led_by = |leader| Leadership {
+            leader,
+            term: 1,
+            since: Instant::now(),
+        };
+        let leadership = watch::Sender::new(led_by(1));
+        let frozen = std::future::pending::<Result<(), Error>>();
+        let mut call = pin!(until_replaced(1, leadership.subscribe(), frozen));
+        for (leader, expected) in [
+            (1, Poll::Pending),
+            (0, Poll::Pending),
+            (1, Poll::Pending),
+            (2, Poll::Ready(Err(Error::NotLeader))),
+        ] {
+            leadership.send_replace(led_by(leader));
+            let polled = call.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+            assert_eq!(polled, expected, "leader {leader}");
         }
     }
 }

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::Member;
 use crate::handle::Error;
+use crate::peer::PeerClient;
 
 /// A request is smaller than the 64 KiB that a peer accepts.
 const RENEWALS_MAX: usize = 4096;
@@ -52,12 +53,9 @@ impl Member {
     }
 
     async fn renew_on_leader(&self, ids: Vec<i64>) -> Result<Option<Vec<i64>>, Error> {
-        let urls = self.leader_urls().await?;
-        let client = self
-            .transport
-            .client()
-            .with_timeout(self.handle.limits().election_timeout);
-        client.forward_lease_renewals(&urls, ids).await
+        let forward =
+            |client: PeerClient, urls: Vec<String>| async move { client.forward_lease_renewals(&urls, ids).await };
+        self.call_leader(self.handle.limits().election_timeout, forward).await
     }
 }
 
