@@ -256,6 +256,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         let tls = options.tls.then(|| Tls::generate(&directory)).transpose()?;
         let mut servers = Servers::with_tls(&directory, &vec![program.clone(); 3], &[], tls)?;
         servers.cores = options.member_cores.clone();
+        servers.mixes_thread_layouts = false;
         if let Err(error) = servers.start_all().await {
             report.check::<String>(&format!("three members of {name}"), Err(error));
             return Ok(report.finish());

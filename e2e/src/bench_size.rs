@@ -101,6 +101,7 @@ async fn measure(program: &Path, etcdctl: &Path, mib: usize, watchers: usize) ->
     // A member that was restarted counts as unhealthy for some seconds.
     let flags = ["--quota-backend-bytes=8589934592", "--strict-reconfig-check=false"];
     let mut servers = Servers::new(temp.path(), &programs, &flags)?;
+    servers.mixes_thread_layouts = false;
     servers.start_all().await?;
     let access = servers.access();
     let keys = mib * 1024 * 1024 / VALUE_BYTES;

@@ -34,6 +34,8 @@ pub struct Servers {
     tls: Option<Tls>,
     /// The processors that the members may use, as `taskset -c` takes them. `None` for all.
     pub cores: Option<String>,
+    /// Whether our members alternate between both thread layouts. Otherwise they follow the environment, or their number of cores.
+    pub mixes_thread_layouts: bool,
 }
 
 /// A CA, and one certificate for all members and clients.
@@ -164,6 +166,7 @@ impl Servers {
                 .collect(),
             tls,
             cores: None,
+            mixes_thread_layouts: true,
         })
     }
 
@@ -233,6 +236,10 @@ impl Servers {
             .arg(format!("--initial-cluster-state={cluster_state}"))
             .arg("--log-level=warn")
             .args(&self.flags);
+        if self.mixes_thread_layouts {
+            // Unlike an unknown flag, etcd ignores it.
+            command.env("ETCD_THREAD_LAYOUT", ["dedicated", "shared"][n % 2]);
+        }
         let log = member.directory.join(format!("{}.log", member.name));
         member.process = Some(BackgroundProcess::start(command, &log)?);
         Ok(())

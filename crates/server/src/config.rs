@@ -11,6 +11,7 @@ mod flag;
 mod help;
 mod load;
 mod rotation;
+mod thread_layout;
 mod url;
 mod validate;
 mod yaml;
@@ -26,6 +27,7 @@ pub use features::{Features, Stage};
 pub use help::{USAGE, help, version};
 pub use load::{Error, Invocation, Notice, load};
 pub use rotation::Rotation;
+pub use thread_layout::ThreadLayout;
 pub use url::{Scheme, Url, join_urls, parse_members, split_host_port, url_strings};
 
 /// The etcd version that this server reports to clients and peers.
@@ -96,6 +98,8 @@ pub struct Config {
     pub raft_read_timeout: Nanos,
     pub raft_write_timeout: Nanos,
     pub memory_mlock: bool,
+    /// `None` is `auto`.
+    pub thread_layout: Option<ThreadLayout>,
     pub features: Features,
     pub initial_advertise_peer_urls: Vec<Url>,
     pub advertise_client_urls: Vec<Url>,
@@ -190,6 +194,7 @@ impl Default for Config {
             raft_read_timeout: Nanos::from_secs(5),
             raft_write_timeout: Nanos::from_secs(5),
             memory_mlock: false,
+            thread_layout: None,
             features: Features::default(),
             initial_advertise_peer_urls: url("http://localhost:2380"),
             advertise_client_urls: url("http://localhost:2379"),
@@ -257,6 +262,11 @@ impl Config {
     /// 5 s for slow disks, plus two election timeouts (etcd server/config, ReqTimeout).
     pub fn request_timeout(&self) -> Duration {
         Duration::from_millis(5_000 + 2 * self.election_timeout_ms)
+    }
+
+    /// The configured layout, or else the one for the number of cores.
+    pub fn effective_thread_layout(&self) -> ThreadLayout {
+        self.thread_layout.unwrap_or_else(ThreadLayout::detect)
     }
 
     /// The interval of watch progress notifications: at least 100 ms, by default 10 minutes.

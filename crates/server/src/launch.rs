@@ -10,8 +10,8 @@ use std::process::ExitCode;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::{self, Config, Invocation, Notice};
-use crate::run::{ExitReason, Placement};
+use crate::config::{self, Config, Invocation, Notice, ThreadLayout};
+use crate::run::ExitReason;
 use crate::start;
 
 /// Runs a member until it is stopped. `arguments` are etcd's flags, without the program's name.
@@ -78,7 +78,7 @@ fn serve(config: Config, notices: &[Notice]) -> ExitCode {
     start::raise_limits();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.enable_all().thread_name("server");
-    if Placement::detect() == Placement::Shared {
+    if config.effective_thread_layout() == ThreadLayout::Shared {
         // A second thread would take over tasks all the time, because each request wakes some.
         runtime.worker_threads(1);
     }

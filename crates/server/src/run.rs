@@ -27,6 +27,7 @@ use replica::{DatabaseJob, Fatal, Input, LogWriter, PersistJob, Replica};
 use tokio::sync::oneshot;
 
 use self::waiters::Waiters;
+use crate::config::ThreadLayout;
 use crate::handle::{
     Command, CommandSender, CommandSignal, Handle, Leadership, Limits, PeerSender, Shared, SharedStatus,
 };
@@ -36,8 +37,6 @@ pub use self::observer::MetricsObserver;
 
 /// Commands handled before a round, so that ticks are not late under load.
 const COMMANDS_MAX: usize = 4096;
-/// With more cores, the replica and the connections are faster in parallel.
-const SHARED_CORES_MAX: usize = 2;
 /// Time without peers after which a new process no longer tries to elect a leader early (etcd rafthttp.ConnReadTimeout).
 const EARLY_ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two checks for clients that have disconnected.
@@ -53,26 +52,7 @@ pub struct Settings {
     /// `--initial-election-tick-advance`.
     pub early_election: bool,
     pub metrics: Arc<Metrics>,
-    pub placement: Placement,
-}
-
-/// Where the replica runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Placement {
-    /// On a thread of its own.
-    Dedicated,
-    /// With the connections. On few cores, switching threads for a request costs more than the request.
-    Shared,
-}
-
-impl Placement {
-    /// The faster one on this machine.
-    pub fn detect() -> Placement {
-        match std::thread::available_parallelism() {
-            Ok(cores) if cores.get() > SHARED_CORES_MAX => Placement::Dedicated,
-            _ => Placement::Shared,
-        }
-    }
+    pub thread_layout: ThreadLayout,
 }
 
 /// Why the run loop ended.
@@ -97,7 +77,7 @@ pub fn start(
     settings: Settings,
 ) -> io::Result<(Handle, oneshot::Receiver<ExitReason>)> {
     let (queue, commands) = mpsc::channel();
-    let signal = (settings.placement == Placement::Shared).then(Arc::<CommandSignal>::default);
+    let signal = (settings.thread_layout == ThreadLayout::Shared).then(Arc::<CommandSignal>::default);
     let sender = CommandSender::new(queue, signal.clone());
     let runtime = tokio::runtime::Handle::current();
     let shared = Arc::new(shared_state(&replica, &peers, &settings));

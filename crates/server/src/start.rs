@@ -142,7 +142,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         max_request_bytes: usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX),
         early_election: config.initial_election_tick_advance,
         metrics: metrics.clone(),
-        placement: run::Placement::detect(),
+        thread_layout: config.effective_thread_layout(),
     };
     let (handle, ended) = run::start(replica, writer, transport.clone(), settings)?;
     let (stop, stop_signal) = watch::channel(false);

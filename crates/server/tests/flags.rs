@@ -508,5 +508,6 @@ fn help_lists_the_same_flags() {
     // etcd's help contains flags that etcd 3.7 rejects.
     assert_eq!(missing, ["discovery", "discovery-proxy"]);
     let extra: Vec<&String> = ours.difference(&theirs).collect();
-    assert_eq!(extra, ["config-file", "version"], "etcd describes these in its usage");
+    // etcd describes the other two in its usage.
+    assert_eq!(extra, ["config-file", "thread-layout", "version"]);
 }

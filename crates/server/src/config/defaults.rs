@@ -11,6 +11,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("max-snapshots", "5"),
     ("max-wals", "5"),
     ("quota-backend-bytes", "0"),
+    ("thread-layout", "auto"),
     ("max-txn-ops", "128"),
     ("max-request-bytes", "1572864"),
     ("max-concurrent-streams", "4294967295"),

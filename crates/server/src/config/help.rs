@@ -9,7 +9,7 @@ pub const USAGE: &str = "\
 Usage:
 
   quorate-server [flags]
-    Start a member. The flags are those of etcd 3.7.
+    Start a member. The flags are those of etcd 3.7, and --thread-layout.
 
   quorate-server --version
     Print the version.

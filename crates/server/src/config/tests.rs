@@ -34,6 +34,17 @@ fn parses_flags_like_go() {
 }
 
 #[test]
+fn selects_the_thread_layout() {
+    let layout = |text, environment| run_with(text, environment).map(|config| config.thread_layout);
+    assert_eq!(layout("--thread-layout=auto", &[]), Ok(None));
+    assert_eq!(layout("--thread-layout=shared", &[]), Ok(Some(ThreadLayout::Shared)));
+    let variable = [("ETCD_THREAD_LAYOUT", "dedicated")];
+    assert_eq!(layout("", &variable), Ok(Some(ThreadLayout::Dedicated)));
+    let error = layout("--thread-layout=many", &[]).unwrap_err().to_string();
+    assert!(error.contains("auto, dedicated, shared"), "{error}");
+}
+
+#[test]
 fn usage_errors_match_go() {
     for (text, expected) in [
         ("--nope", "flag provided but not defined: -nope"),

@@ -12,7 +12,8 @@ use replica::state_machine::mvcc::KvReader;
 use replica::{Config, Replica, Start};
 use tokio::sync::oneshot;
 
-use super::{ExitReason, Placement, Settings, start};
+use super::{ExitReason, Settings, start};
+use crate::config::ThreadLayout;
 use crate::handle::{Error, Handle, OutgoingSnapshot, PeerSender, Response};
 use crate::metrics::Metrics;
 
@@ -143,9 +144,9 @@ fn start_member(
     };
     configure(&mut config);
     // Members with and without a thread for the replica work together, also after a restart.
-    let placement = match (name, &config.start) {
-        ("b", _) | (_, Start::Resume) => Placement::Dedicated,
-        _ => Placement::Shared,
+    let thread_layout = match (name, &config.start) {
+        ("b", _) | (_, Start::Resume) => ThreadLayout::Dedicated,
+        _ => ThreadLayout::Shared,
     };
     let clock = Instant::now();
     let (replica, writer) = Replica::open(RealDisk, config, Duration::ZERO).unwrap();
@@ -156,7 +157,7 @@ fn start_member(
         max_request_bytes: 1 << 20,
         early_election: true,
         metrics: Arc::new(Metrics::new(false)),
-        placement,
+        thread_layout,
     };
     let peers = Arc::new(DirectSender {
         me: id,
