@@ -31,6 +31,10 @@ const ACK_DELAY: Duration = Duration::from_millis(40);
 /// their acknowledgement, which may wait longer.
 const GO_BANDWIDTH_PING: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
 const GO_BANDWIDTH_ACK_DELAY: Duration = Duration::from_millis(250);
+/// Output that [`Connection::fill_output`] does not limit: small responses and control frames.
+const OUTPUT_BYTES_MAX: usize = 1 << 20;
+/// Responses that may wait for room in the output before [`Connection::is_congested`] reports it.
+const SCHEDULED_MAX: usize = 1024;
 /// "All streams", in the first GOAWAY of a shutdown.
 const STREAM_MAX: u32 = u32::MAX >> 1;
 
@@ -42,7 +46,7 @@ pub struct Config {
     pub header_list_bytes_max: u32,
     /// What a client may send on a stream before [`Connection::release`] is called.
     pub stream_window: u32,
-    /// Unanswered requests that the client may cancel in one second.
+    /// Unanswered requests that the client may cancel in one second before [`Connection::paused_until`] slows it down.
     pub resets_max: u32,
     /// How often the client may ping; `None` disables the limit.
     pub ping_interval_min: Option<Duration>,
@@ -76,6 +80,8 @@ pub struct Connection {
     streams: HashMap<u32, Stream>,
     /// The newest stream that the client has opened.
     newest: u32,
+    /// The newest stream that we have reset. Frames for closed streams up to it may have been sent before the client knew.
+    newest_reset: u32,
     /// Received bytes that were not returned to the connection's window yet.
     released: u32,
     /// The bytes that we may send on all streams together.
@@ -90,7 +96,7 @@ pub struct Connection {
     pings: PingLimit,
     /// A ping whose acknowledgement is delayed, and until when.
     delayed_ack: Option<([u8; 8], Duration)>,
-    /// The current second, and the streams that were reset in it.
+    /// The current second, and the unanswered requests that the client has cancelled in it.
     resets: (u64, u32),
     shutdown: Shutdown,
 }
@@ -141,6 +147,7 @@ impl Connection {
             unfinished: None,
             streams: HashMap::new(),
             newest: 0,
+            newest_reset: 0,
             released: 0,
             send_window: i64::from(WINDOW_DEFAULT),
             stream_send_window: i64::from(WINDOW_DEFAULT),
@@ -164,6 +171,24 @@ impl Connection {
 
     pub fn open_streams(&self) -> usize {
         self.streams.len()
+    }
+
+    /// Whether too much waits to be written. Do not read more input until the client accepts output again.
+    pub fn is_congested(&self) -> bool {
+        self.output.len() > OUTPUT_BYTES_MAX || self.scheduled.len() > SCHEDULED_MAX
+    }
+
+    /// Do not read more input before this time. Requests that are cancelled at once cost the server more than the client (CVE-2023-44487).
+    pub fn paused_until(&self) -> Option<Duration> {
+        let (second, resets) = self.resets;
+        (resets > self.config.resets_max).then(|| Duration::from_secs(second + 1))
+    }
+
+    /// Ends a pause whose time is over.
+    pub fn resume(&mut self, now: Duration) {
+        if self.resets.0 != now.as_secs() {
+            self.resets = (now.as_secs(), 0);
+        }
     }
 
     /// Asks the client to use another connection. Requests that are on their way are still accepted.
@@ -209,6 +234,7 @@ impl Connection {
     /// Ends a stream that the client may still use.
     pub fn reset(&mut self, stream: u32, code: ErrorCode) {
         self.streams.remove(&stream);
+        self.newest_reset = self.newest_reset.max(stream);
         frame::write(
             &mut self.output,
             frame::RST_STREAM,

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
+use crate::frame;
 use crate::hpack::Field;
 
 /// RFC 9113, section 6.9.1.
@@ -30,7 +31,12 @@ pub struct Stream {
 
 #[derive(Debug)]
 pub enum Outgoing {
-    Data { data: Bytes, is_last: bool },
+    Data {
+        data: Bytes,
+        is_last: bool,
+    },
+    /// Returns this many received bytes to the stream's window.
+    Release(usize),
     Trailers(Vec<Field>),
 }
 
@@ -40,7 +46,20 @@ impl Stream {
         match self.queue.front() {
             None => false,
             Some(Outgoing::Data { data, .. }) => self.send_window > 0 || data.is_empty(),
-            Some(Outgoing::Trailers(_)) => true,
+            Some(Outgoing::Release(_) | Outgoing::Trailers(_)) => true,
+        }
+    }
+
+    /// Returns received bytes to the client's window, once they make up half of its full size.
+    pub fn release(&mut self, id: u32, len: usize, full_window: u32, output: &mut BytesMut) {
+        if !self.is_receiving {
+            return;
+        }
+        self.released += len as u32;
+        if self.released > full_window / 2 {
+            let released = std::mem::take(&mut self.released);
+            self.receive_window += i64::from(released);
+            frame::write(output, frame::WINDOW_UPDATE, 0, id, &released.to_be_bytes());
         }
     }
 

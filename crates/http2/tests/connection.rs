@@ -284,6 +284,59 @@ fn an_early_response_stops_the_request() {
             .expect("no error")
             .is_empty()
     );
+    client
+        .send(&frame(HEADERS, END_HEADERS | END_STREAM, 1, &block(&[("a", "b")])))
+        .expect("no error");
+    assert_eq!(client.frames(), [], "frames after our reset are ignored");
+
+    client.send(&request(3, END_STREAM)).expect("valid");
+    client.respond(3, b"yes");
+    client.frames();
+    client.send(&frame(DATA, 0, 3, b"late")).expect("no error");
+    let closed = vec![0, 0, 0, ErrorCode::StreamClosed as u8];
+    assert_eq!(
+        client.frames(),
+        [(RST_STREAM, 0, 3, closed)],
+        "the client had ended this request"
+    );
+}
+
+#[test]
+fn unread_responses_hold_back_the_window_of_their_requests() {
+    let mut client = Client::new();
+    client.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])).expect("valid");
+    client.send(&request(1, 0)).expect("valid");
+    client.send(&frame(DATA, 0, 1, &[0; 600])).expect("valid");
+    client.frames();
+    client.connection.send_data(1, Bytes::from_static(b"response"), false);
+    client.connection.release_when_sent(1, 600);
+    assert_eq!(client.frames(), []);
+    client.send(&frame(WINDOW_UPDATE, 0, 1, &[0, 0, 0, 8])).expect("valid");
+    let update = (WINDOW_UPDATE, 0, 1, 600_u32.to_be_bytes().to_vec());
+    assert_eq!(client.frames(), [(DATA, 0, 1, b"response".to_vec()), update]);
+}
+
+#[test]
+fn unwritten_responses_congest_the_connection() {
+    // Small responses go to the output, the others to the queues of their streams.
+    for message in [&[0; 2000][..], &[0; 20_000]] {
+        let mut client = Client::new();
+        client.connection = Connection::new(Config {
+            streams_max: u32::MAX,
+            ..config()
+        });
+        let window = frame(WINDOW_UPDATE, 0, 0, &[0x70, 0, 0, 0]);
+        let start = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &window].concat();
+        client.send(&start).expect("valid");
+        let congested_after = (0..2000).position(|n| {
+            client.send(&request(2 * n + 1, END_STREAM)).expect("valid");
+            client.respond(2 * n + 1, message);
+            client.connection.is_congested()
+        });
+        assert!(congested_after > Some(500), "{congested_after:?}");
+        while !client.frames().is_empty() {}
+        assert!(!client.connection.is_congested());
+    }
 }
 
 #[test]
@@ -376,10 +429,14 @@ fn limits_streams_resets_and_pings() {
     let mut client = Client::new();
     for n in 0..30 {
         client.now = Duration::from_secs(n / 10);
-        assert!(cancel(&mut client, n as u32 * 2 + 1).is_ok(), "{n}");
+        cancel(&mut client, n as u32 * 2 + 1).expect("valid");
+        assert_eq!(client.connection.paused_until(), None, "{n}");
     }
-    let error = cancel(&mut client, 61).expect_err("the eleventh within a second");
-    assert_eq!(error.code, ErrorCode::EnhanceYourCalm);
+    assert_eq!(cancel(&mut client, 61).expect("valid"), ["reset 61"]);
+    for (now, paused_until) in [(2999, Some(Duration::from_secs(3))), (3000, None)] {
+        client.connection.resume(Duration::from_millis(now));
+        assert_eq!(client.connection.paused_until(), paused_until, "at {now} ms");
+    }
 
     let mut client = Client::new();
     let ping = frame(PING, 0, 0, b"12345678");

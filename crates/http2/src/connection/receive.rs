@@ -100,8 +100,7 @@ impl Connection {
         let is_last = head.has(frame::END_STREAM);
         let Some(stream) = self.streams.get_mut(&head.stream) else {
             self.check_not_idle(head.stream)?;
-            // It may have been sent before the client knew that the stream has ended.
-            self.reset(head.stream, ErrorCode::StreamClosed);
+            self.on_late_frame(head.stream);
             return Ok(None);
         };
         stream.receive_window -= payload.len() as i64;
@@ -127,22 +126,18 @@ impl Connection {
         }))
     }
 
+    /// Handles a part of a request whose stream is closed. After our RST_STREAM or GOAWAY it must be ignored (RFC 9113, sections 5.1
+    /// and 6.8): proxies take a second RST_STREAM for a failure of the call.
+    fn on_late_frame(&mut self, stream: u32) {
+        if stream > self.newest_reset && stream <= self.newest {
+            self.reset(stream, ErrorCode::StreamClosed);
+        }
+    }
+
     /// Returns received data to the stream's window.
     pub fn release(&mut self, stream: u32, len: usize) {
-        let Some(state) = self.streams.get_mut(&stream).filter(|state| state.is_receiving) else {
-            return;
-        };
-        state.released += len as u32;
-        if state.released > self.config.stream_window / 2 {
-            let released = std::mem::take(&mut state.released);
-            state.receive_window += i64::from(released);
-            frame::write(
-                &mut self.output,
-                frame::WINDOW_UPDATE,
-                0,
-                stream,
-                &released.to_be_bytes(),
-            );
+        if let Some(state) = self.streams.get_mut(&stream) {
+            state.release(stream, len, self.config.stream_window, &mut self.output);
         }
     }
 
@@ -215,7 +210,7 @@ impl Connection {
                     "a request uses the identifier of an earlier one",
                 ));
             }
-            self.reset(stream, ErrorCode::StreamClosed);
+            self.on_late_frame(stream);
             return Ok(None);
         }
         if stream.is_multiple_of(2) {
@@ -263,21 +258,12 @@ impl Connection {
             return Err(frame_size());
         }
         self.check_not_idle(stream)?;
-        let state = self.streams.remove(&stream);
-        if state.as_ref().is_none_or(|state| state.is_answered) {
-            return Ok(state.map(|_| Event::Reset { stream }));
-        }
-        // Requests that are cancelled at once cost the server more than the client (CVE-2023-44487).
-        let (second, resets) = &mut self.resets;
-        if *second != now.as_secs() {
-            (*second, *resets) = (now.as_secs(), 0);
-        }
-        *resets += 1;
-        if *resets > self.config.resets_max {
-            return Err(ConnectionError::new(
-                ErrorCode::EnhanceYourCalm,
-                "too many requests were cancelled",
-            ));
+        let Some(state) = self.streams.remove(&stream) else {
+            return Ok(None);
+        };
+        if !state.is_answered {
+            self.resume(now);
+            self.resets.1 += 1;
         }
         Ok(Some(Event::Reset { stream }))
     }

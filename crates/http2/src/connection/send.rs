@@ -11,6 +11,9 @@ use crate::stream::Outgoing;
 /// The head of a response, or its trailers.
 type Fields<'a> = &'a [(&'a [u8], &'a [u8])];
 
+/// Beyond this much output, small responses take turns with the queued ones, which would otherwise never find room.
+const DIRECT_OUTPUT_BYTES_MAX: usize = 128 * 1024;
+
 impl Connection {
     /// Sends a whole response with one message. `write` appends exactly `len` bytes.
     pub fn respond(
@@ -24,8 +27,9 @@ impl Connection {
         let Some(state) = self.streams.get_mut(&stream) else {
             return;
         };
-        if len <= frame::PAYLOAD_MAX && len as i64 <= state.send_window.min(self.send_window) && state.queue.is_empty()
-        {
+        let fits = len <= frame::PAYLOAD_MAX && len as i64 <= state.send_window.min(self.send_window);
+        let is_its_turn = self.scheduled.is_empty() || self.output.len() < DIRECT_OUTPUT_BYTES_MAX;
+        if fits && is_its_turn && state.queue.is_empty() {
             self.send_window -= len as i64;
             self.write_headers(stream, head.iter().copied(), false);
             let data = Head {
@@ -83,6 +87,12 @@ impl Connection {
     /// Queues a part of the response's body. [`Connection::fill_output`] moves it to the output as the client's windows allow.
     pub fn send_data(&mut self, stream: u32, data: Bytes, is_last: bool) {
         self.queue(stream, Outgoing::Data { data, is_last });
+    }
+
+    /// As [`Connection::release`], once the data that is queued has been sent. A client that does not read its responses cannot send
+    /// more than a window of requests.
+    pub fn release_when_sent(&mut self, stream: u32, len: usize) {
+        self.queue(stream, Outgoing::Release(len));
     }
 
     /// Ends a response after the data that is queued.
@@ -144,6 +154,10 @@ impl Connection {
                         self.finish(id);
                         continue;
                     }
+                }
+                Some(&mut Outgoing::Release(len)) => {
+                    stream.queue.pop_front();
+                    stream.release(id, len, self.config.stream_window, &mut self.output);
                 }
                 Some(Outgoing::Trailers(fields)) => {
                     let fields = std::mem::take(fields);

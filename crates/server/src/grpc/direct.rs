@@ -312,6 +312,7 @@ impl Calls for DirectCalls {
         // Most messages come in one piece, and are read where they are.
         let is_whole = is_last && call.message.is_empty();
         if !is_whole {
+            http.release(stream, data.len());
             call.message.extend_from_slice(data);
             if let Err(status) = check_size(&call.message, self.message_bytes_max) {
                 self.incomplete.remove(&stream);

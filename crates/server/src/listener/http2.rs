@@ -1,9 +1,12 @@
 //! HTTP/2 connections: one task reads, writes and serves the frequent calls of a connection.
 //!
 //! Invariants:
-//! - All responses that are ready leave with one write. While a client does not read, nothing more is read from it.
+//! - All responses that are ready leave with one write.
+//! - Reading and writing alternate, so a large response delays no ping, cancellation or other call. Reading pauses only while the
+//!   connection is congested, or after too many cancellations.
+//! - The socket is closed after the client has closed it: input that arrives later would reset it, and discard output in transit.
 //! - Requests that may wait for long, and streams, have a task of their own. It ends with its stream.
-//! - A connection has one timer, for the keepalive, the oldest call and a delayed acknowledgement.
+//! - A connection has one timer, for the keepalive, the oldest call, a delayed acknowledgement and the end of a pause.
 
 mod calls;
 mod request;
@@ -24,7 +27,7 @@ use http::{Request, Response};
 use http_body::Body;
 use http2::{Config, Connection, ErrorCode, Event};
 use hyper::service::Service;
-use tokio::io::AsyncWrite as _;
+use tokio::io::{AsyncWrite as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::Sleep;
 use tokio_util::io::poll_read_buf;
@@ -43,7 +46,7 @@ use crate::inbox::Inbox;
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// Metadata of a request. Tokens of identity providers can have tens of KB; Go's limit is the same.
 const HEADERS_BYTES_MAX: u32 = 1 << 20;
-/// Streams that a client may reset in a second. A Go client resets hundreds of calls at once when their context is cancelled.
+/// Streams that a client may reset in a second before it is slowed down. A Go client resets hundreds of calls at once when their context is cancelled.
 const RESETS_MAX: u32 = 4096;
 /// Output that is prepared for one write.
 const OUTPUT_BYTES: usize = 256 * 1024;
@@ -92,20 +95,34 @@ where
         started: now,
         keepalive: Keepalive::new(options, now),
         timer: Box::pin(tokio::time::sleep(Duration::MAX)),
-        error: None,
+        end: None,
     };
-    tokio::select! {
+    let result = tokio::select! {
         biased;
-        result = poll_fn(|cx| connection.poll(cx)) => return result,
-        () = stopped(&mut stop) => connection.shut_down(),
+        result = poll_fn(|cx| connection.poll(cx)) => result,
+        () = stopped(&mut stop) => {
+            connection.shut_down();
+            poll_fn(|cx| connection.poll(cx)).await
+        }
         () = refused(&mut refuses) => {
             connection.shut_down();
             // Watches and keep-alives would wait for as long as this server does.
-            let ended = tokio::time::timeout(options.grace_period, poll_fn(|cx| connection.poll(cx))).await;
-            return ended.unwrap_or(Ok(()));
+            match tokio::time::timeout(options.grace_period, poll_fn(|cx| connection.poll(cx))).await {
+                Ok(result) => result,
+                Err(_) => return Ok(()),
+            }
         }
-    }
-    poll_fn(|cx| connection.poll(cx)).await
+    };
+    tokio::time::timeout(options.grace_period, close(connection.into_stream()))
+        .await
+        .ok();
+    result
+}
+
+/// Ends the output, and discards input until the client closes the connection.
+async fn close(mut io: ClientStream) -> io::Result<u64> {
+    io.shutdown().await?;
+    tokio::io::copy(&mut io, &mut tokio::io::sink()).await
 }
 
 async fn refused(refuses: &mut Option<watch::Receiver<bool>>) {
@@ -131,8 +148,15 @@ struct ConnectionTask<S> {
     started: Instant,
     keepalive: Keepalive,
     timer: Pin<Box<Sleep>>,
-    /// Returned once the GOAWAY frame is written.
-    error: Option<io::Error>,
+    /// The result, once no more input is processed: after a protocol error, or at the end of the input. The output is written first.
+    end: Option<io::Result<()>>,
+}
+
+/// How much of the output that can be sent now was written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Written {
+    Part,
+    All,
 }
 
 struct OpenRequest {
@@ -164,6 +188,11 @@ where
         }
     }
 
+    /// Cancels the remaining calls.
+    fn into_stream(self) -> ClientStream {
+        self.io
+    }
+
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             self.read_mail(cx);
@@ -171,44 +200,52 @@ where
                 calls.poll(cx, &mut self.http);
             }
             self.poll_timer(cx)?;
-            // While the client does not read, it may not send either.
-            ready!(self.poll_write(cx))?;
-            if let Some(error) = self.error.take() {
-                return Poll::Ready(Err(error));
+            let written = self.poll_write(cx)?;
+            if written == Poll::Ready(Written::All) && (self.end.is_some() || self.http.is_finished()) {
+                return Poll::Ready(self.end.take().unwrap_or(Ok(())));
             }
-            if self.http.is_finished() {
-                return Pin::new(&mut self.io).poll_shutdown(cx);
+            let is_congested = written.is_pending() && self.http.is_congested();
+            let may_read = self.end.is_none() && !is_congested && self.http.paused_until().is_none();
+            let has_read = may_read && self.poll_read(cx)?.is_ready();
+            if !has_read && written != Poll::Ready(Written::Part) {
+                return Poll::Pending;
             }
-            self.input.reserve(INPUT_BYTES);
-            if ready!(poll_read_buf(Pin::new(&mut self.io), cx, &mut self.input))? == 0 {
-                return Poll::Ready(Ok(()));
-            }
-            self.process_input();
         }
     }
 
-    /// Writes everything that can be sent now.
-    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        loop {
-            self.http.fill_output(OUTPUT_BYTES);
-            for (stream, len) in self.http.take_sent() {
-                if let Some(request) = self.requests.get(&stream) {
-                    request.credit.give_back(len);
-                }
+    /// Writes one batch of output.
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Written>> {
+        self.http.fill_output(OUTPUT_BYTES);
+        for (stream, len) in self.http.take_sent() {
+            if let Some(request) = self.requests.get(&stream) {
+                request.credit.give_back(len);
             }
-            let output = self.http.output();
-            if output.is_empty() {
-                if output.capacity() > BUFFER_BYTES_MAX {
-                    *output = BytesMut::new();
-                }
-                return Pin::new(&mut self.io).poll_flush(cx);
-            }
-            let written = ready!(Pin::new(&mut self.io).poll_write(cx, output))?;
-            if written == 0 {
-                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
-            }
-            output.advance(written);
         }
+        let output = self.http.output();
+        let is_full = output.len() >= OUTPUT_BYTES;
+        while !output.is_empty() {
+            match ready!(Pin::new(&mut self.io).poll_write(cx, output))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => output.advance(written),
+            }
+        }
+        if is_full {
+            return Poll::Ready(Ok(Written::Part));
+        }
+        if output.capacity() > BUFFER_BYTES_MAX {
+            *output = BytesMut::new();
+        }
+        Pin::new(&mut self.io).poll_flush(cx).map_ok(|()| Written::All)
+    }
+
+    /// Reads once and processes the input.
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.input.reserve(INPUT_BYTES);
+        match ready!(poll_read_buf(Pin::new(&mut self.io), cx, &mut self.input))? {
+            0 => self.end = Some(Ok(())),
+            _ => self.process_input(),
+        }
+        Poll::Ready(Ok(()))
     }
 
     fn process_input(&mut self) {
@@ -227,7 +264,7 @@ where
                     }
                 }
                 Err(error) => {
-                    self.error = Some(io::Error::other(error));
+                    self.end = Some(Err(io::Error::other(error)));
                     used = input.len();
                     break;
                 }
@@ -253,10 +290,7 @@ where
                         body.push(Bytes::copy_from_slice(data), is_last);
                     }
                 }
-                (None, Some(calls)) => {
-                    self.http.release(stream, data.len());
-                    calls.receive(stream, data, is_last, &mut self.http);
-                }
+                (None, Some(calls)) => calls.receive(stream, data, is_last, &mut self.http),
                 (None, None) => {}
             },
             Event::Reset { stream } => {
@@ -314,8 +348,13 @@ where
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         loop {
             let call = self.calls.as_ref().and_then(|calls| calls.deadline());
-            let ack = self.http.ack_deadline().map(|uptime| self.started + uptime);
-            let Some(next) = [call, ack, self.keepalive.deadline()].into_iter().flatten().min() else {
+            let [ack, pause] = [self.http.ack_deadline(), self.http.paused_until()]
+                .map(|uptime| uptime.map(|uptime| self.started + uptime));
+            let Some(next) = [call, ack, pause, self.keepalive.deadline()]
+                .into_iter()
+                .flatten()
+                .min()
+            else {
                 return Ok(());
             };
             // The timer is moved only when it is too late: deadlines move with each call.
@@ -328,6 +367,7 @@ where
             }
             let now = Instant::now();
             self.http.send_delayed_ack();
+            self.http.resume(now.duration_since(self.started));
             if self.keepalive.on_timer(now)? {
                 self.http.ping();
             }
@@ -385,3 +425,6 @@ impl Keepalive {
         Ok(true)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,8 @@
 //! Lease keep-alives: usually a renewal is a lookup in the lease table, which the task of the connection can make itself.
 //!
-//! Invariant: responses come in the order of the requests. While a renewal waits, the later ones of its stream do too.
+//! Invariants:
+//! - Responses come in the order of the requests. While a renewal waits, the later ones of its stream do too.
+//! - A request returns to the stream's window when its response is sent, so flow control limits both in memory.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,6 +33,8 @@ pub(super) struct KeepAlives {
 struct KeepAliveStream {
     call: Call,
     unread: BytesMut,
+    /// The size of the request that is being served.
+    request_bytes: usize,
     /// The client has sent its last request.
     is_last: bool,
     has_head: bool,
@@ -58,6 +62,7 @@ impl KeepAlives {
         let state = KeepAliveStream {
             call,
             unread: BytesMut::new(),
+            request_bytes: 0,
             is_last: false,
             has_head: false,
             waiting: None,
@@ -65,20 +70,12 @@ impl KeepAlives {
         self.streams.insert(stream, state);
     }
 
-    /// Returns whether the stream is one of these.
-    pub fn receive(&mut self, stream: u32, data: &[u8], is_last: bool, http: &mut Connection) -> bool {
-        let Some(state) = self.streams.get_mut(&stream) else {
-            return false;
-        };
-        state.unread.extend_from_slice(data);
-        state.is_last = is_last;
-        self.renew(stream, http);
-        let waiting = self.streams.get(&stream).map_or(0, |state| state.unread.len());
-        if waiting > UNREAD_BYTES_MAX {
-            let error = Status::resource_exhausted("too many keep-alives wait for a renewal");
-            self.finish(stream, Err(error), http);
+    pub fn receive(&mut self, stream: u32, data: &[u8], is_last: bool, http: &mut Connection) {
+        if let Some(state) = self.streams.get_mut(&stream) {
+            state.unread.extend_from_slice(data);
+            state.is_last = is_last;
+            self.renew(stream, http);
         }
-        true
     }
 
     pub fn cancel(&mut self, stream: u32) -> bool {
@@ -172,6 +169,7 @@ impl KeepAliveStream {
         if received.len() < len {
             return Ok(None);
         }
+        self.request_bytes = PREFIX_BYTES + len;
         self.unread.advance(PREFIX_BYTES);
         let request = LeaseKeepAliveRequest::decode(self.unread.split_to(len));
         request.map(Some).map_err(|error| Status::internal(error.to_string()))
@@ -192,13 +190,12 @@ impl KeepAliveStream {
         write_prefix(len, &mut data);
         response.encode_raw(&mut data);
         http.send_data(stream, data.freeze(), false);
+        http.release_when_sent(stream, self.request_bytes);
     }
 }
 
 /// A request has one number. Clients may add fields that this server does not know.
 const LEN_MAX: usize = 4096;
-/// Requests that wait for a renewal.
-const UNREAD_BYTES_MAX: usize = 64 * 1024;
 
 fn end(stream: u32, state: KeepAliveStream, result: Result<(), Status>, http: &mut Connection) {
     state

@@ -9,7 +9,7 @@ use http2::{Connection, RequestHead};
 pub trait Calls: Send {
     /// Takes a request over, or leaves it to the service.
     fn start(&mut self, stream: u32, head: &RequestHead) -> bool;
-    /// Receives a part of the message.
+    /// Receives a part of the request, and returns it to the stream's window when there is room for more.
     fn receive(&mut self, stream: u32, data: &[u8], is_last: bool, http: &mut Connection);
     fn cancel(&mut self, stream: u32);
     /// Writes the responses that are ready. Wakes the task when there are more.

@@ -1,0 +1,157 @@
+//! A large response to a client that writes frames by hand and has a small socket buffer.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+
+use crate::config::Url;
+use crate::listener::{HttpOptions, Listener, Services, SocketOptions, serve};
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const WINDOW_UPDATE: u8 = 8;
+const END_STREAM: u8 = 1;
+const ACK: u8 = 1;
+
+/// More than the socket buffers of the kernel hold.
+const RESPONSE_BYTES: usize = 64 << 20;
+/// Fails a test that hangs.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+struct Client {
+    socket: TcpStream,
+    /// Bytes of DATA frames so far.
+    received: usize,
+    /// One item for each request that the service has seen.
+    requests: mpsc::UnboundedReceiver<()>,
+    stop: watch::Sender<bool>,
+    server: JoinHandle<()>,
+}
+
+impl Client {
+    /// Starts a server, and requests its large response on stream 1. Returns once the first part has arrived.
+    async fn start_download() -> Client {
+        let url = Url::parse("http://127.0.0.1:0").unwrap();
+        let listener = Listener::bind("listen-client-urls", &url, SocketOptions::default()).unwrap();
+        let address = listener.address().parse().unwrap();
+        let (seen, requests) = mpsc::unbounded_channel();
+        let services = move |_| {
+            let seen = seen.clone();
+            let requests = hyper::service::service_fn(move |_| {
+                seen.send(()).unwrap();
+                let body = Full::new(Bytes::from(vec![0; RESPONSE_BYTES]));
+                std::future::ready(Ok::<_, Infallible>(http::Response::new(body)))
+            });
+            Services { requests, calls: None }
+        };
+        let options = HttpOptions {
+            grace_period: TIMEOUT,
+            ..HttpOptions::default()
+        };
+        let stop = watch::Sender::new(false);
+        let server = tokio::spawn(serve(
+            listener,
+            None,
+            options,
+            Arc::default(),
+            stop.subscribe(),
+            services,
+        ));
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(256 * 1024).unwrap();
+        let mut client = Client {
+            socket: socket.connect(address).await.unwrap(),
+            received: 0,
+            requests,
+            stop,
+            server,
+        };
+        client.socket.write_all(http2::PREFACE).await.unwrap();
+        client.send(SETTINGS, 0, 0, &[0, 4, 0x10, 0, 0, 0]).await;
+        client.send(WINDOW_UPDATE, 0, 0, &[0x10, 0, 0, 0]).await;
+        client.request(1).await;
+        while client.received == 0 {
+            client.read().await;
+        }
+        client
+    }
+
+    async fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+        let len = (payload.len() as u32).to_be_bytes();
+        let frame = [&len[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat();
+        self.socket.write_all(&frame).await.unwrap();
+    }
+
+    /// Sends `GET /` and waits, without reading, until the service has seen it.
+    async fn request(&mut self, stream: u32) {
+        self.send(HEADERS, 4 | END_STREAM, stream, &[0x82, 0x86, 0x84]).await;
+        let seen = tokio::time::timeout(TIMEOUT, self.requests.recv()).await;
+        assert_eq!(seen, Ok(Some(())), "the server does not read");
+    }
+
+    /// Returns the kind and the flags of the next frame. Acknowledges pings.
+    async fn read(&mut self) -> (u8, u8) {
+        let mut head = [0; 9];
+        let read = tokio::time::timeout(TIMEOUT, self.socket.read_exact(&mut head)).await;
+        read.unwrap().unwrap();
+        let [a, b, c, kind, flags, ..] = head;
+        let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
+        self.socket.read_exact(&mut payload).await.unwrap();
+        match (kind, flags) {
+            (DATA, _) => self.received += payload.len(),
+            (PING, 0) => self.send(PING, ACK, 0, &payload).await,
+            _ => {}
+        }
+        (kind, flags)
+    }
+}
+
+#[tokio::test]
+async fn large_response_does_not_block_calls_pings_or_cancellations() {
+    let mut client = Client::start_download().await;
+    client.request(3).await;
+    for stream in [1, 3] {
+        client.send(RST_STREAM, 0, stream, &[0, 0, 0, 8]).await;
+    }
+    client.send(PING, 0, 0, &[0; 8]).await;
+    while client.read().await != (PING, ACK) {}
+    assert!(client.received < RESPONSE_BYTES, "{}", client.received);
+}
+
+#[tokio::test]
+async fn many_cancellations_keep_the_connection() {
+    let mut client = Client::start_download().await;
+    for stream in (3..).step_by(2).take(super::RESETS_MAX as usize + 1000) {
+        // In one write, so that the request is cancelled before its response starts.
+        let stream = u32::to_be_bytes(stream);
+        let request = [&[0, 0, 3, HEADERS, 4][..], &stream, &[0x82, 0x86, 0x84]].concat();
+        let reset = [&[0, 0, 4, RST_STREAM, 0][..], &stream, &[0, 0, 0, 8]].concat();
+        client.socket.write_all(&[request, reset].concat()).await.unwrap();
+    }
+    client.send(PING, 0, 0, &[0; 8]).await;
+    while client.read().await != (PING, ACK) {}
+}
+
+#[tokio::test]
+async fn shutdown_delivers_a_response_in_transit() {
+    let mut client = Client::start_download().await;
+    client.stop.send_replace(true);
+    while client.read().await != (DATA, END_STREAM) {
+        // A closed socket would be reset by it.
+        client.send(WINDOW_UPDATE, 0, 0, &[0, 0, 0, 1]).await;
+    }
+    assert_eq!(client.received, RESPONSE_BYTES);
+    client.socket.read_to_end(&mut Vec::new()).await.unwrap();
+    drop(client.socket);
+    client.server.await.unwrap();
+}
