@@ -41,6 +41,7 @@ use tonic::codegen::Service;
 use tonic::{Code, Status};
 
 use self::direct::DirectCalls;
+use self::method::Method;
 use crate::admission::ConnectionQueue;
 use crate::listener::{Calls, Connection};
 use crate::member::Member;
@@ -144,28 +145,38 @@ impl Grpc {
             }};
         }
         let path = request.uri().path();
-        let service = path
-            .strip_prefix('/')
-            .and_then(|path| path.split_once('/'))
-            .map(|(service, _)| service);
+        let Some((service, name)) = path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) else {
+            return Status::unimplemented(format!("malformed method name: {path:?}")).into_http();
+        };
+        if is_unknown_method(service, name) {
+            return Status::unimplemented(format!("unknown method {name} for service {service}")).into_http();
+        }
         let result: Result<Response<Body>, Infallible> = match service {
-            Some("etcdserverpb.KV") => call!(kv),
-            Some("etcdserverpb.Watch") => call!(watch),
-            Some("etcdserverpb.Lease") => call!(lease),
-            Some("etcdserverpb.Cluster") => call!(cluster),
-            Some("etcdserverpb.Maintenance") => call!(maintenance),
-            Some("etcdserverpb.Auth") => call!(auth),
-            Some("v3lockpb.Lock") => call!(lock),
-            Some("v3electionpb.Election") => call!(election),
-            Some("grpc.health.v1.Health") => call!(health),
-            Some(other) => Ok(Status::unimplemented(format!("unknown service {other}")).into_http()),
-            None => Ok(Status::unimplemented(format!("malformed method name: {path:?}")).into_http()),
+            "etcdserverpb.KV" => call!(kv),
+            "etcdserverpb.Watch" => call!(watch),
+            "etcdserverpb.Lease" => call!(lease),
+            "etcdserverpb.Cluster" => call!(cluster),
+            "etcdserverpb.Maintenance" => call!(maintenance),
+            "etcdserverpb.Auth" => call!(auth),
+            "v3lockpb.Lock" => call!(lock),
+            "v3electionpb.Election" => call!(election),
+            "grpc.health.v1.Health" => call!(health),
+            other => Ok(Status::unimplemented(format!("unknown service {other}")).into_http()),
         };
         match result {
             Ok(response) => match_go_size_error(response),
             Err(never) => match never {},
         }
     }
+}
+
+/// Whether a service exists and has no such method. tonic's error for it has no message.
+fn is_unknown_method(service: &str, name: &str) -> bool {
+    let mut methods = Method::ALL
+        .iter()
+        .filter(|method| method.service() == service)
+        .peekable();
+    methods.peek().is_some() && !methods.any(|method| method.name() == name)
 }
 
 /// Replaces tonic's error for an oversized message with Go's: clients check both its code and its text.

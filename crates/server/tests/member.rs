@@ -411,6 +411,44 @@ async fn renews_and_reads_leases() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_a_burst_of_renewals_that_must_wait() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = TestMember::start(dir.path(), |_| {}).await;
+    // As on a follower, the renewal of an unknown lease waits.
+    let ids = (1 << 60)..(1 << 60) + 6000;
+    let requests = tokio_stream::iter(ids.clone().map(|id| LeaseKeepAliveRequest { id }));
+    let responses = LeaseClient::new(member.channel.clone())
+        .lease_keep_alive(requests)
+        .await;
+    let mut responses = responses.unwrap().into_inner();
+    for id in ids {
+        assert_eq!(responses.message().await.unwrap().unwrap().id, id);
+    }
+    assert_eq!(responses.message().await.unwrap(), None);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn errors_name_unknown_services_and_methods() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = TestMember::start(dir.path(), |_| {}).await;
+    for (path, message) in [
+        ("/etcdserverpb.KV/Get", "unknown method Get for service etcdserverpb.KV"),
+        ("/etcdserverpb.Keys/Put", "unknown service etcdserverpb.Keys"),
+        ("/Put", "malformed method name: \"/Put\""),
+    ] {
+        let mut client = tonic::client::Grpc::new(member.channel.clone());
+        client.ready().await.unwrap();
+        let codec = tonic_prost::ProstCodec::<RangeRequest, RangeResponse>::default();
+        let result = client
+            .unary(Request::new(range("k")), path.parse().unwrap(), codec)
+            .await;
+        assert_status(&result.unwrap_err(), Code::Unimplemented, message);
+    }
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expired_leases_delete_their_keys() {
     let dir = tempfile::tempdir().unwrap();
     let member = TestMember::start(dir.path(), |_| {}).await;
