@@ -3,8 +3,9 @@
 //! Invariants:
 //! - An admitted request holds its permit until it ends, however it ends. While permits are free, no request waits.
 //! - Otherwise connections take turns: a client that sends thousands of requests at once delays itself, not the others.
-//! - While requests wait, the measured throughput limits how many are admitted and how many may wait. So clients get a
-//!   response before they time out, and excess requests fail immediately with `too many requests`.
+//! - A burst waits for as long as it takes. Only its memory is limited.
+//! - Once requests have been waiting for [`BURST_DURATION`], the measured throughput limits how many more may wait. So
+//!   clients get a response before they time out, and excess requests fail immediately with `too many requests`.
 //! - Stalled requests, which wait for a leader or for a response that was lost with one, block others for
 //!   [`STALL_TIMEOUT`] at most.
 
@@ -20,15 +21,19 @@ use crate::handle::Error;
 const PERMITS_MAX: usize = 1024;
 /// The fewest, however slow the requests are.
 const PERMITS_MIN: usize = 32;
-/// The longest wait for a permit: clients time out after 5 s, and an admitted request still takes some time.
-pub const WAIT_MAX: Duration = Duration::from_secs(3);
+/// The total size of admitted requests: half of the backlog at which the replica rejects proposals.
+const ADMITTED_BYTES_MAX: usize = 32 << 20;
+/// Requests that arrive within this time after the queue was last empty are a burst. Later ones are sustained overload.
+const BURST_DURATION: Duration = Duration::from_secs(3);
+/// The longest wait under sustained overload: clients time out after 5 s, and an admitted request still takes some time.
+const WAIT_MAX: Duration = Duration::from_secs(3);
 /// The throughput measurement window. As many requests as finish in a window may wait, and half as many are admitted,
 /// so waiting and processing take about 1.5 s together.
 const WINDOW: Duration = Duration::from_secs(1);
 /// If no permit is released for this long, the requests that hold them have stalled, and all permits are replaced.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The total size of waiting requests; connections share it equally.
-const QUEUED_BYTES_MAX: usize = 64 << 20;
+const QUEUED_BYTES_MAX: usize = 256 << 20;
 /// The memory of a waiting request besides its own bytes.
 const OVERHEAD_BYTES: usize = 1024;
 
@@ -43,7 +48,10 @@ struct State {
     /// The current number of permits, adapted to the throughput.
     permits: usize,
     in_use: usize,
-    /// The most requests that may wait.
+    admitted_bytes: usize,
+    /// When the queue was last seen empty.
+    busy_since: Instant,
+    /// The most requests that may wait under sustained overload.
     queued_max: usize,
     /// Incremented when stalled requests lose their permits; permits of earlier generations are void.
     generation: u64,
@@ -83,6 +91,12 @@ pub struct ConnectionQueue {
 pub struct Permit {
     admission: Arc<Admission>,
     generation: u64,
+    bytes: usize,
+}
+
+/// How long a request that arrives `now` may wait in a queue that has not been empty since `busy_since`. A burst has no limit.
+pub fn wait_limit(busy_since: Instant, now: Instant) -> Option<Duration> {
+    (now.saturating_duration_since(busy_since) >= BURST_DURATION).then_some(WAIT_MAX)
 }
 
 impl Default for Admission {
@@ -98,6 +112,8 @@ impl Admission {
                 permits_max: permits,
                 permits,
                 in_use: 0,
+                admitted_bytes: 0,
+                busy_since: Instant::now(),
                 queued_max: PERMITS_MAX,
                 generation: 0,
                 released: 0,
@@ -128,7 +144,7 @@ impl Admission {
         }
         state.generation += 1;
         state.released += 1;
-        state.in_use = 0;
+        (state.in_use, state.admitted_bytes) = (0, 0);
         let released = state.released;
         drop(state);
         self.admit_waiting();
@@ -142,10 +158,18 @@ impl Admission {
                 let mut state = self.lock();
                 (state.next(), state.generation)
             };
-            let Some(admit) = next else { return };
+            let Some(QueuedRequest { bytes, admit }) = next else {
+                return;
+            };
             let admission = self.clone();
             // If the request was cancelled just now, dropping the permit passes it on.
-            admit.send(Permit { admission, generation }).ok();
+            admit
+                .send(Permit {
+                    admission,
+                    generation,
+                    bytes,
+                })
+                .ok();
         }
     }
 
@@ -155,32 +179,40 @@ impl Admission {
 }
 
 impl ConnectionQueue {
-    /// A permit, if one is free and nobody waits.
-    pub fn try_acquire(&self) -> Option<Permit> {
+    /// A permit for a request of this size, if one is free and nobody waits.
+    pub fn try_acquire(&self, bytes: usize) -> Option<Permit> {
+        let bytes = bytes + OVERHEAD_BYTES;
         let mut state = self.admission.lock();
         state.update_limits(Instant::now());
-        if state.in_use >= state.permits || !state.queues.is_empty() {
+        if !state.has_room() || !state.queues.is_empty() {
             return None;
         }
-        state.in_use += 1;
+        state.admit(bytes);
         let (admission, generation) = (self.admission.clone(), state.generation);
-        Some(Permit { admission, generation })
+        Some(Permit {
+            admission,
+            generation,
+            bytes,
+        })
     }
 
     /// Waits for a permit for a request of this size.
     ///
     /// # Errors
-    /// [`Error::TooManyRequests`] if the connection has used up its share of the queue, or after [`WAIT_MAX`].
+    /// [`Error::TooManyRequests`] if the connection has used up its share of the queue, or after the [`wait_limit`].
     pub async fn acquire(&self, bytes: usize) -> Result<Permit, Error> {
-        if let Some(permit) = self.try_acquire() {
+        if let Some(permit) = self.try_acquire(bytes) {
             return Ok(permit);
         }
-        let (mut admitted, mut released) = {
-            let mut state = self.admission.lock();
-            (state.enqueue(self.connection, bytes + OVERHEAD_BYTES)?, state.released)
-        };
         let started = Instant::now();
-        while started.elapsed() < WAIT_MAX {
+        let (mut admitted, mut released, limit) = {
+            let mut state = self.admission.lock();
+            let admitted = state.enqueue(self.connection, bytes + OVERHEAD_BYTES, started)?;
+            (admitted, state.released, wait_limit(state.busy_since, started))
+        };
+        // The last permit may have been released since the first attempt.
+        self.admission.admit_waiting();
+        while limit.is_none_or(|limit| started.elapsed() < limit) {
             match tokio::time::timeout(STALL_TIMEOUT, &mut admitted).await {
                 Ok(permit) => return permit.map_err(|_| Error::TooManyRequests),
                 Err(_) => released = self.admission.replace_stalled(released),
@@ -191,12 +223,22 @@ impl ConnectionQueue {
 }
 
 impl State {
-    fn enqueue(&mut self, connection: u64, bytes: usize) -> Result<oneshot::Receiver<Permit>, Error> {
+    fn has_room(&self) -> bool {
+        self.in_use < self.permits && self.admitted_bytes < ADMITTED_BYTES_MAX
+    }
+
+    fn admit(&mut self, bytes: usize) {
+        self.in_use += 1;
+        self.admitted_bytes += bytes;
+    }
+
+    fn enqueue(&mut self, connection: u64, bytes: usize, now: Instant) -> Result<oneshot::Receiver<Permit>, Error> {
+        let is_sustained = wait_limit(self.busy_since, now).is_some();
         let connections = self.queues.len();
         let queue = self.queues.entry(connection).or_default();
         if queue.requests.is_empty() {
             self.turns.push_back(connection);
-        } else if queue.requests.len() * connections >= self.queued_max
+        } else if (is_sustained && queue.requests.len() * connections >= self.queued_max)
             || (queue.bytes + bytes) * connections > QUEUED_BYTES_MAX
         {
             return Err(Error::TooManyRequests);
@@ -207,8 +249,14 @@ impl State {
         Ok(admitted)
     }
 
-    /// Adapts the limits to the throughput, once per [`WINDOW`].
+    /// Adapts the limits to the throughput, once per [`WINDOW`]. It is measured only while requests wait: at other times
+    /// it shows the load, not the capacity.
     fn update_limits(&mut self, now: Instant) {
+        if self.queues.is_empty() {
+            (self.busy_since, self.window) = (now, (now, self.released));
+            (self.permits, self.queued_max) = (self.permits_max, PERMITS_MAX);
+            return;
+        }
         let (window_start, released_before) = self.window;
         let elapsed = now.saturating_duration_since(window_start);
         if elapsed < WINDOW {
@@ -216,17 +264,15 @@ impl State {
         }
         let throughput = ((self.released - released_before) as f64 / elapsed.as_secs_f64()) as usize;
         self.window = (now, self.released);
-        if self.queues.is_empty() {
-            (self.permits, self.queued_max) = (self.permits_max, PERMITS_MAX);
-        } else if throughput > 0 {
+        if throughput > 0 {
             self.permits = (throughput / 2).clamp(PERMITS_MIN.min(self.permits_max), self.permits_max);
             self.queued_max = throughput;
         }
     }
 
     /// Takes the next waiting request out of its queue if a permit is free.
-    fn next(&mut self) -> Option<oneshot::Sender<Permit>> {
-        if self.in_use >= self.permits {
+    fn next(&mut self) -> Option<QueuedRequest> {
+        if !self.has_room() {
             return None;
         }
         while let Some(connection) = self.turns.pop_front() {
@@ -238,16 +284,16 @@ impl State {
                 && let Some(request) = queue.requests.pop_front()
             {
                 queue.bytes -= request.bytes;
-                next = Some(request.admit).filter(|admit| !admit.is_closed());
+                next = Some(request).filter(|request| !request.admit.is_closed());
             }
             if queue.requests.is_empty() {
                 self.queues.remove(&connection);
             } else {
                 self.turns.push_back(connection);
             }
-            if next.is_some() {
-                self.in_use += 1;
-                return next;
+            if let Some(request) = next {
+                self.admit(request.bytes);
+                return Some(request);
             }
         }
         None
@@ -262,6 +308,7 @@ impl Drop for Permit {
         }
         state.released += 1;
         state.in_use -= 1;
+        state.admitted_bytes -= self.bytes;
         let is_awaited = !state.queues.is_empty();
         drop(state);
         if is_awaited {
@@ -344,7 +391,7 @@ mod tests {
         let mut state = admission.lock();
         let start = state.window.0;
         state.in_use = 1000;
-        let waiter = state.enqueue(1, 0).expect("the queue is empty");
+        let waiter = state.enqueue(1, 0, start).expect("the queue is empty");
         let mut limits_after = |seconds: u32, finished| {
             state.released += finished;
             state.update_limits(start + WINDOW * seconds);
@@ -368,6 +415,39 @@ mod tests {
             "the queue is empty again"
         );
         drop(waiter);
+    }
+
+    #[test]
+    fn queues_a_burst_and_rejects_sustained_overload() {
+        let admission = Admission::default();
+        let mut state = admission.lock();
+        // The idle time before the burst is not taken for a low throughput.
+        let start = state.window.0 + 10 * BURST_DURATION;
+        state.released += 1;
+        state.update_limits(start);
+        state.in_use = PERMITS_MAX;
+        let mut arrive = |now| {
+            state.update_limits(now);
+            state.enqueue(1, OVERHEAD_BYTES, now)
+        };
+        let burst: Result<Vec<_>, _> = (0..20_000)
+            .map(|n| arrive(start + BURST_DURATION * n / 20_000))
+            .collect();
+        assert_eq!(burst.as_ref().err(), None);
+        assert_eq!(arrive(start + BURST_DURATION).err(), Some(Error::TooManyRequests));
+        assert_eq!(state.permits, PERMITS_MAX);
+        assert_eq!(wait_limit(start, start + WINDOW), None);
+        assert_eq!(wait_limit(start, start + BURST_DURATION), Some(WAIT_MAX));
+    }
+
+    #[test]
+    fn limits_the_size_of_admitted_requests() {
+        let queue = Arc::new(Admission::default()).connection();
+        let large = || queue.try_acquire(ADMITTED_BYTES_MAX / 2);
+        let (first, second) = (large(), large());
+        assert!(first.is_some() && second.is_some() && large().is_none());
+        drop(first);
+        assert!(large().is_some());
     }
 
     #[tokio::test]

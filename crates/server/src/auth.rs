@@ -14,13 +14,14 @@ mod tokens;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::etcdserverpb::RequestHeader;
 use replica::state_machine::Error as Refusal;
 use replica::state_machine::auth::{Auth, AuthInfo};
-use tonic::metadata::MetadataMap;
 
 use crate::config::Config;
 use crate::handle::{Error, Handle};
 use crate::listener::Connection;
+use crate::metadata::Metadata;
 pub use password::Passwords;
 pub use tokens::Tokens;
 
@@ -47,6 +48,19 @@ impl Caller {
             Caller::User(info) => Ok(info.clone()),
             Caller::InvalidToken => Err(Error::Refused(Refusal::InvalidAuthToken)),
         }
+    }
+
+    /// The header of the caller's raft entries, without a request id. Permissions are checked by it when an entry is applied.
+    ///
+    /// # Errors
+    /// `invalid auth token`.
+    pub fn request_header(&self) -> Result<RequestHeader, Error> {
+        let info = self.info()?;
+        Ok(RequestHeader {
+            id: 0,
+            username: info.username,
+            auth_revision: info.revision,
+        })
     }
 
     /// As [`Caller::info`], but rejects anonymous callers.
@@ -87,7 +101,10 @@ impl Authentication {
         if !self.table.is_enabled() {
             return Caller::AuthDisabled;
         }
-        if let (Tokens::Simple, Some(index)) = (&self.tokens, credentials.token().and_then(tokens::index_of)) {
+        if let (Tokens::Simple, Some(index)) = (
+            &self.tokens,
+            credentials.metadata.token_text().and_then(tokens::index_of),
+        ) {
             // After a timeout the lookup below rejects the token.
             handle.wait_applied(index).await.ok();
         }
@@ -96,21 +113,26 @@ impl Authentication {
 
     /// As [`Authentication::caller`], but judges a simple token by the entries applied so far.
     pub fn caller_without_wait(&self, credentials: &Credentials<'_>, now: Duration) -> Caller {
+        let caller = self.identify(credentials, now);
+        if matches!(caller, Caller::InvalidToken) {
+            tracing::warn!(remote = ?credentials.connection.remote, "invalid auth token");
+        }
+        caller
+    }
+
+    /// As [`Authentication::caller_without_wait`], without logging an invalid token.
+    pub fn identify(&self, credentials: &Credentials<'_>, now: Duration) -> Caller {
         if !self.table.is_enabled() {
             return Caller::AuthDisabled;
         }
         let Credentials { metadata, connection } = credentials;
-        if credentials.has_token() {
-            let user = credentials
-                .token()
-                .and_then(|token| self.tokens.verify(&self.table, token, now));
-            if user.is_none() {
-                tracing::warn!(remote = ?connection.remote, "invalid auth token");
-            }
+        if metadata.token.is_some() {
+            let token = metadata.token_text();
+            let user = token.and_then(|token| self.tokens.verify(&self.table, token, now));
             return user.map_or(Caller::InvalidToken, Caller::User);
         }
         // Behind etcd's gateway, the certificate is the gateway's own, not the caller's.
-        if !self.client_cert_auth || metadata.contains_key("grpcgateway-accept") {
+        if !self.client_cert_auth || metadata.is_from_gateway {
             return Caller::Anonymous;
         }
         match &connection.common_name {
@@ -126,22 +148,6 @@ impl Authentication {
 /// The parts of a request that identify its caller.
 #[derive(Debug, Clone, Copy)]
 pub struct Credentials<'a> {
-    pub metadata: &'a MetadataMap,
+    pub metadata: &'a Metadata,
     pub connection: &'a Connection,
-}
-
-impl<'a> Credentials<'a> {
-    fn has_token(&self) -> bool {
-        self.metadata.contains_key("token") || self.metadata.contains_key("authorization")
-    }
-
-    /// gRPC clients send `token`, the JSON gateway passes on `authorization`.
-    pub fn token(&self) -> Option<&'a str> {
-        let value = self
-            .metadata
-            .get("token")
-            .or_else(|| self.metadata.get("authorization"))?;
-        let text = value.to_str().ok()?;
-        Some(text.strip_prefix("Bearer ").unwrap_or(text))
-    }
 }

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use disk::RealDisk;
 use prost::Message as _;
-use proto::etcdserverpb::{AlarmMember, InternalRaftRequest, Member};
+use proto::etcdserverpb::{AlarmMember, InternalRaftRequest, Member, RequestHeader};
 use proto::raftpb::{ConfChange, Message};
 use replica::RequestIds;
 use replica::state_machine::FileView;
@@ -101,15 +101,9 @@ impl Handle {
         } else {
             APPLY_GAP_MAX
         };
-        if self.apply_gap() > gap_max {
-            return Err(Error::TooManyRequests);
-        }
         let id = self.next_id();
         request.header.get_or_insert_default().id = id;
-        let size = request.encoded_len();
-        if size > self.shared.limits.max_request_bytes {
-            return Err(Error::RequestTooLarge);
-        }
+        self.check_proposal(request.encoded_len(), gap_max)?;
         let physical = request.compaction.as_ref().filter(|compaction| compaction.physical);
         let compact_revision = physical.map(|compaction| compaction.revision);
         let data = Bytes::from(request.encode_to_vec());
@@ -128,18 +122,27 @@ impl Handle {
         Ok(response)
     }
 
-    /// Prepares an encoded message, the value of a field of `InternalRaftRequest`, for [`Handle::propose_encoded`].
-    pub fn encode(&self, field: u32, message: &[u8]) -> EncodedRequest {
-        EncodedRequest::new(self.next_id(), field, message)
+    fn check_proposal(&self, bytes: usize, apply_gap_max: u64) -> Result<(), Error> {
+        if self.apply_gap() > apply_gap_max {
+            return Err(Error::TooManyRequests);
+        }
+        if bytes > self.shared.limits.max_request_bytes {
+            return Err(Error::RequestTooLarge);
+        }
+        Ok(())
     }
 
-    /// Proposes a request without a user. The inbox gets the result, as an answer with the returned id. Returns `None` if the request is
-    /// rejected now, for the reasons of [`Handle::propose`].
+    /// Prepares an encoded message, the value of a field of `InternalRaftRequest`, for [`Handle::propose_encoded`]. Sets the request id.
+    pub fn encode(&self, mut header: RequestHeader, field: u32, message: &[u8]) -> EncodedRequest {
+        header.id = self.next_id();
+        EncodedRequest::new(&header, field, message)
+    }
+
+    /// Proposes a request. The inbox gets the result, as an answer with the returned id. Returns `None` if the request is rejected now,
+    /// for the reasons of [`Handle::propose`].
     pub fn propose_encoded(&self, request: EncodedRequest, inbox: &Arc<Inbox<Answer>>) -> Option<u64> {
         let EncodedRequest { id, data, .. } = request;
-        if self.apply_gap() > APPLY_GAP_MAX || data.len() > self.shared.limits.max_request_bytes {
-            return None;
-        }
+        self.check_proposal(data.len(), APPLY_GAP_MAX).ok()?;
         let reply = Reply::Connection(ConnectionReply::proposal(inbox.clone(), id, self.reply_expiry()));
         self.send(Command::Propose { id, data, reply }).ok()?;
         Some(id)

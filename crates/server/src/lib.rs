@@ -11,6 +11,7 @@ mod launch;
 pub mod listener;
 pub mod logging;
 pub mod member;
+pub mod metadata;
 pub mod metrics;
 pub mod peer;
 pub mod run;

@@ -19,9 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use disk::RealDisk;
-use proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, RequestHeader, ResponseHeader, alarm_request,
-};
+use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, ResponseHeader, alarm_request};
 use replica::state_machine::Error as Refusal;
 use replica::state_machine::lease::Leases;
 use replica::state_machine::mvcc::{KvReader, WatchHub};
@@ -118,12 +116,7 @@ impl Member {
         caller: &Caller,
         mut request: InternalRaftRequest,
     ) -> Result<Response, Error> {
-        let info = caller.info()?;
-        request.header = Some(RequestHeader {
-            id: 0,
-            username: info.username,
-            auth_revision: info.revision,
-        });
+        request.header = Some(caller.request_header()?);
         let started = Instant::now();
         let result = self.handle.propose(request).await;
         self.observe_request(kind, started.elapsed(), result.is_ok());
@@ -137,17 +130,21 @@ impl Member {
             .observe_duration(took);
     }
 
-    pub fn fits_quota(&self, cost_bytes: u64) -> bool {
-        Quota::from_config(self.config.quota_backend_bytes).fits(self.kv.size(), cost_bytes)
-    }
-
-    /// Rejects a request that would exceed the space quota, and raises the NOSPACE alarm.
+    /// Rejects a request that would exceed the space quota.
     ///
     /// # Errors
-    /// `etcdserver: mvcc: database space exceeded`.
-    pub async fn check_quota(&self, cost_bytes: u64) -> Result<(), Error> {
-        if self.fits_quota(cost_bytes) {
-            return Ok(());
+    /// `etcdserver: mvcc: database space exceeded`: pass it through [`Member::raise_if_no_space`].
+    pub fn check_quota(&self, cost_bytes: u64) -> Result<(), Error> {
+        match Quota::from_config(self.config.quota_backend_bytes).fits(self.kv.size(), cost_bytes) {
+            true => Ok(()),
+            false => Err(Error::Refused(Refusal::NoSpace)),
+        }
+    }
+
+    /// Returns the result of a check, after raising the NOSPACE alarm if it has failed for the quota.
+    pub async fn raise_if_no_space(&self, checked: Result<(), Error>) -> Result<(), Error> {
+        if checked != Err(Error::Refused(Refusal::NoSpace)) {
+            return checked;
         }
         if !self.alarms().iter().any(|alarm| alarm.alarm() == AlarmType::Nospace) {
             let quota_size_bytes = self.config.quota_backend_bytes;
@@ -157,7 +154,7 @@ impl Member {
         if let Err(error) = self.raise_alarm(self.handle.member_id(), AlarmType::Nospace).await {
             tracing::warn!(%error, "failed to raise the NOSPACE alarm");
         }
-        Err(Error::Refused(Refusal::NoSpace))
+        checked
     }
 
     /// Raises an alarm for a member, or for all if the id is 0, without a permission check.

@@ -416,16 +416,11 @@ async fn users_access_only_their_keys() {
         .unwrap_err();
     assert_status(&error, Code::PermissionDenied, "etcdserver: permission denied");
     let keepalive = tokio_stream::once(LeaseKeepAliveRequest { id });
-    let mut responses = lease
+    let error = lease
         .lease_keep_alive(with_token(&member.user, keepalive))
         .await
-        .unwrap()
-        .into_inner();
-    assert_status(
-        &responses.message().await.unwrap_err(),
-        Code::PermissionDenied,
-        "etcdserver: permission denied",
-    );
+        .unwrap_err();
+    assert_status(&error, Code::PermissionDenied, "etcdserver: permission denied");
     let keepalive = tokio_stream::once(LeaseKeepAliveRequest { id });
     let mut responses = lease
         .lease_keep_alive(with_token(&member.root, keepalive))

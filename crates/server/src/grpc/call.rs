@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use replica::state_machine::Error as Refusal;
-use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status};
 
 use super::Api;
@@ -17,6 +16,7 @@ use crate::auth::{Caller, Credentials};
 use crate::handle::{Error, Handle};
 use crate::listener::stopped;
 use crate::member::Member;
+use crate::metadata::Metadata;
 use crate::metrics::MethodMetrics;
 
 /// Election timeouts without a leader after which streams that require one are closed.
@@ -114,13 +114,13 @@ impl Api {
     pub(super) async fn unary<T, H: Future<Output = Result<T, Error>>>(
         &self,
         method: Method,
-        metadata: &MetadataMap,
+        metadata: impl Into<Metadata>,
         handler: impl FnOnce(Caller) -> H,
     ) -> Result<Response<T>, Status> {
         let call = Call::start(self, method);
         call.received();
-        let result = match self.check(method, metadata, "unary").await {
-            Ok((_, caller)) => handler(caller).await,
+        let result = match self.check(method, &metadata.into(), "unary").await {
+            Ok(caller) => handler(caller).await,
             Err(error) => Err(error),
         };
         match result {
@@ -163,30 +163,54 @@ impl Api {
     }
 
     /// Starts a streaming call after the common checks.
-    pub(super) async fn stream(&self, method: Method, metadata: &MetadataMap) -> Result<(Call, Caller), Status> {
+    pub(super) async fn stream(&self, method: Method, metadata: impl Into<Metadata>) -> Result<(Call, Caller), Status> {
+        let metadata = metadata.into();
         let mut call = Call::start(self, method);
-        match self.check(method, metadata, "stream").await {
-            Ok((requires_leader, caller)) => {
-                call.requires_leader = requires_leader;
-                Ok((call, caller))
-            }
+        call.requires_leader = metadata.requires_leader;
+        match self.check(method, &metadata, "stream").await {
+            Ok(caller) => Ok((call, caller)),
             Err(error) => Err(call.fail(error)),
         }
     }
 
-    /// Returns whether the client requires a leader, and who it is.
-    async fn check(&self, method: Method, metadata: &MetadataMap, kind: &str) -> Result<(bool, Caller), Error> {
-        let requires_leader = self.check_metadata(method, metadata, kind)?;
-        Ok((requires_leader, self.authorize(method, metadata).await?))
+    /// Makes the checks that all methods share, and returns the caller.
+    async fn check(&self, method: Method, metadata: &Metadata, kind: &str) -> Result<Caller, Error> {
+        let version = self.check_client(method, metadata)?;
+        self.member.metrics.client_requests.with(&[kind, version]).inc();
+        self.check_leader(metadata)?;
+        match policy::rule(method) {
+            Rule::Open => Ok(Caller::AuthDisabled),
+            rule => self.authorize(rule, self.caller(metadata).await),
+        }
     }
 
-    /// Identifies the caller and checks the method's [`Rule`].
-    async fn authorize(&self, method: Method, metadata: &MetadataMap) -> Result<Caller, Error> {
-        let rule = policy::rule(method);
-        if rule == Rule::Open {
-            return Ok(Caller::AuthDisabled);
+    /// The same checks without waiting, counting or logging. `None` if one fails, or if the token is not known here yet.
+    pub(super) fn check_now(&self, method: Method, metadata: &Metadata) -> Option<Caller> {
+        self.check_client(method, metadata).ok()?;
+        self.check_leader(metadata).ok()?;
+        self.authorize(policy::rule(method), self.caller_now(metadata)?).ok()
+    }
+
+    /// Returns the client's version.
+    fn check_client<'a>(&self, method: Method, metadata: &'a Metadata) -> Result<&'a str, Error> {
+        if self.member.is_learner() && !is_served_by_learners(method) {
+            return Err(Error::Refused(Refusal::NotSupportedForLearner));
         }
-        let caller = self.caller(metadata).await;
+        // HTTP/2 header values may be invalid UTF-8, which Go rejects in the client version.
+        match &metadata.client_version {
+            None => Ok("unknown"),
+            Some(version) => std::str::from_utf8(version).map_err(|_| Refusal::InvalidClientApiVersion.into()),
+        }
+    }
+
+    fn check_leader(&self, metadata: &Metadata) -> Result<(), Error> {
+        if metadata.requires_leader && self.member.leader() == 0 {
+            return Err(Error::NoLeader);
+        }
+        Ok(())
+    }
+
+    fn authorize(&self, rule: Rule, caller: Caller) -> Result<Caller, Error> {
         match rule {
             Rule::Open | Rule::Keys | Rule::OnApply => {}
             Rule::User => {
@@ -197,32 +221,25 @@ impl Api {
         Ok(caller)
     }
 
-    pub(super) async fn caller(&self, metadata: &MetadataMap) -> Caller {
-        let member = &self.member;
-        let credentials = Credentials {
-            metadata,
-            connection: &self.connection,
-        };
+    pub(super) async fn caller(&self, metadata: &Metadata) -> Caller {
+        let (member, credentials) = (&self.member, self.credentials(metadata));
         member.auth.caller(&credentials, &member.handle, member.uptime()).await
     }
 
-    /// Returns whether the client requires a leader.
-    fn check_metadata(&self, method: Method, metadata: &MetadataMap, kind: &str) -> Result<bool, Error> {
-        if self.member.is_learner() && !is_served_by_learners(method) {
-            return Err(Error::Refused(Refusal::NotSupportedForLearner));
+    /// `None` for a token that is invalid, or whose entry is not applied here yet.
+    pub(super) fn caller_now(&self, metadata: &Metadata) -> Option<Caller> {
+        let caller = self
+            .member
+            .auth
+            .identify(&self.credentials(metadata), self.member.uptime());
+        (!matches!(caller, Caller::InvalidToken)).then_some(caller)
+    }
+
+    fn credentials<'a>(&'a self, metadata: &'a Metadata) -> Credentials<'a> {
+        Credentials {
+            metadata,
+            connection: &self.connection,
         }
-        // HTTP/2 header values may be invalid UTF-8, which Go rejects in the client version.
-        let version = match metadata.get("client-api-version") {
-            None => "unknown",
-            Some(version) => std::str::from_utf8(version.as_encoded_bytes())
-                .map_err(|_| Error::Refused(Refusal::InvalidClientApiVersion))?,
-        };
-        self.member.metrics.client_requests.with(&[kind, version]).inc();
-        let requires_leader = metadata.get("hasleader").is_some_and(|value| value == "true");
-        if requires_leader && self.member.leader() == 0 {
-            return Err(Error::NoLeader);
-        }
-        Ok(requires_leader)
     }
 }
 

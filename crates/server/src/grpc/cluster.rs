@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::Api;
 use super::method::Method;
-use crate::auth::Credentials;
+use crate::metadata::Metadata;
 
 #[tonic::async_trait]
 impl Cluster for Api {
@@ -77,12 +77,9 @@ impl Cluster for Api {
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let credentials = Credentials {
-            metadata: &metadata,
-            connection: &self.connection,
-        };
-        let token = credentials.token().map(str::to_owned);
-        self.unary(Method::MemberPromote, &metadata, |_| async move {
+        let metadata = Metadata::from(&metadata);
+        let token = metadata.token_text().map(str::to_owned);
+        self.unary(Method::MemberPromote, metadata, |_| async move {
             let members = self.member.promote_member(request.id, token).await?;
             Ok(MemberPromoteResponse {
                 header: Some(self.member.header_without_revision()),

@@ -25,6 +25,7 @@ use tonic::metadata::MetadataMap;
 use super::Api;
 use crate::auth::Caller;
 use crate::handle::Error;
+use crate::metadata::Metadata;
 
 /// The TTL in seconds of a lease that is created because the request names none.
 const LEASE_TTL: i64 = 60;
@@ -33,14 +34,14 @@ const LEASE_TTL: i64 = 60;
 #[derive(Debug, Clone)]
 pub(super) struct LocalClient {
     pub api: Api,
-    metadata: MetadataMap,
+    metadata: Metadata,
 }
 
 impl LocalClient {
     pub fn new(api: &Api, metadata: &MetadataMap) -> LocalClient {
         LocalClient {
             api: api.clone(),
-            metadata: metadata.clone(),
+            metadata: metadata.into(),
         }
     }
 
@@ -62,11 +63,11 @@ impl LocalClient {
     }
 
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        self.api.do_range(&self.caller().await, request).await
+        self.api.execute(&self.caller().await, request.clone()).await
     }
 
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
-        self.api.do_txn(&self.caller().await, request).await
+        self.api.execute(&self.caller().await, request).await
     }
 
     pub async fn delete(&self, key: Bytes) -> Result<DeleteRangeResponse, Error> {
@@ -74,7 +75,7 @@ impl LocalClient {
             key,
             ..DeleteRangeRequest::default()
         };
-        self.api.do_delete_range(&self.caller().await, request).await
+        self.api.execute(&self.caller().await, request).await
     }
 
     /// Watches a key or a range from a revision on.

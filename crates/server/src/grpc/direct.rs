@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Only the plain case is handled here. A call that must wait, is rejected or reads much is passed to the same service as all others, which
 //!   decides and words the result.
+//! - There are no checks of its own here: it calls those of the service, for metadata, callers, requests and permissions.
 //! - Everything that arrives with one read of the socket is given to the run loop at once. Linearizable reads share a confirmation.
 
 mod encode;
@@ -15,25 +16,26 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Instant;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Buf, BufMut as _, Bytes, BytesMut};
 use http2::{Connection, RequestHead};
 use prost::Message;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use replica::state_machine::txn;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
-use tonic::metadata::{AsciiMetadataKey, MetadataMap, MetadataValue};
 
 use self::keep_alive::KeepAlives;
 use self::pending::{Pending, PendingCall, PendingRead};
-use self::write::Unary;
+use self::write::{Unary, Write};
 use super::Api;
 use super::call::Call;
+use super::kv::KvRequest;
 use super::method::Method;
+use crate::auth::Caller;
 use crate::handle::{Answer, Error};
 use crate::inbox::Inbox;
 use crate::listener::Calls;
 use crate::member::is_short;
+use crate::metadata::Metadata;
 use crate::metrics::{Counter, Metrics};
 
 /// A message follows a byte for its compression and four for its length.
@@ -63,13 +65,6 @@ struct Incomplete {
     method: Method,
     metadata: Metadata,
     message: BytesMut,
-}
-
-/// The metadata that matters to these calls.
-#[derive(Default)]
-struct Metadata {
-    version: Option<Bytes>,
-    requires_leader: bool,
 }
 
 /// Counts calls by the client's version. A connection has one client, so the counter is nearly always the same.
@@ -112,7 +107,7 @@ impl DirectCalls {
     pub(super) fn new(api: Arc<Api>, message_bytes_max: usize) -> DirectCalls {
         DirectCalls {
             pending: Pending::new(api.member.handle.clone()),
-            keep_alives: KeepAlives::new(api.member.clone()),
+            keep_alives: KeepAlives::new(api.clone()),
             api,
             message_bytes_max,
             incomplete: HashMap::new(),
@@ -142,60 +137,56 @@ impl DirectCalls {
 
     fn start_call(&mut self, method: Method, metadata: &Metadata) -> Call {
         let metrics = &self.api.member.metrics;
-        self.unary_calls.count(metrics, metadata.version.as_ref());
+        self.unary_calls.count(metrics, metadata.client_version.as_ref());
         let call = Call::start(&self.api, method);
         call.received();
         call
     }
 
-    /// Whether the checks that all methods share succeed.
-    fn is_served(&self, metadata: &Metadata) -> bool {
-        let member = &self.api.member;
-        let is_text = metadata
-            .version
-            .as_ref()
-            .is_none_or(|version| std::str::from_utf8(version).is_ok());
-        !member.is_learner() && is_text && (!metadata.requires_leader || member.leader() != 0)
-    }
-
-    fn write<W: Unary>(&mut self, stream: u32, metadata: &Metadata, message: &[u8]) -> Result<(), Status> {
-        let encoded = self.api.member.handle.encode(W::FIELD, message);
-        let request = W::decode(encoded.message()).map_err(|error| Status::internal(error.to_string()))?;
-        let permit = (self.is_served(metadata) && request.is_plain_write(&self.api.member))
-            .then(|| self.api.queue.try_acquire())
-            .flatten();
-        let Some(permit) = permit else {
-            self.pass_on(stream, metadata, request);
+    fn write<W: Write>(&mut self, stream: u32, metadata: &Metadata, message: &[u8]) -> Result<(), Status> {
+        let caller = self.api.check_now(W::METHOD, metadata);
+        let Some(header) = caller.and_then(|caller| caller.request_header().ok()) else {
+            self.pass_on(stream, metadata, decode::<W>(message)?);
             return Ok(());
         };
-        let Some(id) = self.pending.propose(encoded) else {
-            drop(permit);
-            self.pass_on(stream, metadata, request);
-            return Ok(());
-        };
-        let call = self.start_call(W::METHOD, metadata);
-        self.pending.add_write(id, PendingCall { stream, call, permit });
-        Ok(())
-    }
-
-    fn read(&mut self, stream: u32, metadata: &Metadata, message: &[u8], http: &mut Connection) -> Result<(), Status> {
-        let request = RangeRequest::decode(message).map_err(|error| Status::internal(error.to_string()))?;
-        let is_plain = self.is_served(metadata) && is_short(&request) && txn::check_range(&request).is_ok();
-        if is_plain && request.serializable {
-            let call = self.start_call(Method::Range, metadata);
-            self.range(stream, call, &request, http);
-        } else if is_plain && let Some(permit) = self.api.queue.try_acquire() {
-            let call = self.start_call(Method::Range, metadata);
-            let call = PendingCall { stream, call, permit };
-            self.pending.add_read(PendingRead { call, request });
+        let encoded = self.api.member.handle.encode(header, W::FIELD, message);
+        let request = decode::<W>(encoded.message())?;
+        // A transaction that needs no permit is a read.
+        if request.needs_permit()
+            && request.check(&self.api.member).is_ok()
+            && let Some(permit) = self.api.queue.try_acquire(message.len())
+            && let Some(id) = self.pending.propose(encoded)
+        {
+            let call = self.start_call(W::METHOD, metadata);
+            self.pending.add_write(id, PendingCall { stream, call, permit });
         } else {
             self.pass_on(stream, metadata, request);
         }
         Ok(())
     }
 
-    fn range(&self, stream: u32, call: Call, request: &RangeRequest, http: &mut Connection) {
-        match self.api.member.range_now(call.started(), request) {
+    fn read(&mut self, stream: u32, metadata: &Metadata, message: &[u8], http: &mut Connection) -> Result<(), Status> {
+        let request = decode::<RangeRequest>(message)?;
+        let is_plain = is_short(&request) && request.check(&self.api.member).is_ok();
+        let Some(caller) = is_plain.then(|| self.api.check_now(Method::Range, metadata)).flatten() else {
+            self.pass_on(stream, metadata, request);
+            return Ok(());
+        };
+        if request.serializable {
+            let call = self.start_call(Method::Range, metadata);
+            self.range(stream, call, &caller, &request, http);
+        } else if let Some(permit) = self.api.queue.try_acquire(message.len()) {
+            let call = self.start_call(Method::Range, metadata);
+            let call = PendingCall { stream, call, permit };
+            self.pending.add_read(PendingRead { call, caller, request });
+        } else {
+            self.pass_on(stream, metadata, request);
+        }
+        Ok(())
+    }
+
+    fn range(&self, stream: u32, call: Call, caller: &Caller, request: &RangeRequest, http: &mut Connection) {
+        match self.api.member.range_now(call.started(), caller, request) {
             Ok(response) => self.respond(stream, call, &response, http),
             Err(error) => self.reject(stream, call, error, http),
         }
@@ -217,11 +208,12 @@ impl DirectCalls {
 
     /// Lets the service handle a call, on a task of its own.
     fn pass_on<R: Unary>(&mut self, stream: u32, metadata: &Metadata, request: R) {
-        let mut request = tonic::Request::new(request);
-        *request.metadata_mut() = metadata.to_map();
-        let (api, finished) = (self.api.clone(), self.finished.clone());
+        let (api, metadata, finished) = (self.api.clone(), metadata.clone(), self.finished.clone());
         let task = tokio::spawn(async move {
-            let result = R::call(&api, request).await;
+            let result = match api.serve(metadata, request).await {
+                Ok(response) => Ok(R::encode_response(response.into_inner()).await),
+                Err(status) => Err(status),
+            };
             finished.send(Finished { stream, result });
         });
         self.passed_on.insert(stream, AbortOnDropHandle::new(task));
@@ -243,10 +235,10 @@ impl DirectCalls {
                 }
             }
             Answer::Read { id, result } => {
-                for PendingRead { call, request } in self.pending.take_reads(id) {
+                for PendingRead { call, caller, request } in self.pending.take_reads(id) {
                     let PendingCall { stream, call, permit } = call;
                     match &result {
-                        Ok(()) => self.range(stream, call, &request, http),
+                        Ok(()) => self.range(stream, call, &caller, &request, http),
                         Err(error) => self.reject(stream, call, error.clone(), http),
                     }
                     drop(permit);
@@ -266,31 +258,22 @@ impl Calls for DirectCalls {
             b"/etcdserverpb.Lease/LeaseKeepAlive" => Method::LeaseKeepAlive,
             _ => return false,
         };
-        // The service identifies callers.
-        if self.api.member.auth.table.is_enabled() {
+        let is_grpc = head
+            .get("content-type")
+            .is_some_and(|kind| kind.starts_with(b"application/grpc"));
+        if !is_grpc || head.get("grpc-encoding").is_some_and(|encoding| encoding != "identity") {
             return false;
         }
-        let mut metadata = Metadata::default();
-        let mut is_grpc = false;
-        for field in head.fields() {
-            match field.name.as_ref() {
-                b"content-type" => is_grpc = field.value.starts_with(b"application/grpc"),
-                b"grpc-encoding" if field.value != "identity" => return false,
-                b"client-api-version" => metadata.version = Some(field.value.clone()),
-                b"hasleader" => metadata.requires_leader = field.value == "true",
-                _ => {}
-            }
-        }
+        let metadata = Metadata::from(head);
         if method == Method::LeaseKeepAlive {
             // The service watches the leader for clients that require one.
-            let is_plain = is_grpc && self.is_served(&metadata) && !metadata.requires_leader;
-            if is_plain {
-                self.streams.count(&self.api.member.metrics, metadata.version.as_ref());
-                self.keep_alives.start(stream, Call::start(&self.api, method));
+            if metadata.requires_leader || self.api.check_now(method, &metadata).is_none() {
+                return false;
             }
-            return is_plain;
-        }
-        if is_grpc {
+            self.streams
+                .count(&self.api.member.metrics, metadata.client_version.as_ref());
+            self.keep_alives.start(stream, Call::start(&self.api, method), metadata);
+        } else {
             let message = BytesMut::new();
             self.incomplete.insert(
                 stream,
@@ -301,7 +284,7 @@ impl Calls for DirectCalls {
                 },
             );
         }
-        is_grpc
+        true
     }
 
     fn receive(&mut self, stream: u32, data: &[u8], is_last: bool, http: &mut Connection) {
@@ -375,24 +358,8 @@ impl Calls for DirectCalls {
     }
 }
 
-impl Metadata {
-    fn to_map(&self) -> MetadataMap {
-        let mut map = MetadataMap::new();
-        if self.requires_leader {
-            map.insert(
-                AsciiMetadataKey::from_static("hasleader"),
-                MetadataValue::from_static("true"),
-            );
-        }
-        let version = self
-            .version
-            .as_ref()
-            .map(|version| MetadataValue::try_from(version.as_ref()));
-        if let Some(Ok(version)) = version {
-            map.insert(AsciiMetadataKey::from_static("client-api-version"), version);
-        }
-        map
-    }
+fn decode<M: Message + Default>(message: impl Buf) -> Result<M, Status> {
+    M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Whether a message is compressed, its length, and what has arrived of it and after it.
@@ -450,26 +417,4 @@ fn fail(stream: u32, status: &Status, http: &mut Connection) {
 }
 
 #[cfg(test)]
-mod tests {
-    use tonic::Code;
-
-    use super::*;
-
-    #[test]
-    fn rejects_bodies_that_are_not_one_message() {
-        let read = |body: &[u8]| {
-            read_message(body, 5)
-                .map(<[u8]>::to_vec)
-                .map_err(|status| status.code())
-        };
-        assert_eq!(read(b"\0\0\0\0\x03abc"), Ok(b"abc".to_vec()));
-        assert_eq!(read(b"\0\0\0\0\x03ab"), Err(Code::Internal));
-        assert_eq!(read(b"\0\0\0"), Err(Code::Internal));
-        assert_eq!(read(b"\x01\0\0\0\x03abc"), Err(Code::Internal));
-        assert_eq!(read(b"\0\0\0\0\x06abcdef"), Err(Code::ResourceExhausted));
-        // Without waiting for the end of the body.
-        assert!(check_size(b"\0\0\0\0\x03ab", 5).is_ok());
-        assert!(check_size(b"\0\0\0\0\x03abcd", 5).is_err());
-        assert!(check_size(b"\0\0\0\0\x06", 5).is_err());
-    }
-}
+mod tests;

@@ -1,47 +1,37 @@
 //! KV service (etcd server/etcdserver/api/v3rpc/key.go).
 
+mod checks;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use disk::RealDisk;
-use prost::Message as _;
 use proto::etcdserverpb::kv_server::Kv;
 use proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, InternalRaftRequest, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
-use replica::state_machine::Error as Refusal;
 use replica::state_machine::mvcc::RangeStream;
-use replica::state_machine::quota::{put_cost, txn_cost};
 use replica::state_machine::txn;
 use tokio_stream::Stream;
 use tonic::{Code, Request, Response, Status};
 
+pub(super) use self::checks::KvRequest;
 use super::Api;
 use super::call::{Call, status};
 use super::method::Method;
 use super::propose::{propose, unexpected};
 use crate::auth::Caller;
 use crate::handle::{Error, Response as Applied};
-use crate::member::{Member, is_short};
+use crate::member::Member;
+use crate::metadata::Metadata;
 
 #[tonic::async_trait]
 impl Kv for Api {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::Range, &metadata, |caller| async move {
-            if self.member.is_learner() && !request.serializable {
-                return Err(Error::Refused(Refusal::NotSupportedForLearner));
-            }
-            // Serializable reads depend on no other member, and long reads have a limit of their own.
-            let _permit = match request.serializable || !is_short(&request) {
-                true => None,
-                false => Some(self.queue.acquire(request.encoded_len()).await?),
-            };
-            self.do_range(&caller, &request).await
-        })
-        .await
+        self.serve((&metadata).into(), request).await
     }
 
     type RangeStreamStream = RangeChunks;
@@ -73,13 +63,7 @@ impl Kv for Api {
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::Put, &metadata, |caller| async move {
-            let _permit = self.queue.acquire(request.encoded_len()).await?;
-            self.member.check_quota(put_cost(&request)).await?;
-            txn::check_put(&request)?;
-            propose!(self, &caller, Put, put: request)
-        })
-        .await
+        self.serve((&metadata).into(), request).await
     }
 
     async fn delete_range(
@@ -87,23 +71,12 @@ impl Kv for Api {
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::DeleteRange, &metadata, |caller| async move {
-            let _permit = self.queue.acquire(request.encoded_len()).await?;
-            self.do_delete_range(&caller, request).await
-        })
-        .await
+        self.serve((&metadata).into(), request).await
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::Txn, &metadata, |caller| async move {
-            let _permit = match txn::is_read_only(&request) {
-                true => None,
-                false => Some(self.queue.acquire(request.encoded_len()).await?),
-            };
-            self.do_txn(&caller, request).await
-        })
-        .await
+        self.serve((&metadata).into(), request).await
     }
 
     async fn compact(&self, request: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
@@ -124,33 +97,70 @@ impl Kv for Api {
     }
 }
 
-/// The methods after the common checks, also used by the Lock and Election services.
 impl Api {
-    pub(super) async fn do_range(&self, caller: &Caller, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        txn::check_range(request)?;
-        let mut response = self.member.range(caller, request).await?;
-        self.member.fill_header(&mut response.header);
-        Ok(response)
-    }
-
-    pub(super) async fn do_delete_range(
+    /// Serves a call from the common checks to its response.
+    pub(super) async fn serve<R: Execute>(
         &self,
-        caller: &Caller,
-        request: DeleteRangeRequest,
-    ) -> Result<DeleteRangeResponse, Error> {
-        txn::check_delete_range(&request)?;
-        propose!(self, caller, DeleteRange, delete_range: request)
+        metadata: Metadata,
+        request: R,
+    ) -> Result<Response<R::Response>, Status> {
+        self.unary(R::METHOD, metadata, |caller| async move {
+            let _permit = match request.needs_permit() {
+                true => Some(self.queue.acquire(request.encoded_len()).await?),
+                false => None,
+            };
+            self.execute(&caller, request).await
+        })
+        .await
     }
 
-    pub(super) async fn do_txn(&self, caller: &Caller, request: TxnRequest) -> Result<TxnResponse, Error> {
-        self.member.check_quota(txn_cost(&request)).await?;
-        let ops_max = usize::try_from(self.member.config.max_txn_ops).unwrap_or(usize::MAX);
-        txn::check_txn(&request, ops_max)?;
-        if !txn::is_read_only(&request) {
-            return propose!(self, caller, Txn, txn: request);
+    /// Checks and executes a request after the common checks. The Lock and Election services use it too.
+    pub(super) async fn execute<R: Execute>(&self, caller: &Caller, request: R) -> Result<R::Response, Error> {
+        self.member.raise_if_no_space(request.check(&self.member)).await?;
+        request.execute(self, caller).await
+    }
+}
+
+/// How the service executes a request that has passed its checks.
+pub(super) trait Execute: KvRequest {
+    type Response: Send;
+
+    fn execute(self, api: &Api, caller: &Caller) -> impl Future<Output = Result<Self::Response, Error>> + Send;
+}
+
+impl Execute for RangeRequest {
+    type Response = RangeResponse;
+
+    async fn execute(self, api: &Api, caller: &Caller) -> Result<RangeResponse, Error> {
+        api.member.range(caller, &self).await
+    }
+}
+
+impl Execute for PutRequest {
+    type Response = PutResponse;
+
+    async fn execute(self, api: &Api, caller: &Caller) -> Result<PutResponse, Error> {
+        propose!(api, caller, Put, put: self)
+    }
+}
+
+impl Execute for DeleteRangeRequest {
+    type Response = DeleteRangeResponse;
+
+    async fn execute(self, api: &Api, caller: &Caller) -> Result<DeleteRangeResponse, Error> {
+        propose!(api, caller, DeleteRange, delete_range: self)
+    }
+}
+
+impl Execute for TxnRequest {
+    type Response = TxnResponse;
+
+    async fn execute(self, api: &Api, caller: &Caller) -> Result<TxnResponse, Error> {
+        if !txn::is_read_only(&self) {
+            return propose!(api, caller, Txn, txn: self);
         }
-        let mut response = self.member.txn_read_only(caller, request).await?;
-        self.member.fill_header(&mut response.header);
+        let mut response = api.member.txn_read_only(caller, self).await?;
+        api.member.fill_header(&mut response.header);
         Ok(response)
     }
 }

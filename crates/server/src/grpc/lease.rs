@@ -8,7 +8,6 @@ use proto::etcdserverpb::{
 };
 use replica::state_machine::Error as Refusal;
 use replica::state_machine::quota::LEASE_COST;
-use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::Api;
@@ -18,6 +17,7 @@ use super::method::Method;
 use super::propose::propose;
 use crate::auth::Caller;
 use crate::handle::Error;
+use crate::metadata::Metadata;
 
 #[tonic::async_trait]
 impl Lease for Api {
@@ -47,7 +47,8 @@ impl Lease for Api {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (call, _) = self.stream(Method::LeaseKeepAlive, request.metadata()).await?;
-        let (metadata, _, mut requests) = request.into_parts();
+        let metadata = Metadata::from(request.metadata());
+        let mut requests = request.into_inner();
         let api = self.clone();
         let stream = Generator::new(|responses| async move {
             let closed = close_reason(api.member.clone(), call.requires_leader);
@@ -116,7 +117,9 @@ impl Api {
         caller: &Caller,
         mut request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, Error> {
-        self.member.check_quota(LEASE_COST).await?;
+        self.member
+            .raise_if_no_space(self.member.check_quota(LEASE_COST))
+            .await?;
         while request.id == 0 {
             request.id = (self.member.handle.next_id() & (i64::MAX as u64)) as i64;
         }
@@ -131,7 +134,7 @@ impl Api {
 /// Serves keep-alives until the client closes the stream. Returns the final status code.
 async fn keep_alive(
     api: &Api,
-    metadata: &MetadataMap,
+    metadata: &Metadata,
     requests: &mut Streaming<LeaseKeepAliveRequest>,
     responses: &Items<Result<LeaseKeepAliveResponse, Status>>,
     call: &Call,

@@ -21,7 +21,6 @@ use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use replica::state_machine::Error as Refusal;
 use replica::state_machine::mvcc::{Delivery, Notify, StreamOptions, WatchStream};
 use tokio_stream::Stream;
-use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::call::{Call, close_reason, count_stream_failure, status};
@@ -31,6 +30,7 @@ use crate::auth::Credentials;
 use crate::handle::Error;
 use crate::listener::Connection;
 use crate::member::Member;
+use crate::metadata::Metadata;
 
 /// Queued deliveries above which no more requests are read from the client.
 const QUEUED_MAX: usize = 1024;
@@ -63,7 +63,7 @@ type CloseReason = Pin<Box<dyn Future<Output = Error> + Send>>;
 /// The response stream of one client.
 pub(super) struct WatchResponses {
     member: Arc<Member>,
-    metadata: MetadataMap,
+    metadata: Metadata,
     connection: Arc<Connection>,
     /// `None` after the client has closed its half.
     requests: Option<Streaming<WatchRequest>>,
@@ -93,7 +93,7 @@ impl Watch for Api {
         let fragment_bytes = usize::try_from(member.config.max_request_bytes).unwrap_or(usize::MAX);
         Ok(Response::new(WatchResponses {
             closed: Box::pin(close_reason(member.clone(), call.requires_leader)),
-            metadata: request.metadata().clone(),
+            metadata: request.metadata().into(),
             connection: self.connection.clone(),
             requests: Some(request.into_inner()),
             watchers,

@@ -8,10 +8,10 @@ use proto::etcdserverpb::RequestHeader;
 
 /// The field of `InternalRaftRequest` for the header.
 const HEADER_FIELD: u32 = 100;
-/// What `InternalRaftRequest` adds to a request without a user.
-const ENVELOPE_BYTES: usize = 32;
+/// What `InternalRaftRequest` adds to a request, besides the name of its user.
+const ENVELOPE_BYTES: usize = 48;
 
-/// An encoded `InternalRaftRequest` without a user.
+/// An encoded `InternalRaftRequest`.
 #[derive(Debug)]
 pub struct EncodedRequest {
     pub(super) id: u64,
@@ -21,19 +21,15 @@ pub struct EncodedRequest {
 
 impl EncodedRequest {
     /// `message` is the value of this field of `InternalRaftRequest`.
-    pub(super) fn new(id: u64, field: u32, message: &[u8]) -> EncodedRequest {
-        let mut data = BytesMut::with_capacity(message.len() + ENVELOPE_BYTES);
+    pub(super) fn new(header: &RequestHeader, field: u32, message: &[u8]) -> EncodedRequest {
+        let mut data = BytesMut::with_capacity(message.len() + header.username.len() + ENVELOPE_BYTES);
         encode_key(field, WireType::LengthDelimited, &mut data);
         encode_varint(message.len() as u64, &mut data);
         let start = data.len();
         data.put_slice(message);
-        let header = RequestHeader {
-            id,
-            ..RequestHeader::default()
-        };
-        prost::encoding::message::encode(HEADER_FIELD, &header, &mut data);
+        prost::encoding::message::encode(HEADER_FIELD, header, &mut data);
         EncodedRequest {
-            id,
+            id: header.id,
             data: data.freeze(),
             message: start..start + message.len(),
         }

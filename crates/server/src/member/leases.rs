@@ -40,11 +40,9 @@ impl Member {
         }
     }
 
-    /// Renews a lease if that takes a single lookup and no permission. `None` does not mean that the lease is unknown.
-    pub fn renew_lease_now(&self, id: i64) -> Option<i64> {
-        if self.auth.table.is_enabled() {
-            return None;
-        }
+    /// Renews a lease if the caller may, and that takes a single lookup. `None` does not mean that the lease is unknown.
+    pub fn renew_lease_now(&self, caller: &Caller, id: i64) -> Option<i64> {
+        self.check_lease_renewal(caller, id).ok()?;
         self.renew_known_lease(id)
     }
 

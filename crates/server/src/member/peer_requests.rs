@@ -6,12 +6,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use proto::etcdserverpb::{HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, Member as PbMember};
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
-use tonic::metadata::MetadataMap;
 
 use super::Member;
 use crate::auth::Credentials;
 use crate::handle::Error;
 use crate::listener::Connection;
+use crate::metadata::Metadata;
 use crate::peer::RequestHandler;
 
 /// The reference is weak because the member owns the transport that holds it.
@@ -19,10 +19,10 @@ use crate::peer::RequestHandler;
 impl RequestHandler for Weak<Member> {
     async fn promote(&self, id: u64, token: Option<&str>) -> Result<Vec<PbMember>, Error> {
         let member = upgrade(self)?;
-        let mut metadata = MetadataMap::new();
-        if let Some(token) = token.and_then(|token| token.parse().ok()) {
-            metadata.insert("authorization", token);
-        }
+        let metadata = Metadata {
+            token: token.map(|token| token.to_owned().into()),
+            ..Metadata::default()
+        };
         let credentials = Credentials {
             metadata: &metadata,
             connection: &Connection::default(),

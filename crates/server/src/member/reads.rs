@@ -2,16 +2,16 @@
 //!
 //! Invariant: reads that may take long run on threads of their own, never on the async threads.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use proto::etcdserverpb::{HashKvResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse};
 use replica::state_machine::Error as Refusal;
 use replica::state_machine::txn;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Member;
-use crate::admission::WAIT_MAX;
+use crate::admission::wait_limit;
 use crate::auth::Caller;
 use crate::handle::Error;
 
@@ -21,33 +21,38 @@ const SHORT_RANGE_KEYS_MAX: i64 = 64;
 /// processor time for short requests.
 const LONG_READS_MAX: usize = 16;
 
+/// A read whose permissions were checked.
+struct AuthorizedRead {
+    auth_revision: u64,
+    started: Instant,
+}
+
 impl Member {
-    /// Serves a range on behalf of a caller; the header contains only the revision.
+    /// Serves a range on behalf of a caller.
     pub async fn range(&self, caller: &Caller, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let started = Instant::now();
-        let result = self.authorized_range(Some(caller), request).await;
+        let result = self.confirm_and_read(Some(caller), request).await;
+        self.finish_range(started, request, result)
+    }
+
+    /// As [`Member::range`], for a short range that is serializable or already confirmed.
+    pub fn range_now(&self, started: Instant, caller: &Caller, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        self.finish_range(started, request, self.read_short(Some(caller), request))
+    }
+
+    /// Records a range in the log and the metrics, and completes the header of its response.
+    fn finish_range(
+        &self,
+        started: Instant,
+        request: &RangeRequest,
+        result: Result<RangeResponse, Error>,
+    ) -> Result<RangeResponse, Error> {
         let took = started.elapsed();
         self.warn_if_range_slow(took, request, &result);
         self.observe_request("Range", took, result.is_ok());
-        result
-    }
-
-    /// Serves a short range at once, for a caller who needs no permission and after a confirmation if it needs one.
-    pub fn range_now(&self, started: Instant, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        let read = Instant::now();
-        let result = self.kv.range(request);
-        let end = Instant::now();
-        self.observe_range(end - read, result.is_ok());
-        self.warn_if_range_slow(end - started, request, &result);
-        self.observe_request("Range", end - started, result.is_ok());
         let mut response = result?;
         self.fill_header(&mut response.header);
         Ok(response)
-    }
-
-    fn observe_range(&self, took: Duration, success: bool) {
-        let success = if success { "true" } else { "false" };
-        self.metrics.range_duration.with(&[success]).observe_duration(took);
     }
 
     /// For health checks: reads one key without a permission check and discards it.
@@ -59,27 +64,44 @@ impl Member {
             serializable,
             ..RangeRequest::default()
         };
-        self.authorized_range(None, &request).await.map(drop)
+        self.confirm_and_read(None, &request).await.map(drop)
     }
 
-    /// Without a caller, permissions are not checked.
-    async fn authorized_range(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<RangeResponse, Error> {
+    async fn confirm_and_read(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<RangeResponse, Error> {
         if !request.serializable {
             self.handle.read_barrier().await?;
         }
+        if is_short(request) {
+            return self.read_short(caller, request);
+        }
+        let read = self.authorize_range(caller, request)?;
+        let (kv, request) = (self.kv.clone(), request.clone());
+        self.check_read(read, self.long_reads.run(move || kv.range(&request)).await?)
+    }
+
+    fn read_short(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        let read = self.authorize_range(caller, request)?;
+        self.check_read(read, self.kv.range(request))
+    }
+
+    /// Without a caller, permissions are not checked.
+    fn authorize_range(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<AuthorizedRead, Error> {
         let auth_info = caller.map(Caller::info).transpose()?;
         if let Some(info) = &auth_info {
             self.auth.table.check_range(info, request)?;
         }
-        let started = Instant::now();
-        let result = if is_short(request) {
-            self.kv.range(request)
-        } else {
-            let (kv, request) = (self.kv.clone(), request.clone());
-            self.long_reads.run(move || kv.range(&request)).await?
-        };
-        self.observe_range(started.elapsed(), result.is_ok());
-        self.check_auth_revision(auth_info.map_or(0, |info| info.revision))?;
+        Ok(AuthorizedRead {
+            auth_revision: auth_info.map_or(0, |info| info.revision),
+            started: Instant::now(),
+        })
+    }
+
+    /// Returns the result of a read unless permissions have changed during it.
+    fn check_read(&self, read: AuthorizedRead, result: Result<RangeResponse, Refusal>) -> Result<RangeResponse, Error> {
+        let success = if result.is_ok() { "true" } else { "false" };
+        let took = read.started.elapsed();
+        self.metrics.range_duration.with(&[success]).observe_duration(took);
+        self.check_auth_revision(read.auth_revision)?;
         Ok(result?)
     }
 
@@ -143,20 +165,40 @@ pub(crate) fn is_short(request: &RangeRequest) -> bool {
 
 /// Runs long reads on blocking threads, up to [`LONG_READS_MAX`] at a time.
 #[derive(Debug)]
-pub(crate) struct LongReads(Arc<Semaphore>);
+pub(crate) struct LongReads {
+    threads: Arc<Semaphore>,
+    /// When a read last found a free thread.
+    busy_since: Mutex<Instant>,
+}
 
 impl Default for LongReads {
     fn default() -> LongReads {
-        LongReads(Arc::new(Semaphore::new(LONG_READS_MAX)))
+        LongReads {
+            threads: Arc::new(Semaphore::new(LONG_READS_MAX)),
+            busy_since: Mutex::new(Instant::now()),
+        }
     }
 }
 
 impl LongReads {
-    async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let permit = tokio::time::timeout(WAIT_MAX, self.0.clone().acquire_owned())
+    /// Waits for a thread, by the rules of admission control for bursts and sustained overload.
+    async fn acquire(&self, now: Instant) -> Result<OwnedSemaphorePermit, Error> {
+        let limit = {
+            let mut busy_since = self.busy_since.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Ok(permit) = self.threads.clone().try_acquire_owned() {
+                *busy_since = now;
+                return Ok(permit);
+            }
+            wait_limit(*busy_since, now)
+        };
+        tokio::time::timeout(limit.unwrap_or(Duration::MAX), self.threads.clone().acquire_owned())
             .await
             .map_err(|_| Error::TooManyRequests)?
-            .map_err(|_| Error::Stopped)?;
+            .map_err(|_| Error::Stopped)
+    }
+
+    async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+        let permit = self.acquire(Instant::now()).await?;
         // The thread holds the permit, because the read continues if the client disconnects.
         let read = move || {
             let _permit = permit;
@@ -173,6 +215,22 @@ mod tests {
     use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_burst_of_long_reads_outwaits_sustained_overload() {
+        let (reads, start) = (LongReads::default(), Instant::now());
+        let mut running = Vec::new();
+        for _ in 0..LONG_READS_MAX {
+            running.push(reads.acquire(start).await.expect("a thread is free"));
+        }
+        let (burst, sustained) = tokio::join!(reads.acquire(start), async {
+            let result = reads.acquire(start + Duration::from_secs(60)).await;
+            tokio::task::yield_now().await;
+            drop(running);
+            result
+        });
+        assert_eq!((burst.err(), sustained.err()), (None, Some(Error::TooManyRequests)));
+    }
 
     #[test]
     fn sorted_and_filtered_ranges_are_not_short() {

@@ -17,21 +17,22 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};
 
 use super::{HEAD, PREFIX_BYTES, TRAILERS, fail, split_prefix, write_prefix};
-use crate::auth::Caller;
+use crate::grpc::Api;
 use crate::grpc::call::{Call, status};
 use crate::handle::Error;
 use crate::inbox::Inbox;
 use crate::listener::owned_fields;
-use crate::member::Member;
+use crate::metadata::Metadata;
 
 pub(super) struct KeepAlives {
-    member: Arc<Member>,
+    api: Arc<Api>,
     streams: HashMap<u32, KeepAliveStream>,
     renewed: Arc<Inbox<Renewed>>,
 }
 
 struct KeepAliveStream {
     call: Call,
+    metadata: Metadata,
     unread: BytesMut,
     /// The size of the request that is being served.
     request_bytes: usize,
@@ -50,17 +51,18 @@ struct Renewed {
 }
 
 impl KeepAlives {
-    pub fn new(member: Arc<Member>) -> KeepAlives {
+    pub fn new(api: Arc<Api>) -> KeepAlives {
         KeepAlives {
-            member,
+            api,
             streams: HashMap::new(),
             renewed: Arc::default(),
         }
     }
 
-    pub fn start(&mut self, stream: u32, call: Call) {
+    pub fn start(&mut self, stream: u32, call: Call, metadata: Metadata) {
         let state = KeepAliveStream {
             call,
+            metadata,
             unread: BytesMut::new(),
             request_bytes: 0,
             is_last: false,
@@ -138,13 +140,15 @@ impl KeepAlives {
             };
             state.call.received();
             // Taken before the renewal: the client must not see a revision at which the lease may already be revoked.
-            let header = self.member.header();
-            match self.member.renew_lease_now(id) {
+            let header = self.api.member.header();
+            // The token may expire and permissions may change during the stream, so authenticate each renewal.
+            let caller = self.api.caller_now(&state.metadata);
+            match caller.and_then(|caller| self.api.member.renew_lease_now(&caller, id)) {
                 Some(ttl) => state.respond(stream, id, header, ttl, http),
                 None => {
-                    let (member, renewed) = (self.member.clone(), self.renewed.clone());
+                    let (api, metadata, renewed) = (self.api.clone(), state.metadata.clone(), self.renewed.clone());
                     state.waiting = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-                        let result = member.renew_lease(&Caller::Anonymous, id).await;
+                        let result = api.member.renew_lease(&api.caller(&metadata).await, id).await;
                         renewed.send(Renewed {
                             stream,
                             id,

@@ -8,6 +8,7 @@ use std::time::Instant;
 use proto::etcdserverpb::RangeRequest;
 
 use crate::admission::Permit;
+use crate::auth::Caller;
 use crate::grpc::call::Call;
 use crate::handle::{Answer, EncodedRequest, Error, Handle};
 use crate::inbox::Inbox;
@@ -20,6 +21,7 @@ pub(super) struct PendingCall {
 
 pub(super) struct PendingRead {
     pub call: PendingCall,
+    pub caller: Caller,
     pub request: RangeRequest,
 }
 

@@ -1,87 +1,48 @@
 //! The messages of the calls that are served directly.
 
-use std::future::Future;
-use std::sync::Arc;
-
 use bytes::Bytes;
 use http2::Connection;
 use prost::Message;
-use proto::etcdserverpb::kv_server::Kv;
-use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use replica::state_machine::quota::{put_cost, txn_cost};
-use replica::state_machine::txn;
-use tonic::{Request, Status};
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest};
 
-use super::{Api, DirectCalls, encode};
+use super::{DirectCalls, encode};
 use crate::grpc::call::Call;
-use crate::grpc::method::Method;
+use crate::grpc::kv::Execute;
 use crate::grpc::propose::unexpected;
 use crate::handle::Response;
-use crate::member::Member;
 
-pub(super) trait Unary: Message + Default + Send + 'static {
-    const METHOD: Method;
-    /// The field of `InternalRaftRequest` for this request.
-    const FIELD: u32;
-
-    /// Whether it is a valid write that fits the quota.
-    fn is_plain_write(&self, member: &Member) -> bool;
-
-    /// Calls the service, and encodes the response.
-    fn call(api: &Arc<Api>, request: Request<Self>) -> impl Future<Output = Result<Vec<Bytes>, Status>> + Send;
-}
-
-impl Unary for PutRequest {
-    const METHOD: Method = Method::Put;
-    const FIELD: u32 = 4;
-
-    fn is_plain_write(&self, member: &Member) -> bool {
-        member.fits_quota(put_cost(self)) && txn::check_put(self).is_ok()
-    }
-
-    async fn call(api: &Arc<Api>, request: Request<PutRequest>) -> Result<Vec<Bytes>, Status> {
-        Ok(encode::whole(api.put(request).await?.get_ref()))
+pub(super) trait Unary: Execute<Response: Message> + Default + 'static {
+    /// Encodes a response of the service.
+    fn encode_response(response: Self::Response) -> impl Future<Output = Vec<Bytes>> + Send {
+        std::future::ready(encode::whole(&response))
     }
 }
 
-impl Unary for DeleteRangeRequest {
-    const METHOD: Method = Method::DeleteRange;
-    const FIELD: u32 = 5;
-
-    fn is_plain_write(&self, _: &Member) -> bool {
-        txn::check_delete_range(self).is_ok()
-    }
-
-    async fn call(api: &Arc<Api>, request: Request<DeleteRangeRequest>) -> Result<Vec<Bytes>, Status> {
-        Ok(encode::whole(api.delete_range(request).await?.get_ref()))
-    }
-}
-
-impl Unary for TxnRequest {
-    const METHOD: Method = Method::Txn;
-    const FIELD: u32 = 6;
-
-    fn is_plain_write(&self, member: &Member) -> bool {
-        let ops_max = usize::try_from(member.config.max_txn_ops).unwrap_or(usize::MAX);
-        !txn::is_read_only(self) && member.fits_quota(txn_cost(self)) && txn::check_txn(self, ops_max).is_ok()
-    }
-
-    async fn call(api: &Arc<Api>, request: Request<TxnRequest>) -> Result<Vec<Bytes>, Status> {
-        Ok(encode::whole(api.txn(request).await?.get_ref()))
-    }
-}
+impl Unary for PutRequest {}
+impl Unary for DeleteRangeRequest {}
+impl Unary for TxnRequest {}
 
 impl Unary for RangeRequest {
-    const METHOD: Method = Method::Range;
-    const FIELD: u32 = 3;
-
-    fn is_plain_write(&self, _: &Member) -> bool {
-        false
+    async fn encode_response(response: RangeResponse) -> Vec<Bytes> {
+        encode::range(response).await
     }
+}
 
-    async fn call(api: &Arc<Api>, request: Request<RangeRequest>) -> Result<Vec<Bytes>, Status> {
-        Ok(encode::range(api.range(request).await?.into_inner()).await)
-    }
+pub(super) trait Write: Unary {
+    /// The field of `InternalRaftRequest` for this request.
+    const FIELD: u32;
+}
+
+impl Write for PutRequest {
+    const FIELD: u32 = 4;
+}
+
+impl Write for DeleteRangeRequest {
+    const FIELD: u32 = 5;
+}
+
+impl Write for TxnRequest {
+    const FIELD: u32 = 6;
 }
 
 /// Answers a write with the state machine's response.

@@ -1,0 +1,77 @@
+//! The checks of KV requests, for the service and the direct path alike.
+//!
+//! Invariant: a check has no side effects, so the service can repeat it for a call that the direct path passes on.
+
+use prost::Message;
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use replica::state_machine::Error as Refusal;
+use replica::state_machine::quota::{put_cost, txn_cost};
+use replica::state_machine::txn;
+
+use crate::grpc::method::Method;
+use crate::handle::Error;
+use crate::member::{Member, is_short};
+
+pub(in crate::grpc) trait KvRequest: Message {
+    const METHOD: Method;
+
+    /// Checks what does not depend on the caller or on the keys in the store, in etcd's order.
+    fn check(&self, member: &Member) -> Result<(), Error>;
+
+    /// Whether admission control applies. Serializable reads depend on no other member, and long reads have a limit of their own.
+    fn needs_permit(&self) -> bool;
+}
+
+impl KvRequest for RangeRequest {
+    const METHOD: Method = Method::Range;
+
+    fn check(&self, member: &Member) -> Result<(), Error> {
+        if member.is_learner() && !self.serializable {
+            return Err(Error::Refused(Refusal::NotSupportedForLearner));
+        }
+        Ok(txn::check_range(self)?)
+    }
+
+    fn needs_permit(&self) -> bool {
+        !self.serializable && is_short(self)
+    }
+}
+
+impl KvRequest for PutRequest {
+    const METHOD: Method = Method::Put;
+
+    fn check(&self, member: &Member) -> Result<(), Error> {
+        member.check_quota(put_cost(self))?;
+        Ok(txn::check_put(self)?)
+    }
+
+    fn needs_permit(&self) -> bool {
+        true
+    }
+}
+
+impl KvRequest for DeleteRangeRequest {
+    const METHOD: Method = Method::DeleteRange;
+
+    fn check(&self, _: &Member) -> Result<(), Error> {
+        Ok(txn::check_delete_range(self)?)
+    }
+
+    fn needs_permit(&self) -> bool {
+        true
+    }
+}
+
+impl KvRequest for TxnRequest {
+    const METHOD: Method = Method::Txn;
+
+    fn check(&self, member: &Member) -> Result<(), Error> {
+        member.check_quota(txn_cost(self))?;
+        let ops_max = usize::try_from(member.config.max_txn_ops).unwrap_or(usize::MAX);
+        Ok(txn::check_txn(self, ops_max)?)
+    }
+
+    fn needs_permit(&self) -> bool {
+        !txn::is_read_only(self)
+    }
+}

@@ -1,0 +1,49 @@
+//! The metadata of a gRPC call that the server interprets.
+//!
+//! Invariant: all paths of a call read its metadata here, so they agree on it. Of several values, the first one counts.
+
+use bytes::Bytes;
+use http2::RequestHead;
+use tonic::metadata::MetadataMap;
+
+#[derive(Debug, Clone, Default)]
+pub struct Metadata {
+    /// May be invalid UTF-8.
+    pub client_version: Option<Bytes>,
+    /// The client wants an error instead of waiting while the cluster has no leader.
+    pub requires_leader: bool,
+    pub token: Option<Bytes>,
+    /// The call was translated from JSON by a gateway.
+    pub is_from_gateway: bool,
+}
+
+impl Metadata {
+    fn read(get: impl Fn(&str) -> Option<Bytes>) -> Metadata {
+        Metadata {
+            client_version: get("client-api-version"),
+            requires_leader: get("hasleader").is_some_and(|value| value == "true"),
+            // gRPC clients send `token`, the JSON gateway passes on `authorization`.
+            token: get("token").or_else(|| get("authorization")),
+            is_from_gateway: get("grpcgateway-accept").is_some(),
+        }
+    }
+
+    /// The token without its scheme; `None` also if it is not ASCII.
+    pub fn token_text(&self) -> Option<&str> {
+        let token = self.token.as_ref().filter(|token| token.is_ascii())?;
+        let text = std::str::from_utf8(token).ok()?;
+        Some(text.strip_prefix("Bearer ").unwrap_or(text))
+    }
+}
+
+impl From<&MetadataMap> for Metadata {
+    fn from(map: &MetadataMap) -> Metadata {
+        Metadata::read(|name| Some(Bytes::copy_from_slice(map.get(name)?.as_encoded_bytes())))
+    }
+}
+
+impl From<&RequestHead> for Metadata {
+    fn from(head: &RequestHead) -> Metadata {
+        Metadata::read(|name| head.get(name).cloned())
+    }
+}
