@@ -34,7 +34,7 @@ pub struct Servers {
     tls: Option<Tls>,
     /// The processors that the members may use, as `taskset -c` takes them. `None` for all.
     pub cores: Option<String>,
-    /// Whether our members alternate between both thread layouts. Otherwise they follow the environment, or their number of cores.
+    /// Whether our members alternate between both thread layouts. Otherwise the number of cores decides.
     pub mixes_thread_layouts: bool,
 }
 
