@@ -57,6 +57,7 @@ struct State {
     ignore_syncs: bool,
     ignored_syncs: u64,
     failed_syncs: u64,
+    bytes_read: u64,
     /// Whether a crash may leave a sector half old and half new.
     tear_sectors: bool,
     torn_sectors: u64,
@@ -110,6 +111,7 @@ impl MemoryDisk {
             ignore_syncs: false,
             ignored_syncs: 0,
             failed_syncs: 0,
+            bytes_read: 0,
             tear_sectors: true,
             torn_sectors: 0,
             last_fault: None,
@@ -197,6 +199,11 @@ impl MemoryDisk {
     /// may serve data that is lost.
     pub fn failed_syncs(&self) -> u64 {
         self.state().failed_syncs
+    }
+
+    /// Number of bytes requested by all reads so far.
+    pub fn bytes_read(&self) -> u64 {
+        self.state().bytes_read
     }
 
     /// The operation and file hit by the last planned fault.
@@ -567,7 +574,8 @@ impl MemoryFile {
 
 impl File for MemoryFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        let state = self.state()?;
+        let mut state = self.state()?;
+        state.bytes_read += buf.len() as u64;
         let inode = state.inodes.get(&self.inode).ok_or(io::ErrorKind::NotFound)?;
         Ok(inode.live.read(buf, offset))
     }

@@ -23,6 +23,8 @@ pub struct Snapshot<D: Disk> {
 
 /// Number of pairs that a cursor steps over before it seeks from the root instead.
 const STEPS_MAX: usize = 8;
+/// The same for the size of their values. Stepping reads every leaf on the way, and a leaf holds only a few large values.
+const SKIPPED_BYTES_MAX: usize = 4096;
 
 impl<D: Disk> Snapshot<D> {
     pub(super) fn new(bucket: Bucket, active: Table, frozen: Option<Table>, file: bolt::ReadTx<D>) -> Self {
@@ -74,10 +76,14 @@ impl<D: Disk> Snapshot<D> {
                 continue;
             };
             // The next key is usually close, so step forward before seeking from the root.
-            let mut steps = 0;
-            while head.as_ref().is_some_and(|(at, _)| at.as_ref() < key) && steps < STEPS_MAX {
+            let (mut steps, mut skipped_bytes) = (0, 0);
+            while head.as_ref().is_some_and(|(at, _)| at.as_ref() < key)
+                && steps < STEPS_MAX
+                && skipped_bytes < SKIPPED_BYTES_MAX
+            {
                 head = cursor.next().map_err(storage_error)?;
                 steps += 1;
+                skipped_bytes += head.as_ref().map_or(0, |(_, value)| value.len());
             }
             if head.as_ref().is_none_or(|(at, _)| at.as_ref() < key) {
                 head = cursor.seek(key).map_err(storage_error)?;

@@ -142,6 +142,28 @@ fn crash_loses_only_writes_after_the_last_commit() {
 }
 
 #[test]
+fn sparse_lookups_skip_leaves_with_large_values() {
+    let (disk, path) = (disk::MemoryDisk::new(1), std::path::Path::new("/db"));
+    let mut backend = Backend::open(disk.clone(), path, Options::default()).unwrap();
+    let keys: Vec<Bytes> = (0..400).map(|n| format!("{n:03}").into()).collect();
+    let value = Bytes::from(vec![7; 10_000]);
+    for key in &keys {
+        backend.put(Bucket::Key, key.clone(), value.clone());
+    }
+    let committed = backend.freeze().unwrap().run().unwrap();
+    backend.finish(committed);
+    drop(backend);
+    // Its cache is empty.
+    let backend = Backend::open(disk.clone(), path, Options::default()).unwrap();
+    let sparse: Vec<&Bytes> = keys.iter().step_by(10).collect();
+    let before = disk.bytes_read();
+    let values = backend.reader().snapshot(Bucket::Key).get_sorted(&sparse).unwrap();
+    assert!(values == vec![Some(value.clone()); sparse.len()]);
+    let read = (disk.bytes_read() - before) as usize;
+    assert!(read < keys.len() * value.len() / 2, "{read} bytes were read");
+}
+
+#[test]
 fn new_file_has_etcds_buckets() {
     let dir = tempfile::tempdir().unwrap();
     let backend = Backend::open(RealDisk, &dir.path().join("db"), Options::default()).unwrap();
