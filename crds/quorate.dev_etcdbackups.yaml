@@ -181,7 +181,7 @@ spec:
                     - path
                     type: object
                   encryptionSecretRef:
-                    description: 'Secret with the encryption key for backups: 32 bytes in `key`, plain or in base64. Keep a copy elsewhere: backups cannot be restored without it.'
+                    description: 'Secret with the encryption key for backups: 32 bytes in `key`, plain or in base64. Keep a copy elsewhere: backups cannot be restored without it. After a rotation, keep earlier keys in entries such as `key.old`.'
                     properties:
                       name:
                         description: Name of the object.
@@ -1372,7 +1372,7 @@ spec:
                 description: Completion time of the backup.
                 type: string
               conditions:
-                description: Conditions `Ready` and `Verified`.
+                description: Conditions `Ready`, `Verified`, `Restorable` and `Stalled`.
                 items:
                   description: A condition of the object.
                   properties:
@@ -1428,7 +1428,7 @@ spec:
                 format: int64
                 type: integer
               phase:
-                description: '`Pending`, `Running`, `Verifying`, `Completed` or `Failed`; for a policy `Scheduled` or `Suspended`.'
+                description: '`Pending`, `Running`, `Verifying`, `Completed`, `Unusable` (it cannot be restored any more) or `Failed`; for a policy `Scheduled` or `Suspended`.'
                 type: string
               startedAt:
                 description: Start time of the backup (RFC 3339).

@@ -6,7 +6,8 @@
 //! - A backup exists once its manifest is written, which happens last and only after the content was checked.
 //! - Verification reads the artifact back from the store and opens it.
 //! - Memory usage does not depend on the size of the database. Spool files need as much disk space as the database.
-//! - A restore never uses an artifact that differs from its manifest.
+//! - A backup is never overwritten, and is deleted only by the object that describes it.
+//! - A restore never uses an artifact that differs from its manifest, or from what was planned.
 
 pub mod address;
 pub mod cloud;
@@ -25,6 +26,7 @@ pub mod store;
 pub mod take;
 pub mod tool;
 pub mod trial;
+mod unpack;
 
 use jiff::Timestamp;
 use std::path::PathBuf;
@@ -40,11 +42,11 @@ pub enum Error {
     #[error("taking the snapshot: {0}")]
     Member(#[from] crate::etcd_client::Error),
     /// The stream was interrupted or its checksum differs.
-    #[error("the snapshot of {endpoint} is {what}; it was not stored, the next attempt takes a new one")]
+    #[error("the snapshot of {endpoint} was not stored, because it is {what}")]
     Stream { endpoint: String, what: String },
     #[error(transparent)]
     Store(#[from] store::Error),
-    #[error("{what} {path}: {source}; the spool directory needs as much free space as the database")]
+    #[error("{what} {path}, which needs as much free space as the database: {source}")]
     Spool {
         what: &'static str,
         path: PathBuf,
@@ -53,24 +55,25 @@ pub enum Error {
     /// `etcdutl` or the temporary member rejected a snapshot or could not be run.
     #[error("{0}")]
     Tool(String),
-    #[error("{uri} is damaged: {what}; choose another backup")]
+    #[error("{uri} is damaged: {what}")]
     Damaged { uri: String, what: String },
-    #[error("{uri} does not exist: there is no such backup; check destination and key")]
+    #[error("{uri} does not exist")]
     Missing { uri: String },
     #[error("{uri} is not a usable manifest: {reason}")]
     Manifest { uri: String, reason: String },
-    #[error("{uri} is encrypted with key {wanted}, {found}: name the Secret with that key in encryptionSecretRef")]
-    Sealed { uri: String, wanted: String, found: String },
-    /// The key is in use by another cluster.
     #[error(
-        "{uri} holds a backup of cluster {found} (id {found_id}), not of {wanted}: use a separate prefix for this cluster in destination"
+        "add key {wanted} to the Secret in encryptionSecretRef, as an entry such as key.old: {uri} is encrypted with it, {found}"
     )]
-    Foreign {
+    Sealed { uri: String, wanted: String, found: String },
+    #[error("{uri} is not the expected backup: it holds {found} instead of {expected}")]
+    Replaced {
         uri: String,
         found: String,
-        found_id: String,
-        wanted: String,
+        expected: String,
     },
+    /// A search by manifests found none, or those of several clusters.
+    #[error("{0}")]
+    Search(String),
     /// It took longer than `spec.timeout`.
     #[error("timeout: the backup did not complete within {0:?}; raise spec.timeout or check the speed of the store")]
     Timeout(std::time::Duration),
@@ -90,6 +93,26 @@ impl Error {
         }
     }
 
+    /// Why a stored backup cannot be restored, as a condition reason. `None` if the error proves nothing about the backup.
+    pub fn defect(&self) -> Option<&'static str> {
+        match self {
+            Error::Damaged { .. } | Error::Manifest { .. } => Some("Damaged"),
+            Error::Missing { .. } | Error::Search(_) => Some("Missing"),
+            Error::Replaced { .. } => Some("Replaced"),
+            Error::Sealed { .. }
+            | Error::Store(store::Error::Secret {
+                field: location::KEY_FIELD,
+                ..
+            }) => Some("KeyMissing"),
+            Error::Member(_)
+            | Error::Stream { .. }
+            | Error::Store(_)
+            | Error::Spool { .. }
+            | Error::Tool(_)
+            | Error::Timeout(_) => None,
+        }
+    }
+
     /// Whether a retry may succeed without manual action.
     pub fn retryable(&self) -> bool {
         match self {
@@ -97,7 +120,7 @@ impl Error {
             // The next attempt stores the artifact again.
             Error::Damaged { .. } | Error::Missing { .. } => true,
             Error::Store(error) => error.retryable(),
-            Error::Manifest { .. } | Error::Foreign { .. } | Error::Sealed { .. } => false,
+            Error::Manifest { .. } | Error::Replaced { .. } | Error::Sealed { .. } | Error::Search(_) => false,
         }
     }
 }

@@ -108,6 +108,7 @@ pub struct Context {
     pub runtime: kubernetes::Shared,
     pub clusters: Cache<EtcdCluster>,
     pub backups: Cache<EtcdBackup>,
+    pub backup_workers: backups::Shared,
     pub metrics: Arc<Metrics>,
     pub intervals: RequeueIntervals,
     pub watchdog: Watchdog,
@@ -198,6 +199,7 @@ pub async fn run_in(
         },
         clusters: Cache::default(),
         backups: Cache::default(),
+        backup_workers: backups::Shared::default(),
         metrics: Arc::clone(&metrics),
         intervals: RequeueIntervals {
             settled: Duration::from_secs(options.resync_seconds),

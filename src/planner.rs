@@ -47,7 +47,7 @@ mod model;
 use journal::Failure;
 pub use journal::Journal;
 pub use reason::Reason;
-pub use recovery::needs_unknown_backup;
+pub use recovery::backup_search;
 pub use resources::Ensure;
 pub use spec::{ClusterSpec, Program};
 pub use state::ClusterState;
@@ -79,6 +79,20 @@ impl Timestamp {
     }
 }
 
+/// In UTC, to the minute. Unlike an age, it stays true in a status that is not updated.
+impl fmt::Display for Timestamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let minutes = self.0 / 60_000;
+        let (year, month, day) = backup::civil_date(minutes / 1440);
+        write!(
+            f,
+            "{year:04}-{month:02}-{day:02} {:02}:{:02} UTC",
+            minutes / 60 % 24,
+            minutes % 60
+        )
+    }
+}
+
 impl From<SystemTime> for Timestamp {
     fn from(time: SystemTime) -> Timestamp {
         let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -99,6 +113,12 @@ impl fmt::Display for MemberId {
 /// etcd's cluster id, in hexadecimal as in etcdctl.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
+
+impl ClusterId {
+    pub fn parse(text: &str) -> Option<ClusterId> {
+        u64::from_str_radix(text, 16).ok().map(ClusterId)
+    }
+}
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -168,7 +188,15 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     let next = decide(&view, &selection, &mut journal);
     // Before the back-off, so that a failing step counts as the same step throughout.
     journal.note_next(&next, now);
-    let next = back_off(next, &journal, now);
+    let next = match (
+        recovery::in_place::offer(&view, &journal, back_off(next, &journal, now)),
+        &spec.rejected,
+    ) {
+        (Next::Settled, Some(why)) => Next::Blocked {
+            reason: Reason::SpecRefused { why: why.clone() },
+        },
+        (next, _) => next,
+    };
     Plan {
         ensure: resources::ensure(spec, state, &journal),
         background: background(&view, &selection, &journal),
@@ -198,6 +226,7 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal:
         .or_else(|| rollout::expand_volumes(view, journal))
         .or_else(|| migration::wait_for_quorum(view))
         .or_else(|| recovery::decide(view, journal))
+        .or_else(|| recovery::in_place::decide(view, journal))
         .or_else(|| selection.admit_new_member(view, journal))
         .or_else(|| membership::decide(view, journal))
         .or_else(|| selection.prepare(view, journal))
@@ -215,6 +244,7 @@ fn background(view: &view::ClusterView<'_>, selection: &program::Selection, jour
     let backups = backup::last_backup(view.spec, view.state, view.now)
         .into_iter()
         .chain(selection.backup(view, journal))
+        .chain(recovery::in_place::backup(view, journal))
         .map(BackgroundTask::Backup);
     backups.chain(membership::volumes_to_purge(view)).collect()
 }

@@ -30,11 +30,10 @@ pub mod steps;
 pub mod volume;
 
 use crate::etcd_client::usage::{self, Usage};
+use crate::planner::Timestamp;
 use crate::planner::state::AlarmKind;
 use crate::planner::status::VOLUMES_LEFT;
-use crate::planner::{
-    BackgroundTask, ClusterState, Ensure, Next, Reason, Step, backup, forecast, needs_unknown_backup, plan,
-};
+use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Reason, Step, backup, backup_search, forecast, plan};
 
 use runtime::{Error, Event, FoundBackup, MemberRuntime, Observer, Runtime};
 use std::collections::BTreeSet;
@@ -93,6 +92,8 @@ pub struct EventDeduplicator {
     failed: Option<String>,
     complaints: BTreeSet<String>,
     space: SpaceReport,
+    /// Crashes of members up to this time are reported.
+    crashed: Option<Timestamp>,
 }
 
 /// The report of what fills a database, emitted once each time it is full.
@@ -114,13 +115,11 @@ pub async fn observe(observer: &mut impl Observer) -> Result<ClusterState, Error
         (observed.retired, observed.fresh_names, observed.predecessor) = Default::default();
         return Ok(observed);
     }
-    if let Some(id) = observed.journal.cluster_id
-        && needs_unknown_backup(&observer.wanted(), &observed, observer.now())
-    {
+    if let Some(search) = backup_search(&observer.wanted(), &observed, observer.now()) {
         let mut runs: Vec<backup::Run> = Vec::new();
-        for FoundBackup { policy, found } in observer.search_backups(id).await? {
+        for FoundBackup { policy, found } in observer.search_backups(&search).await? {
             match found {
-                Ok(Some(run)) if runs.iter().all(|known| known.name != run.name) => runs.push(run),
+                Ok(Some(run)) if runs.iter().all(|known| known.stored != run.stored) => runs.push(run),
                 Ok(_) => {}
                 Err(why) => observed.problems.push(format!(
                     "the destination of EtcdBackup {policy} cannot be searched for a backup to restore: {why}"
@@ -171,6 +170,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
         }
     }
     events.complaints(runtime, complaints).await;
+    events.crashes(runtime, &observed).await;
     events.space(runtime, &plan.next).await;
 
     match &plan.next {
@@ -206,10 +206,14 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
                 runtime.emit(&Event::warning(VOLUMES_LEFT, left.message.clone())).await;
             }
             let result = steps::execute(runtime, step).await;
+            if let Err(Error::InProgress(_)) = &result {
+                return Ok(Outcome::idle(false, REQUEUE_IN_PROGRESS));
+            }
             let mut journal = plan.journal.clone();
             let now = runtime.observer().now();
             match &result {
                 Ok(()) => journal.note_done(step, now),
+                Err(Error::Unusable(why)) if journal.recovery.is_some() => journal.note_unusable(why, now),
                 Err(error) => journal.note_failed(step, &error.to_string(), now),
             }
             events.step(runtime, step, why, &result).await;
@@ -290,6 +294,21 @@ impl EventDeduplicator {
             self.space = SpaceReport::Emitted;
             if let Some(usage) = usage {
                 runtime.emit(&Event::warning("SpaceUsed", usage.summary())).await;
+            }
+        }
+    }
+
+    /// Reports crashes from which the runtime has recovered without the planner.
+    async fn crashes<R: Runtime>(&mut self, runtime: &mut R, observed: &ClusterState) {
+        let reported = *self.crashed.get_or_insert(runtime.observer().now());
+        for member in &observed.members {
+            if let Some(crash) = member.last_crash.as_ref().filter(|crash| crash.at > reported) {
+                self.crashed = self.crashed.max(Some(crash.at));
+                let message = format!(
+                    "{} was restarted after crash {}: {}",
+                    member.name, crash.count, crash.message
+                );
+                runtime.emit(&Event::warning("MemberCrashed", message)).await;
             }
         }
     }

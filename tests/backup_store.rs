@@ -44,6 +44,16 @@ async fn check_store(store: &Store, scratch: &Path) {
         store.list("main/").await.unwrap(),
         ["main/a.db", "main/a.db.manifest.json"]
     );
+    for (key, bytes) in [
+        ("main/a.db.manifest.json", b"other".as_slice()),
+        ("other/empty", &large),
+    ] {
+        let (file, before) = (scratch.join("file"), read(store, key).await);
+        std::fs::write(&file, bytes).unwrap();
+        let refused = store.put_file(key, &file, LIMIT).await.unwrap_err();
+        assert!(matches!(refused, Error::Exists { .. }), "{refused}");
+        assert!(read(store, key).await == before, "{key} was overwritten");
+    }
     assert_eq!(read(store, "main/missing").await, None);
     store.delete("main/a.db").await.unwrap();
     store.delete("main/a.db").await.unwrap();

@@ -119,6 +119,18 @@ async fn both_clouds_store_and_list_objects() {
     );
 }
 
+/// The metadata server of GKE is unavailable in the first seconds of a pod.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_request_for_a_token_is_retried() {
+    let server = CloudServer::start().await;
+    let host = server.url.trim_start_matches("http://").to_owned();
+    let variable = |name: &str| (name == "GCE_METADATA_HOST").then(|| host.clone());
+    let store = open(context(&Entries(&[]), &variable).google(&google(&server, "")).unwrap());
+    server.fail_once();
+    assert!(store.list("").await.unwrap().is_empty());
+    assert_eq!(server.requests().len(), 3);
+}
+
 /// The pod has no keys: its environment leads to a token.
 #[tokio::test(flavor = "multi_thread")]
 async fn identities_of_pods_open_both_clouds() {
@@ -201,14 +213,14 @@ async fn errors_name_the_field() {
             false,
         ),
         (404, "ContainerNotFound", "container", "create the container", false),
-        (409, "AccountBeingCreated", "azure:", "see its response", true),
+        (409, "AccountBeingCreated", "azure:", "is reachable", true),
     ] {
         server.refuse(status, code);
         let store = open(context.azure(&azure(&server, WITH_SECRET)).unwrap());
         let (text, may_pass) = message(store.list("").await.unwrap_err());
         assert!(text.contains(field) && !text.contains("c2VjcmV0"), "{text}");
         assert!(
-            text.contains(&format!(": {code} (Refused); ")) && text.contains(remedy),
+            text.ends_with(&format!(": {code} (Refused)")) && text.contains(remedy),
             "{text}"
         );
         assert_eq!(may_pass, retryable, "{text}");

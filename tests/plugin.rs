@@ -131,7 +131,7 @@ fn commands_show_and_change_cluster() {
 
     // A backup, and the plan of a restore.
     let (succeeded, _, output) = cluster.run_plugin(&["restore", "--plan"]);
-    assert!(!succeeded && output.contains("no verified backup"), "{output}");
+    assert!(!succeeded && output.contains("no usable verified backup"), "{output}");
     let backup = cluster.plugin_json(&["backup"]);
     assert_eq!(backup["status"]["phase"], "Completed");
     assert_eq!(backup["status"]["verified"]["keys"], 151);

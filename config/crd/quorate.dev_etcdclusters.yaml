@@ -132,6 +132,10 @@ spec:
                         required:
                         - name
                         type: object
+                      clusterID:
+                        description: The cluster whose newest backup is restored, in hexadecimal. Required if the location holds backups of several clusters; the status then lists them.
+                        maxLength: 16
+                        type: string
                       revisionBump:
                         description: How far revisions are raised above those of the backup, so that clients never see a revision twice with different content. Defaults to 1000000000, more than a cluster writes between two backups.
                         format: int64
@@ -230,7 +234,7 @@ spec:
                             - path
                             type: object
                           encryptionSecretRef:
-                            description: 'Secret with the encryption key for backups: 32 bytes in `key`, plain or in base64. Keep a copy elsewhere: backups cannot be restored without it.'
+                            description: 'Secret with the encryption key for backups: 32 bytes in `key`, plain or in base64. Keep a copy elsewhere: backups cannot be restored without it. After a rotation, keep earlier keys in entries such as `key.old`.'
                             properties:
                               name:
                                 description: Name of the object.
@@ -1729,10 +1733,11 @@ spec:
                     type: object
                   from:
                     default: survivor
-                    description: 'What to recover from: `survivor`, or `backup`, which discards the data of surviving members. Default: survivor.'
+                    description: 'What to recover from: `survivor`; `backup`, which discards the data of surviving members; or `salvage`, which prefers what can be read from a damaged member to a backup, even if it is incomplete. Default: survivor.'
                     enum:
                     - survivor
                     - backup
+                    - salvage
                     type: string
                   fromBackup:
                     default: Acknowledge
@@ -2601,15 +2606,32 @@ spec:
                         type: integer
                       backup:
                         type: string
+                      basis:
+                        description: Hash of the settings that the decision rests on.
+                        type: string
                       candidates:
                         items:
                           type: string
                         type: array
+                      expected:
+                        description: Cluster id, revision and checksum of the data to restore.
+                        type: string
                       hash:
                         type: string
+                      hung:
+                        description: Members that had a process but did not respond.
+                        items:
+                          type: string
+                        type: array
                       lossBound:
                         type: string
                       reason:
+                        type: string
+                      request:
+                        description: The request for a restore in place.
+                        type: string
+                      salvage:
+                        description: The damaged member whose data is salvaged, instead of `backup`.
                         type: string
                       survivor:
                         type: string
@@ -2622,6 +2644,27 @@ spec:
                     - reason
                     - survivor
                     type: object
+                  rejected:
+                    description: Data that a recovery could not restore.
+                    items:
+                      description: Data that a recovery could not restore.
+                      properties:
+                        at:
+                          format: int64
+                          type: integer
+                        checksum:
+                          type: string
+                        reason:
+                          type: string
+                      required:
+                      - at
+                      - checksum
+                      - reason
+                      type: object
+                    type: array
+                  restored:
+                    description: The last fulfilled request for a restore in place.
+                    type: string
                   revisionHighWater:
                     default: 0
                     description: 'Highest revision ever observed. Default: 0.'
@@ -2661,6 +2704,9 @@ spec:
                       description: Size of the database in bytes.
                       format: int64
                       type: integer
+                    engine:
+                      description: 'The server that it runs: `quorate` or `etcd`. Unset for external members.'
+                      type: string
                     health:
                       description: '`Healthy`, `Unhealthy` or `Unknown`.'
                       type: string

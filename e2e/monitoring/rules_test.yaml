@@ -227,6 +227,7 @@ tests:
   - {series: 'quorate_cluster_members_wanted{namespace="n", name="hibernated"}', values: '0x500'}
   - {series: 'quorate_cluster_backup_verified_timestamp_seconds{namespace="n", name="db"}', values: '0x500'}
   - {series: 'quorate_backup_phase{namespace="n", name="db-1", phase="Failed"}', values: '1x500'}
+  - {series: 'quorate_backup_phase{namespace="n", name="db-2", phase="Unusable"}', values: '1x500'}
   - {series: 'quorate_backup_scheduled_timestamp_seconds{namespace="n", name="hourly"}', values: '3600x500'}
   - {series: 'quorate_backup_verified_timestamp_seconds{namespace="n", name="hourly"}', values: '0x500'}
   - {series: 'quorate_leader{}', values: '1x500'}
@@ -239,6 +240,14 @@ tests:
       exp_annotations:
         summary: 'the newest verified backup of EtcdCluster n/db is 1d 2h 0m 0s old'
         description: 'kubectl get etcdbackups shows failed backups.'
+        runbook: docs/runbooks/backup-failing.md
+  - eval_time: 1h
+    alertname: QuorateBackupUnusable
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: n, name: db-2, phase: Unusable}
+      exp_annotations:
+        summary: 'EtcdBackup n/db-2 cannot be restored'
+        description: 'Its status shows the cause and the remedy.'
         runbook: docs/runbooks/backup-failing.md
   - {eval_time: 24h, alertname: QuorateNeverBackedUp}
   - eval_time: 26h

@@ -3,6 +3,7 @@
 //! Invariant: every CEL rule of the schema is repeated here, with the same message after the field's path, and has a
 //! test that breaks it. What the API server rejects is rejected by the local runtime, too.
 
+mod accepted;
 mod backup;
 mod changes;
 mod clients;
@@ -19,12 +20,14 @@ use super::parts::PodTemplate;
 use super::quantity::{Duration, Quantity};
 use super::schedule::Schedule;
 
-pub use backup::{SCHEDULED_AT_ANNOTATION, SCHEDULED_BY_LABEL, check_backup, child, policy, run};
+pub use accepted::Accepted;
+pub use backup::{SCHEDULED_AT_ANNOTATION, SCHEDULED_BY_LABEL, check_backup, child, fingerprint, policy, run};
 pub(super) use changes::{VERSION_CHANGE_MESSAGE, version_change_rule};
 pub use changes::{check_backup_change, check_change};
 pub use cluster::{
     DEFRAG_ANNOTATION, HANDOVER_ANNOTATION, MOVE_LEADER_ANNOTATION, PAUSE_ANNOTATION, RECOVER_ANNOTATION,
-    REPLACE_ANNOTATION, RESTART_ANNOTATION, check_cluster, cluster_spec, defrag_tick, schedule_problem,
+    REPLACE_ANNOTATION, RESTART_ANNOTATION, RESTORE_ANNOTATION, check_cluster, cluster_spec, defrag_tick,
+    lineage_start, schedule_problem,
 };
 pub(super) use options::{EXTRA_ARGS_MESSAGE, EXTRA_ARGS_RULE};
 

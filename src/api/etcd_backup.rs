@@ -136,6 +136,11 @@ pub struct EtcdBackupSpec {
 /// Annotation: retention no longer keeps this backup. Its artifact is deleted first, then the object.
 pub const PRUNE: &str = "quorate.dev/prune";
 
+/// Annotation: the stored backup is checked once whenever its value changes.
+pub const CHECK: &str = "quorate.dev/check";
+/// The entry of `status.artifact.store` with the time of the last check.
+pub const CHECKED_AT: &str = "checkedAt";
+
 impl EtcdBackup {
     pub fn phase(&self) -> BackupPhase {
         let default = match self.spec.schedule {
@@ -269,6 +274,8 @@ pub enum BackupPhase {
     Running,
     Verifying,
     Completed,
+    /// Completed, but a later check found that it cannot be restored.
+    Unusable,
     Failed,
     /// Of a policy.
     Scheduled,
@@ -293,7 +300,8 @@ pub struct EtcdBackupStatus {
     /// Generation of the spec that this status is based on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// `Pending`, `Running`, `Verifying`, `Completed` or `Failed`; for a policy `Scheduled` or `Suspended`.
+    /// `Pending`, `Running`, `Verifying`, `Completed`, `Unusable` (it cannot be restored any more) or `Failed`; for a
+    /// policy `Scheduled` or `Suspended`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub phase: Option<BackupPhase>,
@@ -324,7 +332,7 @@ pub struct EtcdBackupStatus {
     /// The last error, with the remedy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// Conditions `Ready` and `Verified`.
+    /// Conditions `Ready`, `Verified`, `Restorable` and `Stalled`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

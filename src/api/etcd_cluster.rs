@@ -594,6 +594,11 @@ pub struct Restore {
     #[x_kube(validation = Rule::new("!has(self.azure) || has(self.azure.key) || has(self.azure.prefix)")
         .message("restore.source.azure: set key (the object to restore) or prefix (the newest verified backup below it)"))]
     pub source: Option<Store>,
+    /// The cluster whose newest backup is restored, in hexadecimal. Required if the location holds backups of several clusters;
+    /// the status then lists them.
+    #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16))]
+    pub cluster_id: Option<String>,
     /// How far revisions are raised above those of the backup, so that clients never see a revision twice with
     /// different content. Defaults to 1000000000, more than a cluster writes between two backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -644,7 +649,8 @@ pub struct Recovery {
         .message("acknowledge is the hash of a recovery plan, 16 hexadecimal digits: write the value of status.recovery.hash"))]
     #[schemars(length(max = 64))]
     pub acknowledge: Option<String>,
-    /// What to recover from: `survivor`, or `backup`, which discards the data of surviving members.
+    /// What to recover from: `survivor`; `backup`, which discards the data of surviving members; or `salvage`, which prefers
+    /// what can be read from a damaged member to a backup, even if it is incomplete.
     #[serde(default)]
     pub from: RecoverySource,
     /// The backup for `from: backup`. Defaults to the newest verified backup.
@@ -671,6 +677,7 @@ pub enum RecoverySource {
     #[default]
     Survivor,
     Backup,
+    Salvage,
 }
 
 /// Whether restoring a backup requires approval.

@@ -3,6 +3,9 @@
 //! Invariants: a written journal reads back unchanged (times to the millisecond). An unreadable entry is dropped, which
 //! is harmless, see [`crate::planner::journal`].
 
+use crate::planner::backup::Fingerprint;
+use crate::planner::journal::{Rejection, Replacement};
+use crate::planner::spec::BackupSource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +44,12 @@ pub struct JournalRecord {
     /// The recovery in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoveryRecord>,
+    /// Data that a recovery could not restore.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rejected: Vec<RejectionRecord>,
+    /// The last fulfilled request for a restore in place.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored: Option<String>,
     /// The last compaction by the operator.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compacted: Option<CompactionRecord>,
@@ -138,6 +147,29 @@ pub struct RecoveryRecord {
     pub at: i64,
     pub reason: String,
     pub loss_bound: String,
+    /// The damaged member whose data is salvaged, instead of `backup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub salvage: Option<String>,
+    /// Cluster id, revision and checksum of the data to restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected: Option<String>,
+    /// Hash of the settings that the decision rests on.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub basis: String,
+    /// Members that had a process but did not respond.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hung: Vec<String>,
+    /// The request for a restore in place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
+}
+
+/// Data that a recovery could not restore.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct RejectionRecord {
+    pub checksum: String,
+    pub reason: String,
+    pub at: i64,
 }
 
 /// A revision to compact up to, and its time.
@@ -272,6 +304,16 @@ impl From<&Journal> for JournalRecord {
                 since: millis(d.since),
             }),
             leader_moved: j.leader_moved.clone(),
+            restored: j.restored.clone(),
+            rejected: j
+                .rejected
+                .iter()
+                .map(|r| RejectionRecord {
+                    checksum: r.checksum.clone(),
+                    reason: r.why.clone(),
+                    at: millis(r.at),
+                })
+                .collect(),
             move_started: j.move_started.map(millis),
             headway: j
                 .learner_progress
@@ -357,6 +399,16 @@ impl From<&JournalRecord> for Journal {
                 })
             }),
             leader_moved: t.leader_moved.clone(),
+            restored: t.restored.clone(),
+            rejected: t
+                .rejected
+                .iter()
+                .map(|r| Rejection {
+                    checksum: r.checksum.clone(),
+                    why: r.reason.clone(),
+                    at: moment(r.at),
+                })
+                .collect(),
             move_started: t.move_started.map(moment),
             learner_progress: t
                 .headway
@@ -438,18 +490,26 @@ fn known(t: &MemberRecord) -> Option<KnownMember> {
 
 impl From<&RecoveryDecision> for RecoveryRecord {
     fn from(d: &RecoveryDecision) -> Self {
-        let (survivor, candidates, backup, token) = match &d.from {
-            RecoverySource::Survivor { name, candidates } => (name.clone(), candidates.clone(), None, None),
-            RecoverySource::Backup { backup, member, token } => {
-                (member.clone(), Vec::new(), Some(backup.clone()), Some(token.clone()))
-            }
+        let (survivor, candidates, new) = match &d.from {
+            RecoverySource::Survivor { name, candidates } => (name.clone(), candidates.clone(), None),
+            RecoverySource::Replacement(new) => (new.member.clone(), Vec::new(), Some(new)),
+        };
+        let (backup, salvage) = match new.map(|new| &new.source) {
+            Some(BackupSource::Backup(name)) => (Some(name.clone()), None),
+            Some(BackupSource::Salvage(member)) => (None, Some(member.clone())),
+            Some(BackupSource::Location) | None => (None, None),
         };
         RecoveryRecord {
             hash: d.hash.clone(),
             survivor,
             candidates,
             backup,
-            token,
+            salvage,
+            token: new.map(|new| new.token.clone()),
+            expected: new.and_then(|new| new.expected.as_ref()).map(Fingerprint::encode),
+            basis: d.basis.clone(),
+            hung: d.hung.clone(),
+            request: d.request.clone(),
             at: millis(d.at),
             reason: d.plan.clone(),
             loss_bound: d.loss_bound.clone(),
@@ -459,12 +519,14 @@ impl From<&RecoveryDecision> for RecoveryRecord {
 
 impl From<&RecoveryRecord> for RecoveryDecision {
     fn from(t: &RecoveryRecord) -> Self {
-        let from = match (&t.backup, &t.token) {
-            (Some(backup), Some(token)) => RecoverySource::Backup {
-                backup: backup.clone(),
+        let source = (t.backup.clone().map(BackupSource::Backup)).or(t.salvage.clone().map(BackupSource::Salvage));
+        let from = match (source, &t.token) {
+            (Some(source), Some(token)) => RecoverySource::Replacement(Replacement {
+                source,
+                expected: t.expected.as_deref().and_then(Fingerprint::decode),
                 member: t.survivor.clone(),
                 token: token.clone(),
-            },
+            }),
             _ => RecoverySource::Survivor {
                 name: t.survivor.clone(),
                 candidates: t.candidates.clone(),
@@ -476,6 +538,9 @@ impl From<&RecoveryRecord> for RecoveryDecision {
             at: moment(t.at),
             plan: t.reason.clone(),
             loss_bound: t.loss_bound.clone(),
+            basis: t.basis.clone(),
+            hung: t.hung.clone(),
+            request: t.request.clone(),
         }
     }
 }
@@ -505,6 +570,9 @@ mod tests {
             at,
             plan: "because".into(),
             loss_bound: "nothing".into(),
+            basis: "s".into(),
+            hung: vec!["c".into()],
+            request: Some("b 2".into()),
         };
         let journal = Journal {
             bootstrap: Some(BootstrapDecision {
@@ -546,6 +614,12 @@ mod tests {
                 since: at,
             }),
             leader_moved: Some("a 1".into()),
+            restored: Some("b 1".into()),
+            rejected: vec![Rejection {
+                checksum: "c".into(),
+                why: "damaged".into(),
+                at: Timestamp(3),
+            }],
             move_started: Some(Timestamp(13)),
             learner_progress: vec![LearnerProgress {
                 member: "a".into(),
@@ -566,11 +640,12 @@ mod tests {
             Journal::from(&serde_yaml::from_str::<JournalRecord>(&yaml).expect("written by us"))
         };
         assert_eq!(reread(&journal), journal);
-        let from = RecoverySource::Backup {
-            backup: "b".into(),
+        let from = RecoverySource::Replacement(Replacement {
+            source: BackupSource::Backup("b".into()),
+            expected: Fingerprint::decode("a1/5/c"),
             member: "m".into(),
             token: "t".into(),
-        };
+        });
         let from_backup = Journal {
             recovery: Some(decision(from)),
             ..Journal::default()

@@ -47,7 +47,7 @@ pub struct Store {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<Directory>,
     /// Secret with the encryption key for backups: 32 bytes in `key`, plain or in base64. Keep a copy elsewhere:
-    /// backups cannot be restored without it.
+    /// backups cannot be restored without it. After a rotation, keep earlier keys in entries such as `key.old`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption_secret_ref: Option<NameRef>,
 }

@@ -121,6 +121,9 @@ pub struct MemberStatus {
     /// Version of the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// The server that it runs: `quorate` or `etcd`. Unset for external members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub engine: Option<String>,
     /// Name of the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
@@ -321,6 +324,7 @@ impl From<&planner::status::MemberStatus> for MemberStatus {
             health_since: rfc3339(m.health_since),
             observed_at: rfc3339(m.observed_at),
             version: m.version.clone(),
+            engine: m.engine.map(|engine| format!("{engine:?}").to_lowercase()),
             node: text(&m.node),
             volume: text(&m.volume),
             db_size: i64::try_from(m.db_bytes).ok().filter(|n| *n > 0),

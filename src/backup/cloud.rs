@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
@@ -68,13 +68,16 @@ impl Container {
         let failed = |error| self.error("writing", key, &error);
         let mut part = read_part(self.uri(key), &mut from).await?;
         if part.len() < PART {
-            return self
+            let put = self
                 .store
-                .put(&path, PutPayload::from(part))
-                .await
-                .map(drop)
-                .map_err(failed);
+                .put_opts(&path, PutPayload::from(part), PutMode::Create.into())
+                .await;
+            return put.map(drop).map_err(|error| match error {
+                object_store::Error::AlreadyExists { .. } => Error::Exists { uri: self.uri(key) },
+                other => failed(other),
+            });
         }
+        // The library has no conditional multipart upload.
         let mut upload = self.store.put_multipart(&path).await.map_err(failed)?;
         let sent = async {
             while !part.is_empty() {
@@ -169,10 +172,7 @@ impl Container {
             ),
             (Some(404), Service::Google) => ("destination.gcs.bucket", "create the bucket; Quorate does not"),
             (Some(404), Service::Azure) => ("destination.azure.container", "create the container; Quorate does not"),
-            _ => (
-                self.service.field(),
-                "check that the service is reachable, and see its response",
-            ),
+            _ => (self.service.field(), "check that the service is reachable"),
         };
         Error::Remote {
             field,
@@ -184,13 +184,9 @@ impl Container {
     }
 }
 
-/// The innermost error on one line: the others only say which layer failed.
+/// The innermost error on one line.
 fn root_cause(error: &object_store::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    let text = cause.to_string();
+    let text = super::store::root_cause(error).to_string();
     let reason = summarize_response(&text).unwrap_or(text);
     reason.split_whitespace().collect::<Vec<_>>().join(" ")
 }

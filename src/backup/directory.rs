@@ -1,7 +1,7 @@
 //! A directory as a store, for the local runtime and for mounted volumes.
 //!
-//! Invariants: a file is renamed to its final name only once it is complete and durable; keys never escape the
-//! directory.
+//! Invariants: a file is renamed to its final name only once it is complete and durable; it replaces no other file; only its
+//! owner can read it; keys never escape the directory.
 
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -37,21 +37,48 @@ pub async fn write(root: &Path, key: &str, mut from: fs::File, limit: Duration) 
     fs::create_dir_all(&parent)
         .await
         .map_err(|error| failed("creating directory", &parent, error))?;
-    let partial = path.with_extension("partial");
+    let partial = path.with_extension(format!("{:016x}.partial", rand::random::<u64>()));
     let written = async {
-        let mut file = fs::File::create(&partial).await?;
+        let mut file = create_private(&partial).await?;
         tokio::io::copy(&mut from, &mut file).await?;
         file.flush().await?;
         file.sync_all().await?;
-        fs::rename(&partial, &path).await?;
+        publish(&partial, &path).await?;
         fs::File::open(&parent).await?.sync_all().await
     };
-    let written = async { written.await.map_err(|error| failed("writing", &path, error)) };
+    let written = async {
+        written.await.map_err(|error: io::Error| match error.kind() {
+            io::ErrorKind::AlreadyExists => Error::Exists {
+                uri: path.display().to_string(),
+            },
+            _ => failed("writing", &path, error),
+        })
+    };
     let result = in_time(limit, path.display().to_string(), written).await;
-    if result.is_err() {
-        fs::remove_file(&partial).await.ok();
-    }
+    fs::remove_file(&partial).await.ok();
     result
+}
+
+/// Creates a file that only its owner can read. Fails if it exists.
+pub(super) async fn create_private(path: &Path) -> io::Result<fs::File> {
+    fs::File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .await
+}
+
+/// Gives a file its final name, unless that exists.
+async fn publish(partial: &Path, path: &Path) -> io::Result<()> {
+    match fs::hard_link(partial, path).await {
+        // Some network file systems have no links. An empty file then reserves the name.
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            create_private(path).await?;
+            fs::rename(partial, path).await
+        }
+        linked => linked,
+    }
 }
 
 pub async fn read(root: &Path, key: &str) -> Result<Option<Reader>, Error> {

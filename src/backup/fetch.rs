@@ -1,18 +1,23 @@
 //! Reads backups: finds and parses manifests, and turns an artifact back into a snapshot.
 //!
-//! Invariant: a file written by [`fetch`] matches the checksum and the hash in its manifest; otherwise it is removed
-//! and the error says what differs.
+//! Invariant: a file written by [`fetch`] matches its manifest and the expected fingerprint, as far as there are any. Otherwise
+//! it is removed, and the error says what differs.
 
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
 use tokio::fs;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+use super::directory::create_private;
+use super::location::StoreLocation;
 use super::manifest::{SCHEME, SUFFIX};
-use super::seal::{self, Opener};
 use super::take::hex;
-use super::{Compression, Error, Etcdutl, Manifest, Progress, Store, store};
+use super::{Error, Etcdutl, Manifest, Store, seal, store, unpack};
+use crate::planner::backup::Fingerprint;
+
+/// [`check`] reads artifacts up to this size completely. Larger ones would cost too much traffic every day.
+const CHECK_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checksum {
@@ -55,50 +60,6 @@ pub async fn list(store: &Store, prefix: &str) -> Result<Vec<Manifest>, Error> {
     Ok(found)
 }
 
-/// The newest verified backup with a prefix that passes the filter. Uses only manifests, so it works when all objects
-/// and statuses are lost.
-pub async fn newest(
-    store: &Store,
-    prefix: &str,
-    filter: impl Fn(&Manifest) -> bool,
-) -> Result<Option<Manifest>, Error> {
-    let all = list(store, prefix).await?;
-    Ok(all.into_iter().rfind(|m| m.verified.is_some() && filter(m)))
-}
-
-/// Downloads a backup as a snapshot file for `etcdutl snapshot restore` and verifies it. `seal` decrypts an encrypted
-/// backup.
-pub async fn fetch(
-    store: &Store,
-    artifact: &str,
-    seal: Option<&seal::Key>,
-    into: &Path,
-    etcdutl: &Etcdutl,
-    progress: &(dyn Fn(Progress) + Sync),
-) -> Result<Manifest, Error> {
-    let manifest = read_manifest(store, artifact).await?;
-    let proven = async {
-        unpack(store, &manifest, seal, into, progress).await?;
-        let damaged = |what| Error::Damaged {
-            uri: store.uri(artifact),
-            what,
-        };
-        let hash = etcdutl.hash_kv(into, manifest.revision).await?;
-        if hash.hash != manifest.hash {
-            return Err(damaged(format!(
-                "its hash is {}, its manifest says {}",
-                hash.hash, manifest.hash
-            )));
-        }
-        Ok(())
-    };
-    if let Err(error) = proven.await {
-        fs::remove_file(into).await.ok();
-        return Err(error);
-    }
-    Ok(manifest)
-}
-
 /// Deletes a backup, the manifest first: an interrupted deletion leaves no backup behind. Neither does one whose data is
 /// still locked.
 pub async fn delete(store: &Store, artifact: &str) -> Result<(), Error> {
@@ -110,162 +71,191 @@ pub async fn delete(store: &Store, artifact: &str) -> Result<(), Error> {
     Ok(manifest?)
 }
 
-/// Reads an artifact, checks it against its manifest and writes the snapshot.
-pub(super) async fn unpack(
+/// The manifest of an artifact, which must be the expected one. With a fingerprint, a lost or unreadable manifest is not needed.
+pub(super) async fn expected_manifest(
     store: &Store,
-    manifest: &Manifest,
-    seal: Option<&seal::Key>,
+    key: &str,
+    expected: Option<&Fingerprint>,
+) -> Result<Option<Manifest>, Error> {
+    match (read_manifest(store, key).await, expected) {
+        (Ok(manifest), Some(expected)) if manifest.fingerprint() != *expected => Err(Error::Replaced {
+            uri: store.uri(key),
+            found: manifest.fingerprint().to_string(),
+            expected: expected.to_string(),
+        }),
+        (Ok(manifest), _) => Ok(Some(manifest)),
+        (Err(Error::Missing { .. }), _) | (Err(Error::Manifest { .. }), Some(_)) => Ok(None),
+        (Err(error), _) => Err(error),
+    }
+}
+
+/// Downloads a backup as a snapshot file for `etcdutl snapshot restore` and verifies it. Returns its manifest, if it has one.
+pub async fn fetch(
+    location: &StoreLocation,
+    key: &str,
+    expected: Option<&Fingerprint>,
     into: &Path,
-    progress: &(dyn Fn(Progress) + Sync),
+    etcdutl: &Etcdutl,
+) -> Result<Option<Manifest>, Error> {
+    let manifest = expected_manifest(&location.store, key, expected).await?;
+    match &manifest {
+        Some(manifest) => fetch_described(location, manifest, into, etcdutl).await?,
+        None => download(location, key, expected.map(|expected| expected.checksum.as_str()), into).await?,
+    }
+    Ok(manifest)
+}
+
+/// Downloads the artifact that a manifest describes, and compares its content.
+pub(super) async fn fetch_described(
+    location: &StoreLocation,
+    manifest: &Manifest,
+    into: &Path,
+    etcdutl: &Etcdutl,
 ) -> Result<(), Error> {
-    let uri = store.uri(&manifest.artifact);
-    let spool = |source| Error::Spool {
-        what: "writing",
-        path: into.into(),
-        source,
-    };
-    let mut opener = opener(manifest, seal, &uri)?;
-    let mut reader = store
-        .get(&manifest.artifact)
-        .await?
-        .ok_or_else(|| Error::Missing { uri: uri.clone() })?;
-    let mut target = Target::create(into, manifest.compression).await.map_err(spool)?;
-    let (mut hash, mut bytes, mut buffer) = (Sha256::new(), 0u64, vec![0; 256 * 1024]);
-    loop {
-        let read = reader.read(&mut buffer).await;
-        let n = read.map_err(|error| Error::Damaged {
-            uri: uri.clone(),
-            what: format!("reading was interrupted: {error}"),
-        })?;
-        if n == 0 {
-            break;
+    let uri = location.store.uri(&manifest.artifact);
+    if let Some(encryption) = &manifest.encryption {
+        if encryption.scheme != SCHEME {
+            let reason = format!(
+                "it is encrypted with {:?}, which this version does not support: upgrade quorate",
+                encryption.scheme
+            );
+            return Err(Error::Manifest { uri, reason });
         }
-        bytes += n as u64;
-        if bytes > manifest.artifact_bytes {
-            break;
-        }
-        hash.update(&buffer[..n]);
-        // The checksum is compared below. Content that cannot be decompressed is damaged, too.
-        let written = match &mut opener {
-            None => target.write(&buffer[..n], manifest.snapshot_bytes).await,
-            Some(opener) => match opener.push(&buffer[..n]) {
-                Ok(content) => target.write(&content, manifest.snapshot_bytes).await,
-                Err(error) => Err(error),
-            },
-        };
-        written.map_err(|error| damaged(&uri, &error))?;
-        progress(Progress {
-            step: "reading back",
-            bytes,
+        must_have_key(&location.keys, &encryption.key_id, &uri)?;
+    }
+    download(location, &manifest.artifact, Some(&manifest.artifact_sha256), into).await?;
+    let compared = etcdutl
+        .hash_kv(into, manifest.revision)
+        .await
+        .and_then(|found| match found.hash == manifest.hash {
+            true => Ok(()),
+            false => Err(Error::Damaged {
+                uri,
+                what: format!("its hash is {}, its manifest says {}", found.hash, manifest.hash),
+            }),
         });
+    if compared.is_err() {
+        fs::remove_file(into).await.ok();
     }
-    let found = Checksum {
-        bytes,
-        sha256: hex(&hash.finalize()),
-    };
-    let wanted = Checksum {
-        bytes: manifest.artifact_bytes,
-        sha256: manifest.artifact_sha256.clone(),
-    };
-    if found != wanted {
-        let what = if found.bytes == wanted.bytes {
-            format!("its SHA-256 is {}, its manifest says {}", found.sha256, wanted.sha256)
-        } else {
-            format!("it has {} bytes, its manifest says {}", found.bytes, wanted.bytes)
-        };
-        return Err(Error::Damaged { uri, what });
-    }
-    if let Some(mut opener) = opener {
-        let content = opener.finish().map_err(|error| damaged(&uri, &error))?;
-        let written = target.write(&content, manifest.snapshot_bytes).await;
-        written.map_err(|error| damaged(&uri, &error))?;
-    }
-    target.finish().await.map_err(spool)
+    compared
 }
 
-fn damaged(uri: &str, error: &std::io::Error) -> Error {
-    Error::Damaged {
-        uri: uri.to_owned(),
-        what: error.to_string(),
+/// Checks that a backup is still in its store, and that its key is available.
+pub async fn check(
+    location: &StoreLocation,
+    key: &str,
+    expected: &Fingerprint,
+    key_id: Option<&str>,
+    bytes: u64,
+) -> Result<(), Error> {
+    let store = &location.store;
+    expected_manifest(store, key, Some(expected)).await?;
+    if let Some(id) = key_id {
+        must_have_key(&location.keys, id, &store.uri(key))?;
+    }
+    match bytes <= CHECK_BYTES_MAX {
+        true => {
+            copy(
+                store,
+                key,
+                Some(&expected.checksum),
+                &mut tokio::io::sink(),
+                Path::new(""),
+            )
+            .await
+        }
+        false => open(store, key).await.map(drop),
     }
 }
 
-/// The decryptor for an artifact; `None` if it is not encrypted.
-fn opener(manifest: &Manifest, seal: Option<&seal::Key>, uri: &str) -> Result<Option<Opener>, Error> {
-    let Some(encryption) = &manifest.encryption else {
-        return Ok(None);
-    };
-    if encryption.scheme != SCHEME {
-        let what = format!(
-            "it is encrypted with {:?}, which this version does not support: upgrade quorate",
-            encryption.scheme
-        );
-        return Err(Error::Manifest {
-            uri: uri.to_owned(),
-            reason: what,
-        });
-    }
-    let found = match seal {
-        Some(key) if key.id() == encryption.key_id => return Ok(Some(Opener::new(key.clone()))),
-        Some(key) => format!("and the Secret holds key {}", key.id()),
-        None => "and no key is given".to_owned(),
+fn must_have_key(keys: &[seal::Key], id: &str, uri: &str) -> Result<(), Error> {
+    let ids: Vec<&str> = keys.iter().map(seal::Key::id).collect();
+    let found = match ids.as_slice() {
+        _ if ids.contains(&id) => return Ok(()),
+        [] => "and no key is given".to_owned(),
+        _ => format!("and the Secret holds key {}", ids.join(", ")),
     };
     Err(Error::Sealed {
         uri: uri.to_owned(),
-        wanted: encryption.key_id.clone(),
+        wanted: id.to_owned(),
         found,
     })
 }
 
-/// The snapshot file, with a decompressor if the artifact is compressed.
-enum Target {
-    Plain(fs::File),
-    Zstd {
-        decoder: Box<zstd::stream::raw::Decoder<'static>>,
-        file: fs::File,
-        written: u64,
-    },
+async fn open(store: &Store, key: &str) -> Result<store::Reader, Error> {
+    store
+        .get(key)
+        .await?
+        .ok_or_else(|| Error::Missing { uri: store.uri(key) })
 }
 
-impl Target {
-    async fn create(path: &Path, compression: Compression) -> std::io::Result<Target> {
-        let file = fs::File::create(path).await?;
-        Ok(match compression {
-            Compression::None => Target::Plain(file),
-            Compression::Zstd => Target::Zstd {
-                decoder: Box::new(zstd::stream::raw::Decoder::new()?),
-                file,
-                written: 0,
-            },
-        })
+/// Writes the snapshot in an object to `into`. The stored bytes are compared with `sha256` before they are interpreted.
+async fn download(location: &StoreLocation, key: &str, sha256: Option<&str>, into: &Path) -> Result<(), Error> {
+    let stored = into.with_added_extension("download");
+    for file in [&stored, into] {
+        fs::remove_file(file).await.ok();
     }
+    let unpacked = async {
+        let mut file = create_private(&stored).await.map_err(unwritable(&stored))?;
+        copy(&location.store, key, sha256, &mut file, &stored).await?;
+        file.sync_all().await.map_err(unwritable(&stored))?;
+        let (from, to, keys, uri) = (
+            stored.clone(),
+            into.to_owned(),
+            location.keys.clone(),
+            location.store.uri(key),
+        );
+        let task = tokio::task::spawn_blocking(move || unpack::unpack(&from, &to, &keys, &uri));
+        task.await
+            .map_err(|error| Error::Tool(format!("unpacking the backup: {error}")))?
+    };
+    let unpacked = unpacked.await;
+    fs::remove_file(&stored).await.ok();
+    if unpacked.is_err() {
+        fs::remove_file(into).await.ok();
+    }
+    unpacked
+}
 
-    /// Fails if the decompressed size exceeds `bytes_max`, the size in the manifest.
-    async fn write(&mut self, mut bytes: &[u8], bytes_max: u64) -> std::io::Result<()> {
-        use zstd::stream::raw::Operation;
-        match self {
-            Target::Plain(file) => file.write_all(bytes).await,
-            Target::Zstd { decoder, file, written } => {
-                let mut out = vec![0; 512 * 1024];
-                loop {
-                    let step = decoder.run_on_buffers(bytes, &mut out)?;
-                    bytes = &bytes[step.bytes_read..];
-                    *written += step.bytes_written as u64;
-                    if *written > bytes_max {
-                        return Err(std::io::Error::other("it decompresses to more than its manifest says"));
-                    }
-                    file.write_all(&out[..step.bytes_written]).await?;
-                    if bytes.is_empty() && step.bytes_written < out.len() {
-                        return Ok(());
-                    }
-                }
-            }
+fn unwritable(path: &Path) -> impl Fn(std::io::Error) -> Error {
+    move |source| Error::Spool {
+        what: "writing",
+        path: path.into(),
+        source,
+    }
+}
+
+/// Copies an object to the file at `path`, and compares its checksum.
+async fn copy(
+    store: &Store,
+    key: &str,
+    sha256: Option<&str>,
+    to: &mut (impl AsyncWrite + Unpin),
+    path: &Path,
+) -> Result<(), Error> {
+    let mut reader = open(store, key).await?;
+    let (mut hash, mut buffer) = (Sha256::new(), vec![0; 256 * 1024]);
+    loop {
+        // An interrupted download proves nothing about the object.
+        let interrupted = |source| store::Error::File {
+            what: "reading",
+            path: store.uri(key).into(),
+            source,
+        };
+        let length = reader.read(&mut buffer).await.map_err(interrupted)?;
+        if length == 0 {
+            break;
         }
+        hash.update(&buffer[..length]);
+        to.write_all(&buffer[..length]).await.map_err(unwritable(path))?;
     }
-
-    async fn finish(self) -> std::io::Result<()> {
-        let (Target::Plain(mut file) | Target::Zstd { mut file, .. }) = self;
-        file.flush().await?;
-        file.sync_all().await
+    to.flush().await.map_err(unwritable(path))?;
+    let found = hex(&hash.finalize());
+    match sha256.filter(|expected| *expected != found) {
+        Some(expected) => Err(Error::Damaged {
+            uri: store.uri(key),
+            what: format!("its SHA-256 is {found} instead of {expected}"),
+        }),
+        None => Ok(()),
     }
 }

@@ -8,7 +8,7 @@ use aws_credential_types::provider::SharedCredentialsProvider;
 use super::cloud::location::CloudContext;
 use super::identity::CloudIdentity;
 use super::s3::{self, Location, static_credentials};
-use super::{Destination, Error, Manifest, Store, fetch, seal, store};
+use super::{Destination, Store, seal, store};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup as spec;
 use crate::api::parts;
@@ -27,8 +27,8 @@ pub struct StoreLocation {
     pub prefix: String,
     /// The key of the only object, if the manifest names it.
     pub key: Option<String>,
-    /// Encryption key.
-    pub seal: Option<seal::Key>,
+    /// Encryption keys. The first one encrypts new backups.
+    pub keys: Vec<seal::Key>,
 }
 
 /// Where a destination is opened.
@@ -49,9 +49,9 @@ impl StoreLocation {
         context: StoreContext<'_>,
     ) -> Result<StoreLocation, store::Error> {
         let invalid = |field, reason: String| Err(store::Error::Invalid { field, reason });
-        let seal = match &written.encryption_secret_ref {
-            None => None,
-            Some(named) => Some(encryption_key(&named.name, secrets)?),
+        let keys = match &written.encryption_secret_ref {
+            None => Vec::new(),
+            Some(named) => encryption_keys(&named.name, secrets)?,
         };
         if let Some(names) = written.object_names() {
             let prefix = names.prefix.as_deref().unwrap_or_default().trim_matches('/').to_owned();
@@ -59,7 +59,7 @@ impl StoreLocation {
                 store: open_bucket(written, secrets, matches!(context, StoreContext::Pod(_)))?,
                 prefix,
                 key: names.key.clone(),
-                seal,
+                keys,
             });
         }
         let directory = match (context, &written.directory, &written.pvc) {
@@ -84,101 +84,68 @@ impl StoreLocation {
             }
             (_, None, None) => return invalid("destination", "set one of s3, gcs, azure, pvc and directory".into()),
         };
+        // The source of a restore may be one file.
+        let file = directory.file_name().filter(|_| directory.is_file());
+        let key = file.map(|name| name.to_string_lossy().into_owned());
+        let directory = directory
+            .parent()
+            .filter(|_| key.is_some())
+            .unwrap_or(&directory)
+            .to_owned();
         Ok(StoreLocation {
             store: Store::open(&Destination::Directory(directory))?,
             prefix: String::new(),
-            key: None,
-            seal,
+            key,
+            keys,
         })
     }
 
-    /// The key of the artifact of a backup.
-    pub fn artifact(&self, cluster: &str, backup: &EtcdBackup, name: &str) -> String {
+    /// The keys that a new backup may have, in order of preference. The last one is unique, unless the user has chosen it.
+    ///
+    /// A file system always refuses to create a name twice, so the plain name is safe there. Some object stores do not.
+    pub fn artifact_keys(&self, cluster: &str, backup: &EtcdBackup, unique: &str) -> Vec<String> {
+        if let Some(key) = &self.key {
+            return vec![key.clone()];
+        }
         let suffix = match backup.spec.compression {
             spec::Compression::Zstd => "db.zst",
             spec::Compression::None => "db",
         };
-        let sealed = if self.seal.is_some() { ".sealed" } else { "" };
+        let sealed = if self.keys.is_empty() { "" } else { ".sealed" };
+        let (below, name) = (self.below(), backup.metadata.name.as_deref().unwrap_or_default());
+        let plain = matches!(self.store, Store::Directory(_)).then(|| name.to_owned());
+        let names = plain.into_iter().chain([format!("{name}-{unique}")]);
+        names
+            .map(|name| format!("{below}{cluster}/{name}.{suffix}{sealed}"))
+            .collect()
+    }
+
+    /// The common start of all keys in this location.
+    pub fn below(&self) -> String {
         match (&self.key, self.prefix.as_str()) {
             (Some(key), _) => key.clone(),
-            (None, "") => format!("{cluster}/{name}.{suffix}{sealed}"),
-            (None, prefix) => format!("{prefix}/{cluster}/{name}.{suffix}{sealed}"),
+            (None, "") => String::new(),
+            (None, prefix) => format!("{prefix}/"),
         }
     }
 }
 
-/// Selects backups in a store when no status contains their location. Unset fields match everything.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct BackupQuery<'a> {
-    /// Name of the cluster.
-    pub cluster: Option<&'a str>,
-    /// Id of the cluster, in hexadecimal.
-    pub cluster_id: Option<&'a str>,
-    /// Name of a backup, or of the policy that created it.
-    pub backup: Option<&'a str>,
-}
+/// The field of [`store::Error::Secret`] if no encryption key can be read.
+pub const KEY_FIELD: &str = "destination.encryptionSecretRef";
 
-impl BackupQuery<'_> {
-    fn matches(&self, manifest: &Manifest) -> bool {
-        let named = |name: &str| {
-            let rest = manifest.backup.strip_prefix(name);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
-        };
-        self.cluster.is_none_or(|name| manifest.cluster == name)
-            && self.cluster_id.is_none_or(|id| manifest.cluster_id == id)
-            && self.backup.is_none_or(named)
-    }
-}
-
-impl StoreLocation {
-    /// The newest verified backup that matches, found by manifests only.
-    pub async fn newest(&self, query: &BackupQuery<'_>) -> Result<Option<Manifest>, Error> {
-        let prefix = match (&self.key, self.prefix.as_str()) {
-            (Some(key), _) => key.clone(),
-            (None, "") => String::new(),
-            (None, prefix) => format!("{prefix}/"),
-        };
-        fetch::newest(&self.store, &prefix, |manifest| query.matches(manifest)).await
-    }
-}
-
-fn encryption_key(name: &str, secrets: &dyn Secrets) -> Result<seal::Key, store::Error> {
-    let field = "destination.encryptionSecretRef";
-    let incomplete = |reason| store::Error::Secret { field, reason };
+fn encryption_keys(name: &str, secrets: &dyn Secrets) -> Result<Vec<seal::Key>, store::Error> {
+    let incomplete = |reason| store::Error::Secret {
+        field: KEY_FIELD,
+        reason,
+    };
     let entries = secrets.secret(name).ok_or_else(|| {
         incomplete(format!(
             "there is no Secret {name:?}: create it, with the entry {}",
             seal::ENTRY
         ))
     })?;
-    seal::Key::from_secret(&entries).map_err(|error| incomplete(format!("Secret {name:?} {error}")))
-}
-
-/// Restricts a store to one artifact, like `spec.bootstrap.restore.source`: by the key, or by the file in
-/// `pvc.subPath`.
-pub fn set_artifact(store: &mut parts::Store, key: &str) {
-    if let Some(names) = store.object_names_mut() {
-        (*names.prefix, *names.key) = (None, Some(key.to_owned()));
-    }
-    if let Some(pvc) = &mut store.pvc {
-        let below = pvc
-            .sub_path
-            .take()
-            .map(|path| format!("{}/", path.trim_end_matches('/')));
-        pvc.sub_path = Some(format!("{}{key}", below.unwrap_or_default()));
-    }
-}
-
-/// The reverse of [`set_artifact`]: returns the key and leaves its location in the store.
-pub fn split_artifact(store: &mut parts::Store) -> Option<String> {
-    if let Some(names) = store.object_names() {
-        return names.key.clone();
-    }
-    let pvc = store.pvc.as_mut()?;
-    let path = pvc.sub_path.take()?;
-    let (directory, file) = path.rsplit_once('/').unwrap_or(("", &path));
-    pvc.sub_path = (!directory.is_empty()).then(|| directory.to_owned());
-    Some(file.to_owned())
+    let current = seal::Key::from_secret(&entries).map_err(|error| incomplete(format!("Secret {name:?} {error}")))?;
+    Ok([vec![current], seal::Key::previous(&entries)].concat())
 }
 
 /// Whether a relative path stays below its root.
@@ -287,24 +254,6 @@ mod tests {
     }
 
     #[test]
-    fn artifact_key_round_trips() {
-        for (written, key) in [
-            ("s3: {bucket: abc, prefix: p}", "p/db/one.db"),
-            ("pvc: {claimName: c, subPath: etcd/}", "db/one.db"),
-            ("pvc: {claimName: c}", "one.db"),
-        ] {
-            let mut store: parts::Store = serde_yaml::from_str(written).unwrap();
-            set_artifact(&mut store, key);
-            let found = split_artifact(&mut store).unwrap();
-            let directory = store.pvc.and_then(|pvc| pvc.sub_path);
-            match written.starts_with("s3") {
-                true => assert_eq!(found, key),
-                false => assert_eq!((found.as_str(), directory.is_some()), ("one.db", key != "one.db")),
-            }
-        }
-    }
-
-    #[test]
     fn accepts_secrets_of_other_tools() {
         struct Entries(&'static [(&'static str, &'static str)]);
         impl Secrets for Entries {
@@ -325,5 +274,20 @@ mod tests {
             incomplete.to_string().contains("has no entry secretAccessKey"),
             "{incomplete}"
         );
+    }
+
+    #[test]
+    fn a_path_names_a_directory_of_backups_or_one_file() {
+        let volume = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(volume.path().join("backups/db")).unwrap();
+        std::fs::write(volume.path().join("backups/db/a.db"), "").unwrap();
+        let key = |path: &str| {
+            let store = serde_yaml::from_str(&format!("pvc: {{claimName: c, subPath: {path}}}")).unwrap();
+            let secrets = crate::backup::pod::MountedSecrets(volume.path().into());
+            StoreLocation::open(&store, &secrets, StoreContext::Pod(volume.path()))
+                .unwrap()
+                .key
+        };
+        assert_eq!((key("backups"), key("backups/db/a.db")), (None, Some("a.db".into())));
     }
 }

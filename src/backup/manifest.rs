@@ -4,6 +4,8 @@
 //! - The manifest is written last. An artifact without a manifest is not a backup, even if it is complete.
 //! - It contains enough to check the artifact and its content, and identifies the cluster.
 
+use crate::planner::ClusterId;
+use crate::planner::backup::Fingerprint;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -52,6 +54,12 @@ pub struct Manifest {
     /// Hexadecimal.
     #[serde(rename = "clusterID")]
     pub cluster_id: String,
+    /// UID of the EtcdCluster. It stays the same when a recovery changes the cluster id.
+    #[serde(default, rename = "clusterUID", skip_serializing_if = "Option::is_none")]
+    pub cluster_uid: Option<String>,
+    /// UID of the EtcdBackup, by which a later attempt recognizes the result of an earlier one.
+    #[serde(default, rename = "backupUID", skip_serializing_if = "Option::is_none")]
+    pub backup_uid: Option<String>,
     /// Hexadecimal id of the member that the snapshot was taken from.
     #[serde(rename = "memberID")]
     pub member_id: String,
@@ -86,6 +94,14 @@ pub struct Manifest {
 }
 
 impl Manifest {
+    pub fn fingerprint(&self) -> Fingerprint {
+        Fingerprint {
+            cluster_id: ClusterId::parse(&self.cluster_id),
+            revision: self.revision,
+            checksum: self.artifact_sha256.clone(),
+        }
+    }
+
     pub fn parse(bytes: &[u8]) -> Result<Manifest, String> {
         let manifest: Manifest = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         if manifest.format > FORMAT {

@@ -53,6 +53,7 @@ pub fn spool() -> (Volume, VolumeMount) {
     (volume, mount)
 }
 
+/// With `read_only`, the Secrets are optional: the pod then starts without them and reports what is missing.
 pub fn store_volumes(store: &Store, read_only: bool) -> (Vec<Volume>, Vec<VolumeMount>) {
     let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
     let names: BTreeSet<String> = secrets(store).into_iter().map(|(_, name)| name).collect();
@@ -64,7 +65,9 @@ pub fn store_volumes(store: &Store, read_only: bool) -> (Vec<Volume>, Vec<Volume
             read_only: Some(true),
             ..VolumeMount::default()
         });
-        volumes.push(secret(&volume, &name));
+        let mut volume = secret(&volume, &name);
+        volume.secret.get_or_insert_default().optional = read_only.then_some(true);
+        volumes.push(volume);
     }
     if let Some(pvc) = &store.pvc {
         volumes.push(Volume {

@@ -9,11 +9,13 @@
 use super::location::{Secrets, StoreContext, StoreLocation};
 pub use super::run::Outcome;
 use super::run::{self, BackupTools, Source};
-use super::{Etcdutl, Progress, fetch, store, trial};
+use super::source::{self, Selection};
+use super::{Etcdutl, store, trial};
 use crate::api::EtcdBackup;
 use crate::api::parts::Store as StoreSpec;
 use crate::certificates::Identity;
 use crate::etcd_client::{Access, Connections};
+use crate::planner::cause::abridge;
 use anyhow::{Context, bail};
 use clap::Args;
 use std::collections::BTreeMap;
@@ -63,12 +65,18 @@ pub struct BackupArgs {
     /// Expected cluster id in hexadecimal
     #[arg(long)]
     pub cluster_id: Option<String>,
+    /// UID of the EtcdCluster, for the manifest
+    #[arg(long)]
+    pub cluster_uid: Option<String>,
     /// Directory with ca.crt, tls.crt and tls.key for https endpoints
     #[arg(long, default_value = TLS)]
     pub tls: PathBuf,
     /// Delete the stored backup in the status of the object instead of taking a new one
     #[arg(long)]
     pub remove: bool,
+    /// Check the stored backup in the status of the object instead of taking a new one
+    #[arg(long, conflicts_with = "remove")]
+    pub check: bool,
     /// File for the result
     #[arg(long, default_value = RESULT)]
     pub result: PathBuf,
@@ -82,9 +90,12 @@ pub struct RestoreArgs {
     /// Location of the backup as JSON: spec.destination of an EtcdBackup, or spec.bootstrap.restore.source
     #[arg(long)]
     pub source: String,
-    /// Key of the artifact
+    /// Key of the artifact [default: the one that --source names, or the newest verified backup there]
     #[arg(long)]
-    pub key: String,
+    pub key: Option<String>,
+    /// Cluster id in hexadecimal, if the location holds backups of several clusters
+    #[arg(long, conflicts_with = "key")]
+    pub cluster_id: Option<String>,
     /// Snapshot file to write
     #[arg(long)]
     pub into: PathBuf,
@@ -96,9 +107,9 @@ impl Outcome {
     /// The result as a termination message.
     pub fn text(&self) -> String {
         let mut short = self.clone();
-        short.status.message = short.status.message.map(|text| truncate(&text, TEXT_BYTES_MAX));
+        short.status.message = short.status.message.map(|text| abridge(&text, TEXT_BYTES_MAX));
         for condition in &mut short.status.conditions {
-            condition.message = truncate(&condition.message, TEXT_BYTES_MAX);
+            condition.message = abridge(&condition.message, TEXT_BYTES_MAX);
         }
         let text = serde_json::to_string(&short).unwrap_or_default();
         if text.len() <= RESULT_BYTES_MAX {
@@ -112,18 +123,6 @@ impl Outcome {
     pub fn parse(text: &str) -> Option<Outcome> {
         serde_json::from_str(text.trim()).ok()
     }
-}
-
-/// Truncates a text at a character boundary.
-fn truncate(text: &str, bytes_max: usize) -> String {
-    if text.len() <= bytes_max {
-        return text.to_owned();
-    }
-    let mut end = bytes_max - 3;
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    format!("{}...", &text[..end])
 }
 
 /// Secrets mounted as files.
@@ -149,14 +148,15 @@ impl Secrets for MountedSecrets {
     }
 }
 
-/// Takes or deletes a backup and writes the result. Returns an error if that failed.
+/// Takes, checks or deletes a backup and writes the result. Returns an error if that failed.
 pub async fn take(options: &BackupArgs, etcdutl: Etcdutl, server: trial::Server) -> anyhow::Result<()> {
     let object: EtcdBackup = serde_json::from_str(&options.object).context("--object is not an EtcdBackup")?;
     let location = open(&object.spec.destination, &options.mounts);
-    let outcome = match (options.remove, source(options)) {
-        (true, _) => run::remove(&object, location).await,
-        (false, Err(error)) => Outcome::failure(&error, true),
-        (false, Ok(source)) => {
+    let outcome = match source(options) {
+        _ if options.remove => run::remove(&object, location).await,
+        _ if options.check => run::check(&object, location).await,
+        Err(error) => Outcome::failure(&error, true),
+        Ok(source) => {
             let spool = options.mounts.spool.clone();
             let tools = BackupTools { spool, etcdutl, server };
             run::take(&object, &source, location, tools, &|| {
@@ -182,6 +182,7 @@ fn source(options: &BackupArgs) -> Result<Source, String> {
     Ok(Source {
         cluster: options.cluster.clone(),
         cluster_id: options.cluster_id.as_deref().map(parse).transpose()?,
+        cluster_uid: options.cluster_uid.clone(),
         endpoints: options.endpoints.clone(),
         connections,
     })
@@ -216,23 +217,31 @@ fn access(directory: &Path) -> Result<Access, String> {
 
 /// Downloads a backup as a snapshot file, which is removed if it differs from the manifest.
 pub async fn restore(options: &RestoreArgs, etcdutl: &Etcdutl) -> anyhow::Result<()> {
-    let source: StoreSpec = serde_json::from_str(&options.source).context("--source is not a backup location")?;
-    let location = open(&source, &options.mounts)?;
-    let progress = |progress: Progress| tracing::debug!(step = progress.step, bytes = progress.bytes, "restore");
-    let manifest = fetch::fetch(
-        &location.store,
-        &options.key,
-        location.seal.as_ref(),
-        &options.into,
-        etcdutl,
-        &progress,
-    )
-    .await?;
+    let store: StoreSpec = serde_json::from_str(&options.source).context("--source is not a backup location")?;
+    let location = match store.directory {
+        Some(_) => StoreLocation::open(
+            &store,
+            &MountedSecrets(options.mounts.secrets.clone()),
+            StoreContext::Local(Path::new("")),
+        ),
+        None => open(&store, &options.mounts),
+    }?;
+    let selection = Selection {
+        key: options.key.clone(),
+        cluster_id: options.cluster_id.clone(),
+        ..Selection::default()
+    };
+    // A file that exists is replaced only by a complete snapshot.
+    let partial = options.into.with_added_extension("partial");
+    let found = source::download(&location, &selection, &partial, etcdutl).await?;
+    let status = etcdutl
+        .status(&partial)
+        .await
+        .inspect_err(|_| drop(std::fs::remove_file(&partial)))?;
+    std::fs::rename(&partial, &options.into).with_context(|| format!("cannot write {}", options.into.display()))?;
     tracing::info!(
-        backup = manifest.backup,
-        cluster = manifest.cluster,
-        revision = manifest.revision,
-        "snapshot {} verified against its manifest",
+        revision = status.revision,
+        "wrote snapshot {} from {found}",
         options.into.display()
     );
     Ok(())
@@ -249,7 +258,7 @@ mod tests {
         assert!(text.len() <= RESULT_BYTES_MAX, "{}", text.len());
         let read = Outcome::parse(&text).unwrap();
         assert!(read.error().is_some());
-        assert!(read.retryable && read.status.message.unwrap().ends_with("..."));
+        assert!(read.retryable && read.status.message.unwrap().contains(" ... "));
         assert_eq!(Outcome::parse("Killed"), None);
     }
 

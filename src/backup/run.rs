@@ -14,14 +14,16 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::location::StoreLocation;
+use super::location::{KEY_FIELD, StoreLocation};
 use super::manifest::SUFFIX;
-use super::take::{BackupJob, StoredBackup};
+use super::take::BackupJob;
 use super::{Compression, Error, Etcdutl, Manifest, Progress, Verification, trial};
 use crate::api::EtcdBackup;
+use crate::api::convert;
 use crate::api::etcd_backup::{self as spec, Artifact, EtcdBackupStatus, VerificationResult};
 use crate::api::status::Condition;
 use crate::etcd_client::Member;
+use crate::planner::resources::short_hash;
 
 /// The cluster to back up.
 #[derive(Clone)]
@@ -29,6 +31,7 @@ pub struct Source {
     pub cluster: String,
     /// Members of other clusters are not used. `None`: the first member that responds decides.
     pub cluster_id: Option<u64>,
+    pub cluster_uid: Option<String>,
     pub endpoints: Vec<String>,
     pub connections: Arc<Connections>,
 }
@@ -93,6 +96,9 @@ pub struct Outcome {
     /// The stored backup cannot be deleted yet, but perhaps after this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locked_until: Option<jiff::Timestamp>,
+    /// Why the stored backup cannot be restored, see [`Error::defect`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub defect: Option<String>,
 }
 
 impl Outcome {
@@ -118,6 +124,7 @@ impl Outcome {
     fn not_opened(error: &store::Error) -> Outcome {
         Outcome {
             waits_for_secret: matches!(error, store::Error::Secret { .. }),
+            defect: matches!(error, store::Error::Secret { field: KEY_FIELD, .. }).then(|| "KeyMissing".to_owned()),
             ..Outcome::failure(&format!("spec.{error}"), error.retryable())
         }
     }
@@ -127,24 +134,59 @@ impl From<Error> for Outcome {
     fn from(error: Error) -> Outcome {
         Outcome {
             locked_until: error.locked_until(),
+            defect: error.defect().map(str::to_owned),
             ..Outcome::failure(&error.to_string(), error.retryable())
         }
     }
 }
 
-/// Time limit for the deletion of a stored backup.
-const REMOVE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time limit for the check or the deletion of a stored backup.
+const STORE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Deletes the stored backup; succeeds if it does not exist.
+async fn in_time(work: impl Future<Output = Result<(), Error>>) -> Outcome {
+    match tokio::time::timeout(STORE_TIMEOUT, work).await {
+        Ok(result) => result.err().map(Outcome::from).unwrap_or_default(),
+        Err(_) => Outcome::failure(&format!("the store did not respond within {STORE_TIMEOUT:?}"), true),
+    }
+}
+
+/// Deletes the stored backup. Succeeds if it does not exist, or if its key now holds another backup.
 pub async fn remove(object: &EtcdBackup, location: Result<StoreLocation, store::Error>) -> Outcome {
-    let (key, location) = match (object.artifact_key(), location) {
+    let (key, store) = match (object.artifact_key(), location) {
         (None, _) => return Outcome::default(),
         (_, Err(error)) => return Outcome::not_opened(&error),
-        (Some(key), Ok(location)) => (key, location),
+        (Some(key), Ok(location)) => (key, location.store),
     };
-    match tokio::time::timeout(REMOVE_TIMEOUT, fetch::delete(&location.store, key)).await {
-        Ok(deleted) => deleted.err().map(Outcome::from).unwrap_or_default(),
-        Err(_) => Outcome::failure(&format!("the store did not respond within {REMOVE_TIMEOUT:?}"), true),
+    in_time(async {
+        match fetch::expected_manifest(&store, key, convert::fingerprint(object).as_ref()).await {
+            Ok(_) => fetch::delete(&store, key).await,
+            Err(Error::Replaced { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    })
+    .await
+}
+
+/// Checks that the stored backup can still be restored.
+pub async fn check(object: &EtcdBackup, location: Result<StoreLocation, store::Error>) -> Outcome {
+    let (Some(artifact), Some(key), Some(expected)) =
+        (object.artifact(), object.artifact_key(), convert::fingerprint(object))
+    else {
+        return Outcome::failure("the status does not contain the location of the backup", false);
+    };
+    let key_id = artifact.store.get("encryptionKeyID").map(String::as_str);
+    match location {
+        Ok(location) => {
+            in_time(fetch::check(
+                &location,
+                key,
+                &expected,
+                key_id,
+                artifact.size_bytes.unsigned_abs(),
+            ))
+            .await
+        }
+        Err(error) => Outcome::not_opened(&error),
     }
 }
 
@@ -166,17 +208,24 @@ pub async fn take(
         Ok(found) => found,
         Err(error) => return Outcome::failure(&error, true),
     };
-    let name = object.metadata.name.clone().unwrap_or_default();
+    let uid = object
+        .metadata
+        .uid
+        .clone()
+        .unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
     let job = BackupJob {
+        name: object.metadata.name.clone().unwrap_or_default(),
         cluster: source.cluster.clone(),
         cluster_id,
-        key: location.artifact(&source.cluster, object, &name),
-        name,
+        cluster_uid: source.cluster_uid.clone(),
+        keys: location.artifact_keys(&source.cluster, object, &short_hash(&format!("{cluster_id:x} {uid}"))),
+        uid,
+        location,
         compression: match object.spec.compression {
             spec::Compression::Zstd => Compression::Zstd,
             spec::Compression::None => Compression::None,
         },
-        seal: location.seal.clone(),
+
         verify: match object.spec.verify {
             spec::Verify::Hash => Some(Verification::Hash),
             spec::Verify::Restore => Some(Verification::Restore),
@@ -194,10 +243,14 @@ pub async fn take(
     };
     let mut outcome = Outcome::default();
     for member in members {
-        match job.take(&member, &location.store, &progress).await {
-            Ok(stored) => {
+        match job.take(&member, &progress).await {
+            Ok(manifest) => {
                 outcome = Outcome::default();
-                mark_completed(&mut outcome.status, stored);
+                mark_completed(
+                    &mut outcome.status,
+                    &manifest,
+                    job.location.store.uri(&manifest.artifact),
+                );
                 break;
             }
             // Try the next member only if this one caused the error.
@@ -209,29 +262,26 @@ pub async fn take(
     outcome
 }
 
-fn mark_completed(status: &mut EtcdBackupStatus, stored: StoredBackup) {
+fn mark_completed(status: &mut EtcdBackupStatus, manifest: &Manifest, uri: String) {
     let now = Timestamp::now().to_string();
     status.phase = Some(BackupPhase::Completed);
     status.completed_at = Some(now.clone());
 
-    let message = format!("stored as {}", stored.uri);
+    let message = format!("stored as {uri}");
     status.conditions = vec![condition("Ready", true, "Stored", &message, &now)];
-    if let Some(time) = stored.verified {
-        let text = format!(
-            "hash {:08x} at revision {}",
-            stored.manifest.hash, stored.manifest.revision
-        );
+    if let Some(time) = manifest.verified {
+        let text = format!("hash {:08x} at revision {}", manifest.hash, manifest.revision);
         status
             .conditions
             .push(condition("Verified", true, "HashMatches", &text, &now));
         status.verified = Some(VerificationResult {
             time: time.to_string(),
-            hash: format!("{:08x}", stored.manifest.hash),
-            revision: stored.manifest.revision,
-            keys: signed(stored.manifest.keys),
+            hash: format!("{:08x}", manifest.hash),
+            revision: manifest.revision,
+            keys: signed(manifest.keys),
         });
     }
-    status.artifact = Some(artifact(&stored.manifest, stored.uri));
+    status.artifact = Some(artifact(manifest, uri));
 }
 
 fn artifact(manifest: &Manifest, uri: String) -> Artifact {
@@ -250,6 +300,7 @@ fn artifact(manifest: &Manifest, uri: String) -> Artifact {
         },
         store: [
             Some(("key".to_owned(), manifest.artifact.clone())),
+            manifest.live_keys.map(|keys| ("liveKeys".to_owned(), keys.to_string())),
             Some(("manifest".to_owned(), format!("{}{SUFFIX}", manifest.artifact))),
             manifest
                 .encryption

@@ -16,7 +16,7 @@ use aws_sdk_s3::Client;
 use aws_sdk_s3::config::retry::RetryConfig;
 use aws_sdk_s3::config::timeout::TimeoutConfig;
 use aws_sdk_s3::config::{BehaviorVersion, Region, RequestChecksumCalculation, ResponseChecksumValidation};
-use aws_sdk_s3::error::{DisplayErrorContext, ProvideErrorMetadata, SdkError};
+use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use aws_sdk_s3::primitives::ByteStream;
 use aws_sdk_s3::types::{CompletedMultipartUpload, CompletedPart, ServerSideEncryption};
 use aws_smithy_http_client::Connector;
@@ -202,20 +202,20 @@ impl Bucket {
     pub async fn put(&self, key: &str, mut from: impl AsyncRead + Unpin, limit: Duration) -> Result<(), Error> {
         let first = read_part(self.uri(key), &mut from).await?;
         if first.len() < PART {
-            let put = self
-                .client
-                .put_object()
-                .bucket(&self.name)
-                .key(key)
-                .set_server_side_encryption(self.sse.clone())
-                .set_ssekms_key_id(self.kms_key_id.clone())
-                .content_md5(md5(&first))
-                .body(ByteStream::from(first));
-            return put
-                .send()
-                .await
-                .map(|_| ())
-                .map_err(|error| self.error("writing", key, error));
+            let first = bytes::Bytes::from(first);
+            let put = |condition| {
+                self.client
+                    .put_object()
+                    .bucket(&self.name)
+                    .key(key)
+                    .set_server_side_encryption(self.sse.clone())
+                    .set_ssekms_key_id(self.kms_key_id.clone())
+                    .content_md5(md5(&first))
+                    .body(ByteStream::from(first.clone()))
+                    .set_if_none_match(condition)
+                    .send()
+            };
+            return self.unless_exists(key, put).await;
         }
         let create = self
             .client
@@ -271,14 +271,42 @@ impl Bucket {
             part = read_part(self.uri(key), from).await?;
         }
         let parts = CompletedMultipartUpload::builder().set_parts(Some(parts)).build();
-        let complete = self
-            .client
-            .complete_multipart_upload()
-            .bucket(&self.name)
-            .key(key)
-            .upload_id(id);
-        let done = complete.multipart_upload(parts).send().await;
-        done.map(|_| ()).map_err(|error| self.error("writing", key, error))
+        let complete = |condition| {
+            let request = self
+                .client
+                .complete_multipart_upload()
+                .bucket(&self.name)
+                .key(key)
+                .upload_id(id);
+            request
+                .multipart_upload(parts.clone())
+                .set_if_none_match(condition)
+                .send()
+        };
+        self.unless_exists(key, complete).await
+    }
+
+    /// Sends a write with `If-None-Match: *`, and again without it if the server does not implement conditional writes.
+    async fn unless_exists<T, E, F>(&self, key: &str, write: impl Fn(Option<String>) -> F) -> Result<(), Error>
+    where
+        F: Future<Output = Result<T, SdkError<E>>>,
+        E: ProvideErrorMetadata + std::error::Error + 'static,
+    {
+        let status = |error: &SdkError<E>| error.raw_response().map(|response| response.status().as_u16());
+        let written = match write(Some("*".to_owned())).await.map(drop) {
+            Err(error) if status(&error) == Some(501) || error.code() == Some("NotImplemented") => None,
+            written => Some(written.map_err(|error| match status(&error) {
+                Some(412) => Error::Exists { uri: self.uri(key) },
+                _ => self.error("writing", key, error),
+            })),
+        };
+        match written {
+            Some(written) => written,
+            None => write(None)
+                .await
+                .map(drop)
+                .map_err(|error| self.error("writing", key, error)),
+        }
     }
 
     /// Opens an object; `None` if it does not exist.
@@ -366,14 +394,14 @@ impl Bucket {
                     "destination.s3.endpoint",
                     "check that the endpoint is reachable, and destination.s3.caSecretRef when its CA is private",
                 ),
-                _ => ("destination.s3", "see the server's response"),
+                _ => ("destination.s3", "check the store"),
             },
         };
         let reason = match error.message() {
             Some(message) if !code.is_empty() => format!("{code}: {message}"),
             Some(message) => message.to_owned(),
             None if !code.is_empty() => code,
-            None => DisplayErrorContext(&error).to_string(),
+            None => super::store::root_cause(&error).to_string(),
         };
         Error::Remote {
             field,

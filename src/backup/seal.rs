@@ -23,7 +23,7 @@ use std::io::{self, Write};
 
 /// Entry of the Secret with the key.
 pub const ENTRY: &str = "key";
-const MAGIC: &[u8; 8] = b"QRSEAL1\n";
+pub(super) const MAGIC: &[u8; 8] = b"QRSEAL1\n";
 const SALT: usize = 32;
 const HEADER: usize = MAGIC.len() + SALT;
 const CHUNK: usize = 64 << 10;
@@ -50,14 +50,26 @@ impl Key {
         let value = entries
             .get(ENTRY)
             .ok_or_else(|| format!("has no entry {ENTRY}: {remedy}"))?;
-        let text = std::str::from_utf8(value).ok().map(str::trim);
-        let decoded = text.and_then(|text| STANDARD.decode(text).ok());
-        let bytes = [Some(value.clone()), decoded]
-            .into_iter()
-            .flatten()
-            .find_map(|bytes| <[u8; 32]>::try_from(bytes).ok())
-            .ok_or_else(|| format!("entry {ENTRY} is not 32 bytes, nor 32 bytes in base64: {remedy}"))?;
-        Ok(Key::new(bytes))
+        Key::parse(value).ok_or_else(|| format!("entry {ENTRY} is not 32 bytes, nor 32 bytes in base64: {remedy}"))
+    }
+
+    /// The keys that earlier backups may be encrypted with: other entries of the Secret whose names start with `key`.
+    pub fn previous(entries: &BTreeMap<String, Vec<u8>>) -> Vec<Key> {
+        let others = entries
+            .iter()
+            .filter(|(name, _)| name.starts_with(ENTRY) && *name != ENTRY);
+        others.filter_map(|(_, value)| Key::parse(value)).collect()
+    }
+
+    fn parse(value: &[u8]) -> Option<Key> {
+        let decoded = || {
+            STANDARD
+                .decode(std::str::from_utf8(value).ok()?.trim())
+                .ok()?
+                .try_into()
+                .ok()
+        };
+        value.try_into().ok().or_else(decoded).map(Key::new)
     }
 
     pub fn new(bytes: [u8; 32]) -> Key {

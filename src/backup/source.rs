@@ -1,76 +1,242 @@
-//! Finds the backup for a restore by the manifests in a store, and downloads it.
+//! Finds the backup for a restore, by the status of its `EtcdBackup` or by the manifests in a store, and downloads it.
 //!
 //! Invariants:
-//! 1. A backup is never chosen arbitrarily among those of several clusters.
+//! 1. A backup is never chosen among those of several clusters. The user chooses from a list.
 //! 2. A file with a manifest is checked against it. A file without one, such as a snapshot of `etcdctl snapshot save`,
 //!    is checked by `etcdutl snapshot restore` with the hash at its end.
 
-use crate::backup::location::StoreLocation;
-use crate::backup::{self, Etcdutl, Manifest, fetch};
-use crate::planner::Timestamp;
-use crate::planner::backup::{Phase, Run};
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use super::location::StoreLocation;
+use super::{Error, Etcdutl, Manifest, fetch};
+use crate::api::etcd_cluster::EtcdClusterSpec;
+use crate::api::parts::Store;
+use crate::api::{EtcdBackup, convert};
+use crate::planner::backup::{Fingerprint, Phase, Run, Search};
+use crate::planner::reason::rounded;
+use crate::planner::spec::BackupSource;
+use crate::planner::{ClusterId, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
 
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error(transparent)]
-    Backup(#[from] backup::Error),
-    #[error("no verified backup was found in {0}")]
-    Nothing(String),
-    #[error("{below} contains backups of several clusters ({clusters}): add the name of one to the prefix or path")]
-    Several { below: String, clusters: String },
-    #[error("cannot download the backup to {}: {source}", path.display())]
-    File { path: PathBuf, source: std::io::Error },
+/// The list of clusters must fit into a status.
+const LISTED_MAX: usize = 8;
+
+/// Selects one backup in a location. Unset fields match everything. It is passed to pods as JSON.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Selection {
+    /// The key of the artifact. The store is searched only if neither this nor the location has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// A [`Fingerprint`] that the backup must have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expected: Option<String>,
+    /// Name of the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    /// In hexadecimal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+    /// Backups of this EtcdCluster match too, whatever their cluster id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_uid: Option<String>,
+    /// Name of a backup, or of the policy that created it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+    /// Checksums of backups that are known to be unusable.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub except: Vec<String>,
 }
 
-/// The newest verified backup in a location that belongs to one cluster.
-pub async fn newest(location: &StoreLocation) -> Result<Manifest, Error> {
-    let below = match location.prefix.as_str() {
-        "" => String::new(),
-        prefix => format!("{prefix}/"),
-    };
-    let mut found = fetch::list(&location.store, &below).await?;
-    found.retain(|manifest| manifest.verified.is_some());
-    let clusters: BTreeSet<&str> = found.iter().map(|manifest| manifest.cluster.as_str()).collect();
-    if clusters.len() > 1 {
-        return Err(Error::Several {
-            below: location.store.uri(&below),
-            clusters: clusters.into_iter().collect::<Vec<_>>().join(", "),
-        });
+impl Selection {
+    /// What a recovery of the cluster with this name and uid searches for.
+    pub fn of_search(search: &Search, cluster: &str, uid: &str) -> Selection {
+        Selection {
+            key: None,
+            expected: search.expected.as_ref().map(Fingerprint::encode),
+            cluster: Some(cluster.to_owned()),
+            cluster_id: Some(search.cluster_id.to_string()),
+            cluster_uid: Some(uid.to_owned()),
+            backup: search.name.clone(),
+            except: search.except.clone(),
+        }
     }
-    found.pop().ok_or_else(|| Error::Nothing(location.store.uri(&below)))
+
+    fn matches(&self, manifest: &Manifest) -> bool {
+        let is_own = self.cluster_uid.is_some() && self.cluster_uid == manifest.cluster_uid;
+        manifest.verified.is_some()
+            && self
+                .expected
+                .as_ref()
+                .is_none_or(|expected| *expected == manifest.fingerprint().encode())
+            && self.cluster.as_ref().is_none_or(|name| manifest.cluster == *name)
+            && (is_own
+                || self
+                    .cluster_id
+                    .as_ref()
+                    .is_none_or(|id| ClusterId::parse(id) == ClusterId::parse(&manifest.cluster_id)))
+            && self.backup.as_ref().is_none_or(|name| is_named(&manifest.backup, name))
+            && !self.except.contains(&manifest.artifact_sha256)
+    }
 }
 
-/// Downloads an artifact as a snapshot file. Returns its manifest, if it has one.
+/// Whether a backup has this name, or was created by the policy with this name.
+fn is_named(backup: &str, name: &str) -> bool {
+    backup
+        .strip_prefix(name)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+}
+
+/// The stores that may hold a backup for `cluster`, the most likely one first. `objects` are all known `EtcdBackup`s;
+/// `found_in` names the one in whose destination a search has found the backup.
+pub fn locate(
+    source: &BackupSource,
+    expected: Option<&Fingerprint>,
+    (cluster, spec): (&str, &EtcdClusterSpec),
+    objects: &[&EtcdBackup],
+    found_in: Option<&str>,
+) -> Result<Vec<(Store, Selection)>, String> {
+    let restore = spec.bootstrap.as_ref().and_then(|bootstrap| bootstrap.restore.as_ref());
+    let mut selection = Selection {
+        expected: expected.map(Fingerprint::encode),
+        cluster_id: restore
+            .and_then(|restore| restore.cluster_id.clone())
+            .filter(|_| expected.is_none()),
+        ..Selection::default()
+    };
+    let BackupSource::Backup(name) = source else {
+        let store = restore.and_then(|restore| restore.source.clone());
+        return Ok(vec![(
+            store.ok_or("spec.bootstrap.restore.source is not set")?,
+            selection,
+        )]);
+    };
+    let named = |name: &str| {
+        objects
+            .iter()
+            .copied()
+            .find(|object| object.metadata.name.as_deref() == Some(name))
+    };
+    if let Some(object) = named(name)
+        && let Some(stored) =
+            convert::fingerprint(object).filter(|stored| expected.is_none_or(|expected| expected == stored))
+    {
+        (selection.key, selection.expected) = (object.artifact_key().map(str::to_owned), Some(stored.encode()));
+        return Ok(vec![(object.spec.destination.clone(), selection)]);
+    }
+    // The object of a scheduled backup may be gone.
+    let mut candidates: Vec<&EtcdBackup> = match found_in.and_then(named).or(named(name)) {
+        Some(object) => vec![object],
+        None => objects.iter().copied().filter(|object| object.is_of(cluster)).collect(),
+    };
+    candidates.sort_by_key(|object| !is_named(name, object.metadata.name.as_deref().unwrap_or_default()));
+    if candidates.is_empty() {
+        return Err(format!(
+            "there is no EtcdBackup {name}: create it with the destination that holds the backup, or set bootstrap.restore.source"
+        ));
+    }
+    selection.backup = Some(name.clone());
+    let search = |object: &EtcdBackup| {
+        let cluster = object.spec.cluster_ref.as_ref().map(|of| of.name.clone());
+        (
+            object.spec.destination.clone(),
+            Selection {
+                cluster,
+                ..selection.clone()
+            },
+        )
+    };
+    Ok(candidates.into_iter().map(search).collect())
+}
+
+/// The verified backups that match, oldest first. Uses only manifests, so it works when all objects are lost.
+pub async fn search(location: &StoreLocation, selection: &Selection) -> Result<Vec<Manifest>, Error> {
+    let mut found = fetch::list(&location.store, &location.below()).await?;
+    found.retain(|manifest| selection.matches(manifest));
+    Ok(found)
+}
+
+/// Downloads the selected backup as a snapshot file, and describes it.
 pub async fn download(
     location: &StoreLocation,
-    key: &str,
+    selection: &Selection,
     into: &Path,
     etcdutl: &Etcdutl,
-) -> Result<Option<Manifest>, Error> {
-    match fetch::read_manifest(&location.store, key).await {
-        Ok(_) => {
-            let manifest = fetch::fetch(&location.store, key, location.seal.as_ref(), into, etcdutl, &|_| {}).await?;
-            return Ok(Some(manifest));
+) -> Result<String, Error> {
+    let expected = selection.expected.as_deref().and_then(Fingerprint::decode);
+    let (key, older) = match selection.key.clone().or_else(|| location.key.clone()) {
+        Some(key) => (key, None),
+        None => {
+            let mut found = search(location, selection).await?;
+            let newest = choose(&found, &location.store.uri(&location.below()), jiff::Timestamp::now())?;
+            found.pop();
+            (newest, found.pop())
         }
-        Err(backup::Error::Missing { .. }) => {}
-        Err(error) => return Err(error.into()),
-    }
-    let artifact = location.store.get(key).await.map_err(backup::Error::from)?;
-    let mut artifact = artifact.ok_or_else(|| backup::Error::Missing {
-        uri: location.store.uri(key),
-    })?;
-    let copied = async {
-        let mut file = tokio::fs::File::create(into).await?;
-        tokio::io::copy(&mut artifact, &mut file).await?;
-        file.sync_all().await
     };
-    copied.await.map_err(|source| Error::File {
-        path: into.to_owned(),
-        source,
-    })?;
-    Ok(None)
+    let uri = location.store.uri(&key);
+    match (
+        fetch::fetch(location, &key, expected.as_ref(), into, etcdutl).await,
+        older,
+    ) {
+        (Ok(None), _) => Ok(uri),
+        (Ok(Some(manifest)), _) => Ok(format!(
+            "{uri} by its manifest: backup {} of cluster {} (id {}), revision {}, taken {}",
+            manifest.backup, manifest.cluster, manifest.cluster_id, manifest.revision, manifest.taken_at
+        )),
+        (Err(error), Some(older)) if error.defect().is_some() => Err(Error::Search(format!(
+            "the newest backup cannot be restored. The next older one lacks all writes after revision {} ({}); to restore it, name {} as \
+             the key or path. Cause: {error}",
+            older.revision, older.taken_at, older.artifact
+        ))),
+        (Err(error), _) => Err(error),
+    }
+}
+
+/// The key of the newest backup, if all belong to one cluster.
+fn choose(found: &[Manifest], below: &str, now: jiff::Timestamp) -> Result<String, Error> {
+    // The newest backup of each cluster. A recovery changes the id, but not the uid.
+    let mut clusters: Vec<&Manifest> = Vec::new();
+    for (index, manifest) in found.iter().enumerate().rev() {
+        let is_same = |other: &Manifest| {
+            other.cluster == manifest.cluster
+                && match (&other.cluster_uid, &manifest.cluster_uid) {
+                    (Some(a), Some(b)) => a == b,
+                    _ => other.cluster_id == manifest.cluster_id,
+                }
+        };
+        if !found[index + 1..].iter().any(is_same) {
+            clusters.push(manifest);
+        }
+    }
+    let describe = |manifest: &&Manifest| {
+        let age = now.duration_since(manifest.taken_at).try_into().unwrap_or_default();
+        let (keys, size) = (
+            manifest.live_keys.unwrap_or(manifest.keys),
+            manifest.artifact_bytes.div_ceil(1024),
+        );
+        format!(
+            "clusterID {} ({}): newest backup {}, {} old, {keys} keys, {size} KiB",
+            manifest.cluster_id,
+            manifest.cluster,
+            manifest.artifact,
+            rounded(age)
+        )
+    };
+    match clusters.as_slice() {
+        [] => Err(Error::Search(format!(
+            "no matching verified backup was found in {below}"
+        ))),
+        [only] => Ok(only.artifact.clone()),
+        several => Err(Error::Search(format!(
+            "{below} contains backups of several clusters ({}). Choose one with restore.clusterID, or name its key or path: {}",
+            several.len(),
+            several
+                .iter()
+                .take(LISTED_MAX)
+                .map(describe)
+                .collect::<Vec<_>>()
+                .join("; ")
+        ))),
+    }
 }
 
 /// A backup of which only the manifest exists.
@@ -78,68 +244,63 @@ pub fn run_from_manifest(manifest: &Manifest) -> Run {
     let taken = Timestamp(u64::try_from(manifest.taken_at.as_millisecond()).unwrap_or(0));
     Run {
         name: manifest.backup.clone(),
-        policy: None,
         scheduled: taken,
         phase: Phase::Completed,
         completed: Some(taken),
         verified: manifest.verified.is_some(),
-        revision: manifest.revision,
+        stored: manifest.fingerprint(),
+        keys: manifest.live_keys.unwrap_or(manifest.keys),
+        ..Run::default()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::{Destination, Store};
 
-    fn location(root: &Path, prefix: &str) -> StoreLocation {
-        StoreLocation {
-            store: Store::open(&Destination::Directory(root.to_owned())).unwrap(),
-            prefix: prefix.to_owned(),
-            key: None,
-            seal: None,
-        }
+    fn manifest(key: &str, id: &str, uid: Option<&str>, keys: u64) -> Manifest {
+        serde_json::from_value(serde_json::json!({
+            "format": 1, "backup": key, "cluster": "db", "clusterID": id, "clusterUID": uid, "memberID": "1", "etcdVersion": "3.7.3",
+            "revision": 1, "raftTerm": 1, "keys": keys, "hash": 1, "compactRevision": -1, "snapshotBytes": 1, "snapshotSha256": "",
+            "artifact": key, "artifactBytes": 2048, "artifactSha256": key, "compression": "none",
+            "takenAt": "2026-01-01T00:00:00Z", "verified": "2026-01-01T00:00:00Z",
+        }))
+        .unwrap()
     }
 
-    fn stored(root: &Path, cluster: &str, minute: u32) {
-        let key = format!("all/{cluster}/{minute}.db");
-        let text = format!(
-            r#"{{"format":1,"backup":"b{minute}","cluster":"{cluster}","clusterID":"1","memberID":"2","etcdVersion":"3.7.3",
-            "revision":{minute},"raftTerm":1,"keys":1,"hash":1,"compactRevision":-1,"snapshotBytes":1,"snapshotSha256":"",
-            "artifact":"{key}","artifactBytes":1,"artifactSha256":"","compression":"none",
-            "takenAt":"2026-11-30T17:{minute}:00Z","verified":"2026-11-30T17:{minute}:30Z"}}"#
+    fn chosen(found: &[Manifest]) -> Result<String, String> {
+        choose(found, "s3://b/", "2026-01-01T03:00:00Z".parse().unwrap()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn an_empty_namesake_does_not_hide_the_real_backups() {
+        let found = [
+            manifest("real", "a1", Some("u1"), 700),
+            manifest("empty", "b2", Some("u2"), 0),
+        ];
+        let list = chosen(&found).unwrap_err();
+        assert!(
+            list.contains("clusterID a1 (db): newest backup real, 3 h old, 700 keys, 2 KiB"),
+            "{list}"
         );
-        let file = root.join(format!("{key}.manifest.json"));
-        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-        std::fs::write(file, text).unwrap();
-    }
-
-    #[tokio::test]
-    async fn newest_rejects_backups_of_several_clusters() {
-        let dir = tempfile::tempdir().unwrap();
-        for minute in [10, 30, 20] {
-            stored(dir.path(), "db", minute);
-        }
-        let found = newest(&location(dir.path(), "all")).await.unwrap();
-        assert_eq!(found.artifact, "all/db/30.db");
-        stored(dir.path(), "shop", 40);
-        let refused = newest(&location(dir.path(), "all")).await.unwrap_err().to_string();
-        assert!(refused.contains("(db, shop)"), "{refused}");
-        assert_eq!(newest(&location(dir.path(), "all/db")).await.unwrap().revision, 30);
-        assert!(newest(&location(dir.path(), "none")).await.is_err());
-    }
-
-    #[tokio::test]
-    async fn downloads_snapshot_without_manifest() {
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("saved.db"), "content").unwrap();
-        let (location, into) = (location(dir.path(), ""), dir.path().join("into"));
-        let tool = Etcdutl {
-            program: "none".into(),
-            leading: Vec::new(),
+        assert!(
+            list.contains("clusterID b2 (db): newest backup empty, 3 h old, 0 keys"),
+            "{list}"
+        );
+        let selection = Selection {
+            cluster_id: Some("a1".into()),
+            ..Selection::default()
         };
-        assert_eq!(download(&location, "saved.db", &into, &tool).await.unwrap(), None);
-        assert_eq!(std::fs::read_to_string(&into).unwrap(), "content");
-        assert!(download(&location, "absent.db", &into, &tool).await.is_err());
+        assert_eq!(found.map(|manifest| selection.matches(&manifest)), [true, false]);
+    }
+
+    #[test]
+    fn a_cluster_stays_the_same_through_an_upgrade_and_a_recovery() {
+        let found = [
+            manifest("old", "a1", None, 1),
+            manifest("upgraded", "a1", Some("u"), 1),
+            manifest("recovered", "b2", Some("u"), 1),
+        ];
+        assert_eq!(chosen(&found).as_deref(), Ok("recovered"));
     }
 }

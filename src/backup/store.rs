@@ -3,6 +3,7 @@
 //! Invariants:
 //! - An object becomes visible only when complete: multipart uploads are completed or aborted, files are renamed into
 //!   place.
+//! - An object is not replaced, if the store supports conditional writes.
 //! - Memory usage does not depend on the size of the object.
 //! - Errors name the field of the manifest that can fix them.
 
@@ -41,7 +42,7 @@ pub enum Error {
         path: PathBuf,
         source: std::io::Error,
     },
-    #[error("{field}: {doing} {uri}: {reason}; {remedy}")]
+    #[error("{field}: {remedy}. Error {doing} {uri}: {reason}")]
     Remote {
         /// The field that most likely causes the error.
         field: &'static str,
@@ -57,6 +58,8 @@ pub enum Error {
         /// `None`: unknown, or a legal hold.
         until: Option<Timestamp>,
     },
+    #[error("{uri} exists, and a backup is never overwritten: choose another key, or delete that object")]
+    Exists { uri: String },
     #[error("{uri} was not written in time")]
     Late { uri: String },
     /// It lacks what is needed, and may be completed later.
@@ -96,7 +99,7 @@ impl Error {
     /// Whether a retry may succeed without manual action.
     pub fn retryable(&self) -> bool {
         match self {
-            Error::Key { .. } | Error::Invalid { .. } => false,
+            Error::Key { .. } | Error::Invalid { .. } | Error::Exists { .. } => false,
             Error::File { .. } | Error::Locked { .. } | Error::Late { .. } | Error::Secret { .. } => true,
             // The other fields need an edit. An endpoint may be temporarily unreachable, and "destination.s3" stands
             // for everything else.
@@ -122,7 +125,8 @@ impl Store {
         })
     }
 
-    /// Stores a file, replacing any existing object. On failure nothing becomes visible. After `limit`, a large upload fails.
+    /// Stores a file. Fails with [`Error::Exists`] if the key is in use and the store can detect that. On failure nothing becomes
+    /// visible. After `limit`, a large upload fails.
     pub async fn put_file(&self, key: &str, path: &Path, limit: Duration) -> Result<(), Error> {
         let open = |error| Error::File {
             what: "reading",
@@ -187,4 +191,11 @@ impl Store {
             Store::Directory(root) => format!("file://{}", root.join(key).display()),
         }
     }
+}
+
+/// The innermost error: the others only name the layer that failed.
+pub(super) fn root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
+    std::iter::successors(Some(error), |error| error.source())
+        .last()
+        .unwrap_or(error)
 }

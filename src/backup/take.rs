@@ -3,7 +3,7 @@
 //! Invariants:
 //! - The snapshot is opened and compared with the member's own hash before anything is stored.
 //! - The manifest is written last. If the backup fails or runs out of time before that, its artifact is deleted.
-//! - Objects of another cluster are never replaced.
+//! - No object is replaced or deleted, except for what an earlier attempt at the same backup has left.
 //! - At most two copies of the database are in the spool directory at a time.
 
 use std::path::{Path, PathBuf};
@@ -15,7 +15,8 @@ use tokio::fs;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::fetch::{self, Checksum, read_manifest, unpack};
+use super::fetch::{self, Checksum, read_manifest};
+use super::location::StoreLocation;
 use super::manifest::{Encryption, FORMAT, SCHEME, SUFFIX};
 use super::{Compression, Error, Etcdutl, Manifest, Progress, Store, Verification};
 use super::{seal, store, trial};
@@ -28,14 +29,16 @@ const TRAILER: usize = 32;
 
 #[derive(Debug, Clone)]
 pub struct BackupJob {
-    /// Part of the key.
     pub name: String,
+    /// UID of the EtcdBackup.
+    pub uid: String,
     pub cluster: String,
-    /// Objects of other clusters are not overwritten.
     pub cluster_id: u64,
-    pub key: String,
+    pub cluster_uid: Option<String>,
+    pub location: StoreLocation,
+    /// See [`StoreLocation::artifact_keys`].
+    pub keys: Vec<String>,
     pub compression: Compression,
-    pub seal: Option<seal::Key>,
     /// `None`: no verification.
     pub verify: Option<Verification>,
     /// Time limit for the whole backup.
@@ -45,60 +48,100 @@ pub struct BackupJob {
     pub server: trial::Server,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoredBackup {
-    pub manifest: Manifest,
-    pub uri: String,
-    /// Time of the verification, if requested.
-    pub verified: Option<Timestamp>,
-}
-
 impl BackupJob {
     /// Takes the backup from a member. On failure the store contains no such backup.
-    pub async fn take(
-        &self,
-        member: &Member,
-        store: &Store,
-        progress: &(dyn Fn(Progress) + Sync),
-    ) -> Result<StoredBackup, Error> {
-        let spool = Spool::create(&self.spool, &self.name).await?;
-        let end = Instant::now() + self.timeout;
+    pub async fn take(&self, member: &Member, progress: &(dyn Fn(Progress) + Sync)) -> Result<Manifest, Error> {
+        let (store, end) = (&self.location.store, Instant::now() + self.timeout);
         let late = || Error::Timeout(self.timeout);
-        let prepared = timeout_at(end, self.prepare(member, store, &spool, progress)).await;
-        let (mut manifest, packed) = prepared.map_err(|_| late())??;
+        let mut free = Vec::new();
+        for key in &self.keys {
+            match timeout_at(end, read_manifest(store, key)).await.map_err(|_| late())? {
+                // An earlier attempt succeeded, and its result was lost.
+                Ok(manifest) if manifest.backup_uid.as_ref() == Some(&self.uid) => return Ok(manifest),
+                Ok(_) | Err(Error::Manifest { .. }) => {}
+                Err(Error::Missing { .. }) => free.push(key),
+                Err(error) => return Err(error),
+            }
+        }
+        // Not every store refuses to replace an object, and only a key that the user has chosen may be in use.
+        if let Some(key) = &self.location.key
+            && store.get(key).await?.is_some()
+        {
+            free.clear();
+        }
+        let Some((last, preferred)) = free.split_last() else {
+            return Err(store::Error::Exists {
+                uri: store.uri(&self.keys[0]),
+            }
+            .into());
+        };
+        let spool = Spool::create(&self.spool, &self.name).await?;
+        let (mut manifest, packed) = timeout_at(end, self.prepare(member, &spool, progress))
+            .await
+            .map_err(|_| late())??;
         progress(Progress {
             step: "storing",
             bytes: manifest.artifact_bytes,
         });
-        match store.put_file(&self.key, &packed, end - Instant::now()).await {
+        manifest.artifact = match self.store(&packed, preferred, last, end).await {
             Err(store::Error::Late { .. }) => return Err(late()),
             stored => stored?,
-        }
+        };
         spool.remove(&packed).await;
-        let published = timeout_at(end, self.verify_and_publish(store, &mut manifest, &spool, progress)).await;
+        let published = timeout_at(end, self.verify_and_publish(&mut manifest, &spool, progress)).await;
         let published = published.unwrap_or_else(|_| Err(late()));
         if published.is_err()
-            && let Err(error) = fetch::delete(store, &self.key).await
+            && let Err(error) = self.clean_up(&manifest).await
         {
             tracing::warn!(%error, "could not delete the artifact of a failed backup");
         }
-        published?;
-        Ok(StoredBackup {
-            uri: store.uri(&self.key),
-            verified: manifest.verified,
-            manifest,
-        })
+        published.map(|()| manifest)
+    }
+
+    /// Stores the artifact under the first key that is not in use, and returns that key.
+    async fn store(
+        &self,
+        file: &Path,
+        preferred: &[&String],
+        last: &String,
+        end: Instant,
+    ) -> Result<String, store::Error> {
+        let store = &self.location.store;
+        let put = |key| store.put_file(key, file, end - Instant::now());
+        for key in preferred {
+            match put(key).await {
+                Err(store::Error::Exists { .. }) => {}
+                stored => return stored.map(|()| (*key).clone()),
+            }
+        }
+        match put(last).await {
+            // The key is unique, so an earlier attempt has left this object.
+            Err(store::Error::Exists { .. }) if self.location.key.is_none() && self.keys.last() == Some(last) => {
+                match store.delete(last).await {
+                    Ok(()) | Err(store::Error::Locked { .. }) => put(last).await?,
+                    Err(error) => return Err(error),
+                }
+            }
+            stored => stored?,
+        }
+        Ok(last.clone())
+    }
+
+    /// Deletes what a failed attempt has stored, unless the key now belongs to another backup.
+    async fn clean_up(&self, manifest: &Manifest) -> Result<(), Error> {
+        let store = &self.location.store;
+        fetch::expected_manifest(store, &manifest.artifact, Some(&manifest.fingerprint())).await?;
+        fetch::delete(store, &manifest.artifact).await
     }
 
     /// Writes the checked snapshot into a file, as it will be stored, and describes it.
     async fn prepare(
         &self,
         member: &Member,
-        store: &Store,
         spool: &Spool,
         progress: &(dyn Fn(Progress) + Sync),
     ) -> Result<(Manifest, PathBuf), Error> {
-        self.reject_foreign(store, &self.key).await?;
+        let seal = self.location.keys.first();
         let stated = member.status().await?;
         let snapshot = spool.path("snapshot.db");
         let streamed = self.stream(member, &snapshot, progress).await?;
@@ -107,20 +150,22 @@ impl BackupJob {
         self.compare_with_source(member, hash.hash, hash.hash_revision, hash.compact_revision)
             .await?;
 
-        let packed = match (self.compression, &self.seal) {
+        let packed = match (self.compression, seal) {
             (Compression::None, None) => snapshot,
             (compression, seal) => {
-                let packed = pack(&snapshot, spool.path("packed"), compression, seal.clone()).await?;
+                let packed = pack(&snapshot, spool.path("packed"), compression, seal.cloned()).await?;
                 spool.remove(&snapshot).await;
                 packed
             }
         };
         let artifact = digest(&packed).await?;
         let manifest = Manifest {
-            format: if self.seal.is_some() { FORMAT } else { 1 },
+            format: if seal.is_some() { FORMAT } else { 1 },
             backup: self.name.clone(),
             cluster: self.cluster.clone(),
             cluster_id: format!("{:x}", self.cluster_id),
+            cluster_uid: self.cluster_uid.clone(),
+            backup_uid: Some(self.uid.clone()),
             member_id: format!("{:x}", stated.member_id),
             etcd_version: stated.version.clone(),
             revision: status.revision,
@@ -131,11 +176,11 @@ impl BackupJob {
             compact_revision: hash.compact_revision,
             snapshot_bytes: streamed.bytes,
             snapshot_sha256: streamed.sha256,
-            artifact: self.key.clone(),
+            artifact: String::new(),
             artifact_bytes: artifact.bytes,
             artifact_sha256: artifact.sha256,
             compression: self.compression,
-            encryption: self.seal.as_ref().map(|key| Encryption {
+            encryption: seal.map(|key| Encryption {
                 scheme: SCHEME.into(),
                 key_id: key.id().to_owned(),
             }),
@@ -148,21 +193,18 @@ impl BackupJob {
     /// Verifies the stored artifact, then writes the manifest.
     async fn verify_and_publish(
         &self,
-        store: &Store,
         manifest: &mut Manifest,
         spool: &Spool,
         progress: &(dyn Fn(Progress) + Sync),
     ) -> Result<(), Error> {
-        let key = &self.key;
+        let (store, key) = (&self.location.store, &manifest.artifact.clone());
         if let Some(verification) = self.verify {
             progress(Progress {
                 step: "verifying",
                 bytes: manifest.artifact_bytes,
             });
             let back = spool.path("back.db");
-            unpack(store, manifest, self.seal.as_ref(), &back, progress).await?;
-            let hash = self.etcdutl.hash_kv(&back, manifest.revision).await?;
-            compare(store, key, "hash", &hash.hash, &manifest.hash)?;
+            fetch::fetch_described(&self.location, manifest, &back, &self.etcdutl).await?;
             if verification == Verification::Restore {
                 let data = spool.path("restored");
                 self.etcdutl.restore_to(&back, &data).await?;
@@ -185,25 +227,11 @@ impl BackupJob {
             path: file.clone(),
             source,
         })?;
-        store.put_file(&format!("{key}{SUFFIX}"), &file, self.timeout).await?;
-        Ok(())
-    }
-
-    async fn reject_foreign(&self, store: &Store, key: &str) -> Result<(), Error> {
-        let found = match read_manifest(store, key).await {
-            Ok(found) => found,
-            Err(Error::Missing { .. }) => return Ok(()),
-            Err(other) => return Err(other),
-        };
-        if found.cluster_id == format!("{:x}", self.cluster_id) {
-            return Ok(());
+        match store.put_file(&format!("{key}{SUFFIX}"), &file, self.timeout).await {
+            // The client has retried a request whose response was lost.
+            Err(store::Error::Exists { .. }) if read_manifest(store, key).await? == *manifest => Ok(()),
+            stored => Ok(stored?),
         }
-        Err(Error::Foreign {
-            uri: store.uri(&format!("{key}{SUFFIX}")),
-            found: found.cluster,
-            found_id: found.cluster_id,
-            wanted: self.cluster.clone(),
-        })
     }
 
     /// Writes the snapshot into a file and checks the SHA-256 at its end.
@@ -385,7 +413,12 @@ impl Spool {
         };
         // Left over from a killed process.
         fs::remove_dir_all(&dir).await.ok();
-        fs::create_dir_all(&dir).await.map_err(failed)?;
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&dir)
+            .await
+            .map_err(failed)?;
         Ok(Spool { dir })
     }
 

@@ -115,7 +115,7 @@ pub enum Command {
     Doctor(doctor::Options),
     /// Take a backup now, with the settings of the cluster's backup policy
     Backup(backup::Options),
-    /// Show the content and data loss of a restore, and print the manifest for it
+    /// Roll a cluster back to a backup, or print the manifest that restores one into a new cluster
     Restore(restore::Options),
     /// Defragment all members, one at a time, the leader last
     Defrag(request::Request),

@@ -17,9 +17,10 @@ use super::watches::Key;
 use super::workers::{Requeue, WakeReason, Work};
 use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
 use crate::api::parts::NameRef;
-use crate::api::schedule::parse_rfc3339;
 use crate::api::{EtcdBackup, convert};
+use crate::backup::location::KEY_FIELD;
 use crate::backup::{address, mounts};
+use crate::clock::{self, Instant};
 use crate::planner::backup::{Request, Run};
 use crate::planner::{ClusterSpec, Timestamp};
 use crate::reconciler::backups::lifecycle::{self, FINALIZER, Next};
@@ -33,9 +34,14 @@ use kube::core::PartialObjectMeta;
 use kube::{Api, Client, Resource, ResourceExt};
 use pod::Origin;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
+/// Users' Secrets are not watched, so the version of an encryption Secret is read this often.
+const KEY_INTERVAL: Duration = Duration::from_secs(60);
 /// The first pause after a failure, and the longest.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
@@ -53,27 +59,51 @@ pub fn cluster_of(object: &EtcdBackup) -> Option<Key> {
     })
 }
 
+/// What the workers of all backups share.
+#[derive(Debug)]
+pub struct Shared {
+    /// Limits the pods that check stored backups: after a restart or a change of a Secret, all may be due at once.
+    checks: Semaphore,
+    /// Resource versions of encryption Secrets, and when they were read. Many backups use the same Secret.
+    key_versions: Mutex<BTreeMap<(String, String), (String, Instant)>>,
+}
+
+impl Default for Shared {
+    fn default() -> Shared {
+        Shared {
+            checks: Semaphore::new(4),
+            key_versions: Mutex::default(),
+        }
+    }
+}
+
 /// The worker of a backup or policy, if it needs one.
 pub fn work(context: Arc<Context>, key: Key, requeue: Requeue) -> Option<Work> {
     let object = context.backups.get(&key)?;
     let now = context.runtime.environment.timestamp();
-    // A backup that ended recently may have a pod to delete.
-    let ended = object
-        .status
-        .as_ref()
-        .and_then(|status| parse_rfc3339(status.completed_at.as_deref()?));
-    let recently = ended.is_some_and(|ended| now.since(ended) < Duration::from_secs(600));
-    (lifecycle::decide(&object, None, now) != Next::Done || recently)
-        .then(|| Box::pin(run_worker(context, key, requeue)) as Work)
+    let is_done = lifecycle::decide(&object, None, "", now) == Next::Done && !may_have_pod(&object, now);
+    (!is_done).then(|| Box::pin(run_worker(context, key, requeue)) as Work)
+}
+
+/// Whether a job has ended recently, so that its pod may be left.
+fn may_have_pod(object: &EtcdBackup, now: Timestamp) -> bool {
+    let ended = convert::run(object).and_then(|run| run.checked.max(run.completed));
+    ended.is_none_or(|ended| now.since(ended) < Duration::from_secs(600))
 }
 
 async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
-    let mut failures = 0u32;
+    let (mut failures, mut permit) = (0u32, None);
     while let Some(cached) = context.backups.get(&key) {
-        let pause = match KubernetesBackups::new(&context, &key).reconcile(&cached).await {
+        let pause = match KubernetesBackups::new(&context, &key)
+            .reconcile(&cached, &mut permit)
+            .await
+        {
             Ok(Some(pause)) => {
                 failures = 0;
-                pause.min(RESYNC)
+                pause.min(match cached.spec.destination.encryption_secret_ref {
+                    Some(_) => KEY_INTERVAL,
+                    None => RESYNC,
+                })
             }
             Ok(None) => return,
             Err(error) => {
@@ -141,11 +171,27 @@ impl<'a> KubernetesBackups<'a> {
         }
     }
 
-    async fn reconcile(&self, cached: &EtcdBackup) -> Result<Option<Duration>, Error> {
+    /// `permit` is held from the start of a check to its result.
+    async fn reconcile(
+        &self,
+        cached: &EtcdBackup,
+        permit: &mut Option<SemaphorePermit<'a>>,
+    ) -> Result<Option<Duration>, Error> {
         if is_managed_elsewhere(self.context, cached) {
             return Ok(Some(RESYNC));
         }
         if cached.spec.schedule.is_none() {
+            let next = lifecycle::decide(cached, None, &self.key_version(cached).await?, self.now());
+            let is_check = matches!(&next, Next::Start(attempt) if attempt.purpose == Purpose::Check);
+            *permit = permit
+                .take()
+                .or_else(|| self.context.backup_workers.checks.try_acquire().ok())
+                .filter(|_| is_check);
+            match next {
+                _ if is_check && permit.is_none() => return Ok(Some(REQUEUE_WAITING)),
+                Next::Wait(pause) if !may_have_pod(cached, self.now()) => return Ok(Some(pause)),
+                _ => {}
+            }
             // Read from the API server, not from the cache: the decision creates and deletes objects.
             return match self.api.get_opt(self.name).await? {
                 Some(live) => backups::reconcile(self, &live).await,
@@ -191,7 +237,7 @@ impl<'a> KubernetesBackups<'a> {
     }
 
     /// Describes a Secret that the backup references and that does not exist. Contents are never read here.
-    async fn missing_secret(&self, object: &EtcdBackup) -> Result<Option<String>, Error> {
+    async fn missing_secret(&self, object: &EtcdBackup) -> Result<Option<Obstacle>, Error> {
         let api: Api<PartialObjectMeta<Secret>> = Api::namespaced(self.context.client.clone(), self.namespace);
         let named = mounts::secrets(&object.spec.destination)
             .into_iter()
@@ -205,9 +251,12 @@ impl<'a> KubernetesBackups<'a> {
             );
         for (field, name) in named {
             if api.get_opt(&name).await?.is_none() {
-                return Ok(Some(format!(
-                    "{field}: Secret {name:?} does not exist in this namespace: create it"
-                )));
+                let why = format!("{field}: Secret {name:?} does not exist in this namespace: create it");
+                return Ok(Some(if field.ends_with(KEY_FIELD) {
+                    Obstacle::KeyMissing(why)
+                } else {
+                    Obstacle::SecretMissing(why)
+                }));
             }
         }
         Ok(None)
@@ -224,6 +273,7 @@ impl<'a> KubernetesBackups<'a> {
                 cluster: policy_of(object).unwrap_or_else(|| self.name.to_owned()),
                 endpoints: endpoints.clone(),
                 cluster_id: None,
+                cluster_uid: None,
                 tls_secret: object
                     .spec
                     .client_tls_secret_ref
@@ -248,8 +298,20 @@ impl<'a> KubernetesBackups<'a> {
                 "spec.clusterRef: EtcdCluster {name:?} does not exist in this namespace"
             ))
         })?;
-        let wanted: ClusterSpec = convert::cluster_spec(&cluster, &[], self.now())
-            .map_err(|invalid| Obstacle::NoMember(invalid.to_string()))?;
+        // Only fields that cannot change are used, so that a rejected spec does not stop backups.
+        let mut wanted = ClusterSpec::new(&name, &cluster.uid().unwrap_or_default(), 0);
+        self.namespace.clone_into(&mut wanted.namespace);
+        let (spec, cluster_uid) = (&cluster.spec, convert::lineage_start(&cluster).and(cluster.uid()));
+        let adopted = spec
+            .bootstrap
+            .as_ref()
+            .and_then(|bootstrap| bootstrap.adopt.as_ref())
+            .map(|adopt| &adopt.client_tls_secret_ref);
+        let source = spec
+            .external
+            .as_ref()
+            .map(|external| &external.client_tls_secret_ref)
+            .or(adopted);
         let status = cluster.status.clone().unwrap_or_default();
         let serving = status.members.iter();
         let serving = serving.filter(|member| member.role == "Voter" && member.health == "Healthy");
@@ -259,14 +321,15 @@ impl<'a> KubernetesBackups<'a> {
                 "waiting for a healthy member of EtcdCluster {name}"
             )));
         }
-        if let (true, Some(source)) = (own.is_empty(), wanted.external_source()) {
+        if let (true, Some(source)) = (own.is_empty(), source) {
             return Ok(Origin {
                 db_bytes: status.db_size,
                 pull_secrets: self.pull_secrets(object),
                 cluster: name,
                 endpoints: external.iter().filter_map(|member| member.client_url.clone()).collect(),
                 cluster_id: status.cluster_id.clone(),
-                tls_secret: source.secret.clone(),
+                cluster_uid,
+                tls_secret: source.as_ref().map(|secret| secret.name.clone()),
             });
         }
         let names = Names::new(
@@ -277,7 +340,7 @@ impl<'a> KubernetesBackups<'a> {
                 .as_deref()
                 .unwrap_or(&self.context.runtime.settings.cluster_domain),
         );
-        let scheme = if wanted.tls.client.is_some() { "https" } else { "http" };
+        let scheme = if spec.tls.insecure { "http" } else { "https" };
         let endpoints: Vec<String> = own
             .iter()
             .map(|member| format!("{scheme}://{}:2379", names.member_host(&member.name)))
@@ -288,8 +351,9 @@ impl<'a> KubernetesBackups<'a> {
             cluster: name,
             endpoints,
             cluster_id: status.cluster_id,
+            cluster_uid,
             // The certificate of root: with etcd's auth enabled, only root may read all keys.
-            tls_secret: wanted.tls.client.is_some().then(|| names.operator_secret()),
+            tls_secret: (!spec.tls.insecure).then(|| names.operator_secret()),
         })
     }
 
@@ -324,6 +388,35 @@ impl BackupRuntime for KubernetesBackups<'_> {
             .iter()
             .filter(|child| policy_of(child).as_deref() == Some(self.name));
         own.filter_map(|child| convert::run(child)).collect()
+    }
+
+    fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp> {
+        convert::lineage_start(self.context.clusters.get(&cluster_of(policy)?)?.as_ref())
+    }
+
+    async fn key_version(&self, object: &EtcdBackup) -> Result<String, Error> {
+        let Some(secret) = &object.spec.destination.encryption_secret_ref else {
+            return Ok(String::new());
+        };
+        let key = (self.namespace.to_owned(), secret.name.clone());
+        let versions = || {
+            self.context
+                .backup_workers
+                .key_versions
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        versions().retain(|_, (_, read)| clock::since(*read) < KEY_INTERVAL);
+        if let Some((version, _)) = versions().get(&key) {
+            return Ok(version.clone());
+        }
+        let api: Api<Secret> = Api::namespaced(self.context.client.clone(), self.namespace);
+        let found = api.get_metadata_opt(&secret.name).await?;
+        let version = found
+            .and_then(|found| found.resource_version())
+            .unwrap_or_else(|| "missing".to_owned());
+        versions().insert(key, (version.clone(), clock::now()));
+        Ok(version)
     }
 
     async fn create(&self, policy: &EtcdBackup, request: &Request) -> Result<(), Error> {
@@ -379,7 +472,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
     }
 
     async fn job(&self, object: &EtcdBackup) -> Result<Option<Job>, Error> {
-        for purpose in [Purpose::Take, Purpose::Remove] {
+        for purpose in [Purpose::Take, Purpose::Check, Purpose::Remove] {
             if let Some(pod) = self.pod(object, purpose).await? {
                 return Ok(Some(job::job(&pod, purpose)));
             }
@@ -392,10 +485,10 @@ impl BackupRuntime for KubernetesBackups<'_> {
             let why = "spec.destination.directory: is for `quorate local`; write s3, gcs, azure or pvc";
             return Ok(Some(Obstacle::Invalid(why.to_owned())));
         }
-        if purpose == Purpose::Remove && is_namespace_terminating(&self.context.client, self.namespace).await? {
+        if purpose != Purpose::Take && is_namespace_terminating(&self.context.client, self.namespace).await? {
             return Ok(Some(Obstacle::Terminating));
         }
-        let missing = self.missing_secret(object).await?.map(Obstacle::SecretMissing);
+        let missing = self.missing_secret(object).await?;
         Ok(missing.or_else(|| self.origin(object).err().filter(|_| purpose == Purpose::Take)))
     }
 
@@ -404,7 +497,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
             Purpose::Take => self
                 .origin(object)
                 .map_err(|_| Error::refused("the cluster has changed"))?,
-            Purpose::Remove => Origin {
+            Purpose::Check | Purpose::Remove => Origin {
                 pull_secrets: self.pull_secrets(object),
                 ..Origin::default()
             },

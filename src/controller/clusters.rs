@@ -10,6 +10,7 @@ use super::watches::{Change, Key};
 use super::workers::{Requeue, WakeReason, Work};
 use crate::api::EtcdCluster;
 use crate::api::schedule::rfc3339;
+use crate::api::status::Condition;
 use crate::api::status::{EtcdClusterStatus, PlanStatus};
 use crate::clock;
 use crate::reconciler::runtime::{Event, Runtime};
@@ -138,13 +139,21 @@ impl ClusterWorker {
         }
     }
 
-    /// Reconciles once. `None`: the spec is invalid.
+    /// Reconciles once. `None`: the spec is invalid, and none was ever accepted.
     async fn reconcile(&mut self, context: &Context, object: Arc<EtcdCluster>) -> Result<Option<Outcome>, String> {
         // Backups of other clusters too: a cluster can be restored from one.
         let backups = context.backups.of_namespace(&object.namespace().unwrap_or_default());
-        if let Err(invalid) = self.runtime.update(Arc::clone(&object), backups) {
-            self.refuse(context, &object, &invalid.to_string()).await?;
-            return Ok(None);
+        let rejected = self
+            .runtime
+            .update(Arc::clone(&object), backups.clone())
+            .err()
+            .map(|invalid| invalid.to_string());
+        if let Some(why) = &rejected {
+            self.report(why).await;
+            let is_kept = self.runtime.keep_accepted(&object, backups, why).await;
+            if !is_kept.map_err(|error| error.to_string())? {
+                return refuse(context, &object, why).await.map(|()| None);
+            }
         }
         let outcome = reconcile(&mut self.runtime, &mut self.events).await;
         self.runtime.release_restart_permit();
@@ -152,36 +161,8 @@ impl ClusterWorker {
         if let Some(step) = &outcome.step {
             context.metrics.step(step.kind, step.succeeded);
         }
-        self.last_error.clear();
+        self.last_error = rejected.unwrap_or_default();
         Ok(Some(outcome))
-    }
-
-    /// Publishes that the spec is invalid. The API server's validation leaves few such cases.
-    async fn refuse(&mut self, context: &Context, object: &EtcdCluster, why: &str) -> Result<(), String> {
-        self.report(why).await;
-        let published = object.status.as_ref().and_then(|status| status.plan.as_ref());
-        if published.is_some_and(|plan| plan.blocked_by.as_deref() == Some(why)) {
-            return Ok(());
-        }
-        let mut status = EtcdClusterStatus {
-            observed_generation: object.metadata.generation,
-            plan: Some(PlanStatus {
-                next_action: "wait for an edit of the spec".to_owned(),
-                blocked_by: Some(why.to_owned()),
-                since: None,
-            }),
-            ..object.status.clone().unwrap_or_default()
-        };
-        // The members are not observed meanwhile, so their last state must not be shown as the current one.
-        status.phase = Some("Refused".to_owned());
-        let now = rfc3339(context.runtime.environment.timestamp());
-        for condition in &mut status.conditions {
-            (condition.status, condition.reason) = ("Unknown".to_owned(), "SpecRefused".to_owned());
-            condition.last_transition_time.clone_from(&now);
-        }
-        status::apply(&context.client, object, &status)
-            .await
-            .map_err(|error| format!("cannot publish that the spec is invalid: {error}"))
     }
 
     /// Emits an event for an error, once until the error changes.
@@ -191,6 +172,46 @@ impl ClusterWorker {
             self.runtime.emit(&Event::warning("Reconcile", error)).await;
         }
     }
+}
+
+/// Publishes that a cluster has no valid spec.
+async fn refuse(context: &Context, object: &EtcdCluster, why: &str) -> Result<(), String> {
+    let published = object.status.as_ref().and_then(|status| status.plan.as_ref());
+    if published.is_some_and(|plan| plan.blocked_by.as_deref() == Some(why)) {
+        return Ok(());
+    }
+    let mut status = EtcdClusterStatus {
+        observed_generation: object.metadata.generation,
+        plan: Some(PlanStatus {
+            next_action: "wait for an edit of the spec".to_owned(),
+            blocked_by: Some(why.to_owned()),
+            since: None,
+        }),
+        ..object.status.clone().unwrap_or_default()
+    };
+    // The members are not observed meanwhile, so their last state must not be shown as the current one.
+    status.phase = Some("Refused".to_owned());
+    let now = rfc3339(context.runtime.environment.timestamp());
+    for condition in &mut status.conditions {
+        (condition.status, condition.reason) = ("Unknown".to_owned(), "SpecRefused".to_owned());
+        condition.last_transition_time.clone_from(&now);
+    }
+    status
+        .conditions
+        .retain(|condition| !["Ready", "Stalled"].contains(&condition.kind.as_str()));
+    status.conditions.extend(
+        [("Ready", "False"), ("Stalled", "True")].map(|(kind, value)| Condition {
+            kind: kind.to_owned(),
+            status: value.to_owned(),
+            reason: "SpecRefused".to_owned(),
+            message: why.to_owned(),
+            last_transition_time: now.clone(),
+            observed_generation: object.metadata.generation,
+        }),
+    );
+    status::apply(&context.client, object, &status)
+        .await
+        .map_err(|error| format!("cannot publish that the spec is invalid: {error}"))
 }
 
 #[cfg(test)]

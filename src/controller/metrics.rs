@@ -6,6 +6,7 @@
 
 use super::backups::policy_of;
 use super::watches::Cache;
+use crate::api::etcd_backup::BackupPhase;
 use crate::api::etcd_backup::Verify;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::Condition;
@@ -268,6 +269,7 @@ impl Objects {
         for backup in all {
             let namespace = backup.namespace().unwrap_or_default();
             let verified = backup.status.as_ref().and_then(|status| status.verified.as_ref());
+            let verified = verified.filter(|_| backup.phase() != BackupPhase::Unusable);
             if let Some(at) = seconds(verified.map(|verified| verified.time.as_str())) {
                 let update = |into: &mut BTreeMap<(String, String), f64>, name: Option<String>| {
                     if let Some(name) = name {

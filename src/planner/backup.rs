@@ -3,13 +3,13 @@
 //! Invariants:
 //! - A tick creates at most one backup: the name is derived from policy and tick, and creating an existing name fails.
 //! - A policy has at most one backup in progress.
-//! - Retention never deletes the last verified backup or one that the policy still has to keep.
+//! - Retention never deletes the last verified backup, the last one with keys, or a backup of an earlier cluster.
 
 use std::time::Duration;
 
-use super::Timestamp;
 use super::spec::{ClusterSpec, DeletionPolicy};
 use super::state::ClusterState;
+use super::{ClusterId, Timestamp};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
@@ -50,7 +50,7 @@ pub struct Retention {
 }
 
 /// A one-shot `EtcdBackup`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Run {
     pub name: String,
     pub policy: Option<String>,
@@ -60,18 +60,90 @@ pub struct Run {
     pub completed: Option<Timestamp>,
     /// The stored content was read back and its hash compared.
     pub verified: bool,
-    /// 0 if unknown.
-    pub revision: i64,
+    /// Empty until it is completed.
+    pub stored: Fingerprint,
+    pub keys: u64,
+    /// When the stored backup was last checked.
+    pub checked: Option<Timestamp>,
+    /// Why its last attempt failed, or why it is unusable.
+    pub problem: Option<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Identifies the content of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Fingerprint {
+    pub cluster_id: Option<ClusterId>,
+    pub revision: i64,
+    /// SHA-256 of the stored bytes.
+    pub checksum: String,
+}
+
+impl Fingerprint {
+    /// The form in journals and arguments.
+    pub fn encode(&self) -> String {
+        let id = self.cluster_id.map(|id| id.to_string()).unwrap_or_default();
+        format!("{id}/{}/{}", self.revision, self.checksum)
+    }
+
+    pub fn decode(text: &str) -> Option<Fingerprint> {
+        let mut parts = text.splitn(3, '/');
+        Some(Fingerprint {
+            cluster_id: ClusterId::parse(parts.next()?),
+            revision: parts.next()?.parse().ok()?,
+            checksum: parts.next()?.to_owned(),
+        })
+    }
+}
+
+impl std::fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let id = self
+            .cluster_id
+            .map_or_else(|| "unknown".to_owned(), |id| id.to_string());
+        write!(
+            f,
+            "revision {} of cluster {id} (checksum {:.16})",
+            self.revision, self.checksum
+        )
+    }
+}
+
+/// Tells the backups of a cluster from those of an earlier one with the same name.
+#[derive(Clone, Copy, Debug)]
+pub struct Lineage {
+    pub cluster_id: Option<ClusterId>,
+    /// See [`ClusterSpec::created`]. Later backups are its own, although every recovery changes the id.
+    pub since: Option<Timestamp>,
+}
+
+impl Lineage {
+    pub fn owns(self, run: &Run) -> bool {
+        run.stored.cluster_id.is_none_or(|id| Some(id) == self.cluster_id)
+            || self.since.is_some_and(|since| run.completed >= Some(since))
+    }
+}
+
+/// What a recovery needs from the stores, because no object describes it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Search {
+    pub cluster_id: ClusterId,
+    pub name: Option<String>,
+    pub expected: Option<Fingerprint>,
+    /// Checksums of unusable backups.
+    pub except: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
+    #[default]
     Pending,
     Running,
     /// Stored; being read back.
     Verifying,
     /// Stored, and verified if required.
     Completed,
+    /// Completed, but a check found that it cannot be restored.
+    Unusable,
     Failed,
 }
 
@@ -79,7 +151,7 @@ impl Phase {
     pub fn open(self) -> bool {
         match self {
             Phase::Pending | Phase::Running | Phase::Verifying => true,
-            Phase::Completed | Phase::Failed => false,
+            Phase::Completed | Phase::Unusable | Phase::Failed => false,
         }
     }
 }
@@ -110,6 +182,8 @@ pub struct Due {
     pub create: Option<Request>,
     /// Names of the backups that retention no longer keeps, oldest first.
     pub prune: Vec<String>,
+    /// The number of backups of earlier clusters, which retention leaves alone.
+    pub inherited: usize,
 }
 
 /// Whether a policy starts a backup now, or why not.
@@ -149,7 +223,7 @@ pub(super) fn one_since(policy: &Policy, state: &ClusterState, since: Timestamp,
     let scheduled = match newest {
         None if taken(since) => since.plus(Duration::from_secs(60)),
         None => since,
-        Some(run) if run.phase == Phase::Failed => {
+        Some(run) if matches!(run.phase, Phase::Failed | Phase::Unusable) => {
             let retry = run.scheduled.plus(Duration::from_secs(60));
             if now < retry {
                 return None;
@@ -161,15 +235,38 @@ pub(super) fn one_since(policy: &Policy, state: &ClusterState, since: Timestamp,
     Some(Request::new(policy, scheduled))
 }
 
-/// What is due for one policy, given all backups of the cluster.
-pub fn plan(policy: &Policy, runs: &[Run], now: Timestamp) -> Due {
+/// What is due for one policy, given all backups of the cluster and when it was created.
+pub fn plan(policy: &Policy, runs: &[Run], cluster_created: Option<Timestamp>, now: Timestamp) -> Due {
     let state = schedule_state(policy, runs, now);
     let create = match state {
         ScheduleState::Due(tick) => Some(Request::new(policy, tick)),
         _ => None,
     };
-    let prune = prune(policy, runs, now);
-    Due { state, create, prune }
+    let mut mine: Vec<&Run> = runs
+        .iter()
+        .filter(|run| run.policy.as_deref() == Some(&policy.name))
+        .collect();
+    mine.sort_by(|a, b| b.scheduled.cmp(&a.scheduled).then_with(|| b.name.cmp(&a.name)));
+    let is_stored = |run: &&&Run| matches!(run.phase, Phase::Completed | Phase::Unusable);
+    let newest = mine
+        .iter()
+        .find(is_stored)
+        .map(|run| run.stored.clone())
+        .unwrap_or_default();
+    let lineage = Lineage {
+        cluster_id: newest.cluster_id,
+        since: cluster_created,
+    };
+    // A cluster that is created again with the same flags has the same id, but its revisions start again.
+    let (own, inherited): (Vec<&Run>, Vec<&Run>) = mine
+        .into_iter()
+        .partition(|run| lineage.owns(run) && run.stored.revision <= newest.revision);
+    Due {
+        state,
+        create,
+        prune: prune(policy, &own, now),
+        inherited: inherited.len(),
+    }
 }
 
 fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleState {
@@ -201,52 +298,40 @@ fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleStat
     }
 }
 
-/// Names of the backups that retention no longer keeps, oldest first. Failed backups are deleted once they are older
-/// than every kept one.
-fn prune(policy: &Policy, runs: &[Run], now: Timestamp) -> Vec<String> {
-    let mut mine: Vec<&Run> = runs
+/// Names of the backups that retention no longer keeps, oldest first; `runs` has the newest first. An unusable backup takes no place
+/// and expires like others, because its key may come back. Failed backups are deleted once they are older than every kept one.
+fn prune(policy: &Policy, runs: &[&Run], now: Timestamp) -> Vec<String> {
+    let verified = || runs.iter().filter(|run| run.phase == Phase::Completed && run.verified);
+    // The newest one records that its tick was handled.
+    let protected = [runs.first(), verified().next(), verified().find(|run| run.keys > 0)];
+    let (retention, mut newer, mut oldest_kept, mut gone) = (&policy.retention, 0, None, Vec::new());
+    for run in runs
         .iter()
-        .filter(|run| run.policy.as_deref() == Some(&policy.name))
-        .collect();
-    mine.sort_by(|a, b| b.scheduled.cmp(&a.scheduled).then_with(|| b.name.cmp(&a.name)));
-    let completed = || mine.iter().filter(|run| run.phase == Phase::Completed);
-    let last_verified = completed().find(|run| run.verified).map(|run| &run.name);
-    let kept: Vec<&Run> = completed()
-        .enumerate()
-        .filter(|(newer, run)| {
-            let newer = u32::try_from(*newer).unwrap_or(u32::MAX);
-            let young = policy
-                .retention
-                .max_age
-                .is_none_or(|age| now.since(run.completed.unwrap_or(run.scheduled)) <= age);
-            Some(&run.name) == last_verified
-                || newer < policy.retention.min_keep
-                || (newer < policy.retention.keep_last && young)
-        })
-        .map(|(_, run)| *run)
-        .collect();
-    // Always keep the newest: it records that its tick was handled.
-    let newest = mine.first().map(|run| &run.name);
-    let oldest_kept = kept.iter().map(|run| run.scheduled).min();
-    let mut gone: Vec<String> = mine
-        .iter()
-        .filter(|run| Some(&run.name) != newest)
-        .filter(|run| match run.phase {
-            Phase::Completed => !kept.iter().any(|k| k.name == run.name),
-            Phase::Failed => oldest_kept.is_some_and(|oldest| run.scheduled < oldest),
-            Phase::Pending | Phase::Running | Phase::Verifying => false,
-        })
-        .map(|run| run.name.clone())
-        .collect();
-    gone.reverse();
-    gone
+        .filter(|run| matches!(run.phase, Phase::Completed | Phase::Unusable))
+    {
+        let young = retention
+            .max_age
+            .is_none_or(|age| now.since(run.completed.unwrap_or(run.scheduled)) <= age);
+        match protected.contains(&Some(run)) || newer < retention.min_keep || (newer < retention.keep_last && young) {
+            true => oldest_kept = Some(run.scheduled),
+            false => gone.push(run),
+        }
+        newer += u32::from(run.phase == Phase::Completed);
+    }
+    gone.extend(
+        runs.iter()
+            .filter(|run| run.phase == Phase::Failed && Some(run.scheduled) < oldest_kept),
+    );
+    gone.sort_by_key(|run| (run.scheduled, &run.name));
+    gone.into_iter().map(|run| run.name.clone()).collect()
 }
 
-/// The most recently completed verified backup, by revision if two completed at the same time.
-pub fn newest_verified(runs: &[Run]) -> Option<&Run> {
-    runs.iter()
-        .filter(|run| run.phase == Phase::Completed && run.verified)
-        .max_by(|a, b| (a.completed, a.revision, &a.name).cmp(&(b.completed, b.revision, &b.name)))
+/// The most recently completed verified backup of a cluster, by revision if two completed at the same time.
+pub(super) fn newest_verified(runs: &[Run], lineage: Lineage) -> Option<&Run> {
+    let usable = runs
+        .iter()
+        .filter(|run| run.phase == Phase::Completed && run.verified && lineage.owns(run));
+    usable.max_by_key(|run| (run.completed, run.stored.revision, &run.name))
 }
 
 /// `<policy>-<YYYYMMDDHHMM in UTC>`.
@@ -259,7 +344,7 @@ pub fn child_name(policy: &str, tick: Timestamp) -> String {
 
 /// The civil date of a day number since 1970-01-01. Eras have 400 years or 146097 days; years start in March, so that
 /// the leap day comes last.
-fn civil_date(days: u64) -> (u64, u64, u64) {
+pub(super) fn civil_date(days: u64) -> (u64, u64, u64) {
     let days = days + 719_468;
     let era = days / 146_097;
     let day_of_era = days % 146_097;
@@ -308,7 +393,11 @@ mod tests {
             phase,
             completed: (phase == Phase::Completed).then(|| at(scheduled + 30)),
             verified,
-            revision: scheduled as i64,
+            stored: Fingerprint {
+                revision: scheduled as i64 * i64::from(phase == Phase::Completed),
+                ..Fingerprint::default()
+            },
+            ..Run::default()
         }
     }
 
@@ -333,7 +422,7 @@ mod tests {
     fn never_repeats_a_tick_after_a_failure() {
         let policy = policy(&[HOUR]);
         let runs = [run(HOUR, Phase::Failed, false)];
-        assert_eq!(plan(&policy, &runs, at(HOUR + 5)).create, None);
+        assert_eq!(plan(&policy, &runs, None, at(HOUR + 5)).create, None);
     }
 
     #[test]
@@ -372,7 +461,7 @@ mod tests {
             run(5 * HOUR, Phase::Completed, false),
             run(6 * HOUR, Phase::Failed, false),
         ];
-        assert_eq!(plan(&policy, &runs, at(7 * HOUR)).prune, ["nightly-197001010200"]);
+        assert_eq!(plan(&policy, &runs, None, at(7 * HOUR)).prune, ["nightly-197001010200"]);
     }
 
     #[test]
@@ -386,7 +475,7 @@ mod tests {
         let runs: Vec<Run> = (1..=4).map(|n| run(n * HOUR, Phase::Completed, true)).collect();
         let late = at(100 * HOUR);
         assert_eq!(
-            plan(&policy, &runs, late).prune,
+            plan(&policy, &runs, None, late).prune,
             ["nightly-197001010100", "nightly-197001010200"]
         );
     }
@@ -440,6 +529,59 @@ mod tests {
             run(2 * HOUR, Phase::Completed, false),
             run(3 * HOUR, Phase::Failed, false),
         ];
-        assert_eq!(newest_verified(&runs).map(|r| r.scheduled), Some(at(HOUR)));
+        assert_eq!(
+            newest_verified(
+                &runs,
+                Lineage {
+                    cluster_id: None,
+                    since: None
+                }
+            )
+            .map(|r| r.scheduled),
+            Some(at(HOUR))
+        );
+    }
+
+    fn stored(hour: u64, cluster: u64, revision: i64, keys: u64) -> Run {
+        let stored = Fingerprint {
+            cluster_id: Some(ClusterId(cluster)),
+            revision,
+            checksum: String::new(),
+        };
+        Run {
+            stored,
+            keys,
+            ..run(hour * HOUR, Phase::Completed, true)
+        }
+    }
+
+    #[test]
+    fn a_new_cluster_does_not_prune_the_backups_of_its_predecessor() {
+        // With another id, and with the same one.
+        for id in [2, 1] {
+            let mut runs = vec![stored(1, 1, 500, 9), stored(2, 1, 600, 9)];
+            runs.extend((3..=5).map(|hour| stored(hour, id, 1, 0)));
+            let due = plan(&policy(&[]), &runs, Some(at(3 * HOUR)), at(6 * HOUR));
+            assert_eq!((due.prune, due.inherited), (vec!["nightly-197001010300".to_owned()], 2));
+        }
+    }
+
+    #[test]
+    fn retention_continues_after_a_recovery() {
+        let runs = [stored(1, 1, 5, 9), stored(2, 2, 1000, 9), stored(3, 2, 1001, 9)];
+        assert_eq!(
+            plan(&policy(&[]), &runs, Some(at(0)), at(4 * HOUR)).prune,
+            ["nightly-197001010100"]
+        );
+    }
+
+    #[test]
+    fn empty_and_unusable_backups_do_not_push_out_the_last_good_one() {
+        let emptied = [stored(1, 1, 5, 9), stored(2, 1, 6, 0), stored(3, 1, 7, 0)];
+        let mut sealed = [stored(1, 1, 5, 9), stored(2, 1, 6, 9), stored(3, 1, 7, 9)];
+        (sealed[0].phase, sealed[1].phase) = (Phase::Unusable, Phase::Unusable);
+        for runs in [emptied, sealed] {
+            assert_eq!(plan(&policy(&[]), &runs, None, at(4 * HOUR)).prune, [""; 0]);
+        }
     }
 }

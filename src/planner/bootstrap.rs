@@ -114,7 +114,7 @@ fn reason(view: &ClusterView<'_>) -> Reason {
 fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
     if !view.state.retired.is_empty() {
         return Next::Blocked {
-            reason: Reason::AllMembersLost,
+            reason: Reason::AllMembersLost { unusable: Vec::new() },
         };
     }
     let earlier = &view.state.predecessor;
@@ -174,6 +174,8 @@ fn create(view: &ClusterView<'_>, decision: &BootstrapDecision, name: &str) -> S
 pub(super) fn restore_mode(source: &RestoreSource, token: &str, above_revision: Option<i64>) -> CreateMode {
     CreateMode::Restored {
         backup: source.from.clone(),
+        expected: None,
+        recovery: None,
         token: token.to_string(),
         above_revision,
         revision_bump: source.revision_bump,

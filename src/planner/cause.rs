@@ -46,14 +46,25 @@ pub fn short(message: &str) -> String {
     truncate(&text)
 }
 
-/// The first line, without its end if it is long.
+/// The first line, without its middle if it is long.
 pub fn truncate(text: &str) -> String {
-    let line = text.lines().next().unwrap_or_default();
-    let Some((end, _)) = line.char_indices().nth(LENGTH_MAX) else {
-        return line.to_owned();
-    };
-    let words = line[..end].rsplit_once(' ').map_or(&line[..end], |(words, _)| words);
-    format!("{words} ...")
+    abridge(text.lines().next().unwrap_or_default(), LENGTH_MAX)
+}
+
+/// Shortens a text to `bytes_max`. Its start names the subject and its end the cause, so the middle is left out.
+pub fn abridge(text: &str, bytes_max: usize) -> String {
+    const GAP: &str = " ... ";
+    if text.len() <= bytes_max {
+        return text.to_owned();
+    }
+    let half = bytes_max.saturating_sub(GAP.len()) / 2;
+    let (start, end) = (
+        &text[..text.floor_char_boundary(half)],
+        &text[text.ceil_char_boundary(text.len() - half)..],
+    );
+    let start = start.rsplit_once(' ').map_or(start, |(words, _)| words);
+    let end = end.split_once(' ').map_or(end, |(_, words)| words);
+    format!("{start}{GAP}{end}")
 }
 
 /// What is damaged, from the reason why the server refuses a data directory.
@@ -107,10 +118,11 @@ mod tests {
         assert_eq!(short("it has no leader"), "it has no leader");
         let message = "exited with code 1; last log lines: starting | listening | unknown cluster";
         assert_eq!(short(message), "exited with code 1: unknown cluster");
-        assert_eq!(truncate(&"ä".repeat(500)).chars().count(), LENGTH_MAX + 4);
-        assert_eq!(
-            truncate(&"word ".repeat(50)),
-            format!("{} ...", "word ".repeat(32).trim())
+        assert!(truncate(&"ä".repeat(500)).len() <= LENGTH_MAX);
+        let long = truncate(&format!("subject {}: connection refused", "word ".repeat(50)));
+        assert!(
+            long.starts_with("subject word") && long.ends_with("word : connection refused"),
+            "{long}"
         );
     }
 }

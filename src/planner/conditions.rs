@@ -56,7 +56,7 @@ pub(super) fn conditions(
     };
     let stuck = stuck(view, journal, next);
     let upgrading = upgrading(view, planned);
-    let ready = is_ready(view) && !upgrading.on;
+    let ready = is_ready(view) && !upgrading.on && journal.recovery.is_none();
     let mut drafts = vec![
         readiness(view, ready, planned),
         progress(
@@ -88,7 +88,17 @@ pub(super) fn conditions(
     drafts.extend(backup_ready(view));
     drafts.extend(volumes_left(view));
     drafts.extend(spread(view));
+    drafts.extend(crashes(view));
     drafts.push(paused(view));
+    if let Some(why) = &view.spec.rejected {
+        for draft in drafts
+            .iter_mut()
+            .filter(|draft| ["Ready", "Stalled"].contains(&draft.kind))
+        {
+            let reason = Reason::SpecRefused { why: why.clone() };
+            *draft = Draft::planned(draft.kind, draft.kind == "Stalled", Some(&reason), "");
+        }
+    }
     drafts.push(recovery_required(planned));
     drafts
         .into_iter()
@@ -278,7 +288,24 @@ fn backup_ready(view: &ClusterView<'_>) -> Option<Draft> {
     if policies.is_empty() {
         return None;
     }
-    Some(match backup::newest_verified(&view.state.backups) {
+    let own = view.state.backups.iter().filter(|run| view.lineage().owns(run));
+    let latest = own
+        .filter(|run| !run.phase.open() || run.problem.is_some())
+        .max_by_key(|run| run.scheduled);
+    if let Some((run, problem)) = latest.and_then(|run| Some((run, run.problem.as_ref()?))) {
+        let reason = if run.phase == backup::Phase::Unusable {
+            "Unusable"
+        } else {
+            "Failing"
+        };
+        return Some(Draft::new(
+            kind,
+            false,
+            reason,
+            format!("backup {}: {problem}", run.name),
+        ));
+    }
+    Some(match view.newest_backup() {
         None => Draft::new(kind, false, "NoneVerified", "no verified backup yet"),
         Some(run) if policies.iter().any(|policy| policy.overdue_after(run)) => {
             let message = format!(
@@ -325,6 +352,25 @@ fn volumes_left(view: &ClusterView<'_>) -> Option<Draft> {
     (!volumes.is_empty()).then(|| Draft::new(VOLUMES_LEFT, true, "EarlierCluster", message()))
 }
 
+/// Only if a member has crashed in the last day. It is healthy again, so nothing else would show it.
+fn crashes(view: &ClusterView<'_>) -> Option<Draft> {
+    let recent = view.state.members.iter().filter_map(|member| {
+        let crash = member
+            .last_crash
+            .as_ref()
+            .filter(|crash| view.now.since(crash.at).as_secs() < 24 * 3600)?;
+        Some(format!(
+            "{} has crashed {} times, last at {}: {}",
+            member.name,
+            crash.count,
+            crash.at,
+            super::cause::short(&crash.message)
+        ))
+    });
+    let recent: Vec<String> = recent.collect();
+    (!recent.is_empty()).then(|| Draft::new("MembersCrashed", true, "Restarted", recent.join("; ")))
+}
+
 fn paused(view: &ClusterView<'_>) -> Draft {
     let on = view.spec.paused;
     Draft::new("Paused", on, if on { "Paused" } else { "Active" }, "")
@@ -333,7 +379,9 @@ fn paused(view: &ClusterView<'_>) -> Draft {
 fn recovery_required(planned: Option<&Reason>) -> Draft {
     let kind = "RecoveryRequired";
     match planned {
-        Some(Reason::RecoveryRequired { .. } | Reason::AllMembersLost) => Draft::planned(kind, true, planned, ""),
+        Some(Reason::RecoveryRequired { .. } | Reason::AllMembersLost { .. }) => {
+            Draft::planned(kind, true, planned, "")
+        }
         _ => Draft::new(kind, false, "NotRequired", ""),
     }
 }

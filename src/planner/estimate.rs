@@ -37,6 +37,7 @@ pub(super) fn duration(step: &Step, state: &ClusterState) -> Duration {
         | Step::RemoveMember { .. }
         | Step::RetireMember { .. }
         | Step::InspectLog { .. }
+        | Step::InspectDamage { .. }
         | Step::CopyVolume { .. }
         | Step::Compact { .. }
         | Step::Defragment { .. }

@@ -175,7 +175,7 @@ impl Expected<'_> {
                     let end = match step {
                         Step::Release { .. } => Some(End::Settled),
                         // What is found or freed cannot be known before.
-                        Step::InspectLog { .. } | Step::Compact { .. } => Some(End::Open),
+                        Step::InspectLog { .. } | Step::InspectDamage { .. } | Step::Compact { .. } => Some(End::Open),
                         _ => None,
                     };
                     let duration = waited + estimate::duration(&step, &self.state);
@@ -195,7 +195,11 @@ impl Expected<'_> {
     fn carry_out(&mut self, step: &Step) {
         let now = self.now;
         match step {
-            Step::Record { .. } | Step::Release { .. } | Step::InspectLog { .. } | Step::Compact { .. } => {}
+            Step::Record { .. }
+            | Step::Release { .. }
+            | Step::InspectLog { .. }
+            | Step::InspectDamage { .. }
+            | Step::Compact { .. } => {}
             Step::CreateMember { name, create } => self.create(name, create),
             Step::StartMember { member, start } => self.start(member, start),
             Step::StopMember { member } => self.change(member, |stopped| {
@@ -301,7 +305,7 @@ impl Expected<'_> {
                 phase: Phase::Completed,
                 completed: Some(self.now),
                 verified: true,
-                revision: 0,
+                ..Run::default()
             });
         }
     }

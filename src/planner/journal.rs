@@ -5,7 +5,9 @@
 //!   volumes and are rebuilt from them.
 //! - Once set, `cluster_id` changes only through a recovery that the journal records.
 
+use super::backup::Fingerprint;
 use super::reason::Reason;
+use super::spec::BackupSource;
 use super::spec::{MinorVersion, Program};
 use super::step::Step;
 use super::{ClusterId, MemberId, Next, Timestamp};
@@ -27,6 +29,10 @@ pub struct Journal {
     pub revision_seen: Option<Timestamp>,
     /// The recovery in progress.
     pub recovery: Option<RecoveryDecision>,
+    /// Data that a recovery could not restore.
+    pub rejected: Vec<Rejection>,
+    /// The last `quorate.dev/restore` request that was fulfilled.
+    pub restored: Option<String>,
     /// Revision and time of the last compaction by the operator.
     pub compacted: Option<(i64, Timestamp)>,
     /// The revision up to which history is compacted next, and when it was the latest one. Only for clusters that the
@@ -105,6 +111,19 @@ pub struct RecoveryDecision {
     /// The published plan with its evidence.
     pub plan: String,
     pub loss_bound: String,
+    /// Hash of the settings that the decision rests on. Empty in decisions of earlier releases.
+    pub basis: String,
+    /// Members that had a process but did not respond. Stopping them does not make them available.
+    pub hung: Vec<String>,
+    /// The request, if a running cluster is rolled back.
+    pub request: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Rejection {
+    pub checksum: String,
+    pub why: String,
+    pub at: Timestamp,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -115,14 +134,19 @@ pub enum RecoverySource {
         /// All survivors; they are copied and compared first.
         candidates: Vec<String>,
     },
-    /// Restore a backup into a new member.
-    Backup {
-        backup: String,
-        /// Name of the new member.
-        member: String,
-        /// `--initial-cluster-token` of the restored cluster.
-        token: String,
-    },
+    Replacement(Replacement),
+}
+
+/// A backup or salvaged data, restored into a new member.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Replacement {
+    pub source: BackupSource,
+    /// `None` in decisions of earlier releases.
+    pub expected: Option<Fingerprint>,
+    /// Name of the new member.
+    pub member: String,
+    /// `--initial-cluster-token` of the restored cluster.
+    pub token: String,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -162,7 +186,10 @@ pub struct Failure {
 impl Journal {
     /// Call after `step` succeeded, then persist the journal.
     pub fn note_done(&mut self, step: &Step, now: Timestamp) {
-        self.failures.clear();
+        // A recovery continues without a hung member that it could not stop.
+        let is_recovering = self.recovery.is_some();
+        self.failures
+            .retain(|failure| is_recovering && failure.step.starts_with("StopMember ") && failure.step != step.key());
         match step {
             Step::Compact { revision } => self.compacted = Some((*revision, now)),
             Step::Defragment { member, token } => {
@@ -181,6 +208,7 @@ impl Journal {
             | Step::RemoveMember { .. }
             | Step::RetireMember { .. }
             | Step::InspectLog { .. }
+            | Step::InspectDamage { .. }
             | Step::CopyVolume { .. }
             | Step::RecoverQuorum { .. }
             | Step::DisarmAlarm { .. }
@@ -194,7 +222,7 @@ impl Journal {
     /// Call after `step` failed, then persist the journal. The next plan backs off.
     pub fn note_failed(&mut self, step: &Step, error: &str, now: Timestamp) {
         let key = step.key();
-        let before = self.failures.iter().find(|f| f.step == key).map_or(0, |f| f.count);
+        let before = self.failure_count(step);
         self.failures.retain(|f| f.step != key);
         self.failures.push(Failure {
             step: key,
@@ -202,6 +230,32 @@ impl Journal {
             at: now,
             error: error.to_string(),
         });
+    }
+
+    /// Call after the data of a recovery turned out to be unusable. Nothing was changed yet, so the decision is withdrawn.
+    pub fn note_unusable(&mut self, why: &str, now: Timestamp) {
+        let Some(decision) = self.recovery.take() else { return };
+        if let RecoverySource::Replacement(Replacement {
+            expected: Some(expected),
+            ..
+        }) = decision.from
+        {
+            self.rejected.retain(|known| known.checksum != expected.checksum);
+            self.rejected.push(Rejection {
+                checksum: expected.checksum,
+                why: why.to_owned(),
+                at: now,
+            });
+        }
+        self.failures.clear();
+    }
+
+    /// How often in a row a step has failed.
+    pub(super) fn failure_count(&self, step: &Step) -> u32 {
+        self.failures
+            .iter()
+            .find(|failure| failure.step == step.key())
+            .map_or(0, |failure| failure.count)
     }
 
     /// The last failure to start this member, if nothing has succeeded since.

@@ -18,7 +18,7 @@ use super::spec::{Engine, Goal, Migration, MinorVersion};
 use super::state::{ListedMember, Member};
 use super::step::Step;
 use super::view::ClusterView;
-use super::{Next, backup, program, safety};
+use super::{Next, program, safety};
 
 /// The oldest version whose members the bundled server can join.
 const OLDEST: MinorVersion = MinorVersion { major: 3, minor: 6 };
@@ -235,7 +235,7 @@ fn checks(view: &ClusterView<'_>) -> Vec<Check> {
         .collect();
     let alarms = (!alarms.is_empty()).then(|| format!("{}: clear it first", alarms.join(", ")));
     let policies = &view.spec.backups;
-    let backup = (!policies.is_empty() && backup::newest_verified(&view.state.backups).is_none())
+    let backup = (!policies.is_empty() && view.newest_backup().is_none())
         .then(|| "waiting for the first verified backup of an EtcdBackup of this cluster".to_owned());
     vec![
         check("old members respond", quorum.or(unhealthy)),

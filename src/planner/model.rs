@@ -15,6 +15,7 @@ mod seeds;
 mod steps;
 mod versions;
 
+use super::state::Salvage;
 use std::time::Duration;
 
 use super::journal::Journal;
@@ -88,6 +89,8 @@ struct SimMember {
     node: Node,
     /// Reported instead of the actual content of the volume.
     data_override: Option<Data>,
+    /// The result of the inspection of its damaged data.
+    salvage: Option<Salvage>,
     /// Receives nothing from the leader.
     stalled: bool,
     /// Responds, but writes nothing.
@@ -150,6 +153,10 @@ struct World {
     cluster_version: MinorVersion,
     /// The version that the cluster is being downgraded to.
     downgrade: Option<MinorVersion>,
+    /// What an inspection of damaged data finds: its revision, and whether it is consistent.
+    salvageable: Option<(i64, bool)>,
+    /// Names of the backups that cannot be restored.
+    unusable: Vec<String>,
     /// No backup completes.
     no_backups: bool,
 }
@@ -191,6 +198,8 @@ impl World {
             program,
             cluster_version: MinorVersion::SERVER,
             downgrade: None,
+            salvageable: None,
+            unusable: Vec::new(),
             no_backups: false,
         }
     }
@@ -384,7 +393,11 @@ impl World {
             phase,
             completed: (!self.no_backups).then_some(self.now),
             verified: !self.no_backups,
-            revision: 1,
+            stored: backup::Fingerprint {
+                revision: 1,
+                ..Default::default()
+            },
+            ..Default::default()
         });
     }
 
@@ -436,6 +449,7 @@ impl World {
             }
             match result {
                 Ok(()) => self.journal.note_done(step, self.now),
+                Err(error) if error == steps::UNUSABLE => self.journal.note_unusable(&error, self.now),
                 Err(error) => self.journal.note_failed(step, &error, self.now),
             }
         }

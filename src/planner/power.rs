@@ -12,7 +12,7 @@ use super::spec::DeletionPolicy;
 use super::state::{Data, Member, Process};
 use super::step::{StartMode, Step};
 use super::view::ClusterView;
-use super::{Next, backup, failure_backoff, migration};
+use super::{Next, failure_backoff, migration};
 
 /// A paused cluster is left alone, unless it is being deleted.
 pub(super) fn paused(view: &ClusterView<'_>) -> Option<Next> {
@@ -25,10 +25,10 @@ pub(super) fn delete(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
     if migration::must_leave_first(view) {
         return None;
     }
-    let runs = &view.state.backups;
+
     let has_data = view.cluster_id().is_some();
     if view.spec.deletion_policy == DeletionPolicy::SnapshotThenDelete && has_data {
-        let newest = backup::newest_verified(runs).and_then(|run| run.completed);
+        let newest = view.newest_backup().and_then(|run| run.completed);
         if newest.is_none_or(|completed| completed < since) {
             // The backup is taken from a running member, and the cluster may be hibernating.
             if let Some(next) = start(view, journal) {

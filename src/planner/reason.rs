@@ -191,6 +191,27 @@ pub enum Reason {
         loss_bound: String,
         /// Why the recovery is not automatic.
         approval_reason: String,
+        /// The cluster has quorum, and a rollback was requested.
+        in_place: bool,
+    },
+    /// Quorum has not come back by itself, and there is no plan that could be recommended.
+    QuorumStuck {
+        cause: Box<Reason>,
+        cluster: String,
+        /// The state of each member that does not serve.
+        members: Vec<String>,
+    },
+    /// A rollback waits for a backup of the present state.
+    BackupBeforeRestore {
+        backup: String,
+        problem: Option<String>,
+    },
+    RestoreRefused {
+        why: String,
+    },
+    /// The last accepted spec is fulfilled, but the current one is rejected.
+    SpecRefused {
+        why: String,
     },
     Recovering {
         hash: String,
@@ -199,7 +220,10 @@ pub enum Reason {
         loss_bound: String,
     },
     /// There is neither a survivor nor a verified backup.
-    AllMembersLost,
+    AllMembersLost {
+        /// Backups and damaged members that are of no use, each with the cause.
+        unusable: Vec<String>,
+    },
 
     // --- rollout
     /// The member runs with an old template.
@@ -377,7 +401,7 @@ fn next_to(a: MinorVersion, b: MinorVersion) -> bool {
 }
 
 /// A rounded duration, so that a message does not change every second.
-pub(super) fn rounded(time: Duration) -> String {
+pub fn rounded(time: Duration) -> String {
     match time.as_secs() {
         0..=59 => "less than a minute".into(),
         seconds @ 60..=7199 => format!("{} min", seconds / 60),
@@ -395,7 +419,7 @@ impl Reason {
             Reason::RepairIsManual { member, .. } | Reason::RepairElsewhere { member, .. } => {
                 format!("{} {member}", self.name())
             }
-            Reason::ExternalUnreachable { .. } => self.name().into(),
+            Reason::ExternalUnreachable { .. } | Reason::QuorumStuck { .. } => self.name().into(),
             other => other.to_string(),
         }
     }
@@ -438,7 +462,11 @@ impl Reason {
             Reason::ClusterUnreachable => "ClusterUnreachable",
             Reason::RecoveryRequired { .. } => "RecoveryRequired",
             Reason::Recovering { .. } => "Recovering",
-            Reason::AllMembersLost => "AllMembersLost",
+            Reason::AllMembersLost { .. } => "AllMembersLost",
+            Reason::QuorumStuck { cause, .. } => cause.name(),
+            Reason::BackupBeforeRestore { .. } => "BackupBeforeRestore",
+            Reason::RestoreRefused { .. } => "RestoreRefused",
+            Reason::SpecRefused { .. } => "SpecRefused",
             Reason::Outdated { .. } => "Outdated",
             Reason::Downgrade { .. } => "Downgrade",
             Reason::DowngradeBackup { .. } => "DowngradeBackup",
@@ -589,20 +617,38 @@ impl fmt::Display for Reason {
                 hash,
                 plan,
                 loss_bound,
-                approval_reason,
-            } => write!(
+                approval_reason, in_place } => write!(
                 f,
-                "quorum is lost. Recovery plan {hash}: {plan}. Potential data loss: {loss_bound}. Not automatic because \
-                 {approval_reason}. To approve, set spec.recovery.acknowledge to {hash}"
+                "{}. Recovery plan {hash}: {plan}. Potential data loss: {loss_bound}. Not automatic because \
+                 {approval_reason}. To approve, set spec.recovery.acknowledge to {hash}",
+                if *in_place { "a restore in place is requested" } else { "quorum is lost" }
             ),
-            // The plan and its loss bound are in status.recovery and in the event of the decision.
+            Reason::QuorumStuck { cause, cluster, members } => write!(
+                f,
+                "{cause}. What is left: {}. To bring the members back, restart those that hang, and look for the cause with \
+                 kubectl quorate doctor {cluster}. To give their data up, set spec.recovery.from to backup: a plan with its data \
+                 loss is then offered",
+                members.join("; ")
+            ),
+            Reason::BackupBeforeRestore { backup, problem: None } => write!(f, "the restore waits for backup {backup} of the present state"),
+            Reason::BackupBeforeRestore { backup, problem: Some(problem) } => write!(
+                f,
+                "the restore waits for backup {backup} of the present state. Request the restore again to retry, or with --no-backup. \
+                 The backup reports: {problem}"
+            ),
+            Reason::RestoreRefused { why } => write!(f, "correct or remove the annotation quorate.dev/restore: {why}"),
+            Reason::SpecRefused { why } => write!(f, "the last accepted spec stays in force, because {why}"),
+// The plan and its loss bound are in status.recovery and in the event of the decision.
             Reason::Recovering { hash, .. } => write!(f, "recovery {hash} is in progress"),
-            Reason::AllMembersLost => f.write_str(
-                "the data of every member is lost, and no verified backup is known or found in the destinations of the \
-                 cluster's EtcdBackups: add an EtcdBackup whose destination holds one, or create a new cluster with \
-                 bootstrap.restore from another backup; this cluster will not be re-bootstrapped automatically",
-            ),
-            Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"),
+            Reason::AllMembersLost { unusable } => {
+                f.write_str(
+                    "no member has usable data, and no usable verified backup is known or found in the destinations of the \
+                     cluster's EtcdBackups: add an EtcdBackup whose destination holds one, or create a new cluster with \
+                     bootstrap.restore from another backup; this cluster will not be re-bootstrapped automatically",
+                )?;
+                unusable.iter().try_for_each(|why| write!(f, ". {why}"))
+            }
+Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"),
             Reason::Outdated {
                 member,
                 change: Some(change),

@@ -1,13 +1,17 @@
 //! Recovery from quorum loss. The decider collects proof about the missing members, publishes a recovery plan with its
 //! potential data loss, and runs it automatically only if the loss of the missing members (or the completeness of the
-//! survivor) is proven. Otherwise the user has to acknowledge that plan. The rules are those of the project's
-//! reference, "recovery.mode: Automatic – what it may do alone".
+//! survivor) is proven. Otherwise the user has to acknowledge that plan.
 //!
 //! Once decided: stop all processes of the cluster, read the last log entry of every survivor, copy their data, make
 //! the most complete survivor the only member with its whole log and bumped revisions, and start it. The membership
 //! decider then adds members on new volumes; old volumes are retired, not deleted.
 //!
+//! Without a survivor, a backup or salvaged data is restored into a new member ([`replacement`]). So is a backup that a running
+//! cluster is rolled back to ([`in_place`]).
+//!
 //! Invariants:
+//! - A cluster without quorum waits for at most `repair.after`. Then it has a plan, or a message with what is left to do.
+//! - A decision that has changed no data is withdrawn when the settings that it rests on change.
 //! - An unreachable member is never counted as lost: silence proves nothing.
 //! - A decision is read back before it is carried out, and dropped if enough members return before a survivor was
 //!   changed.
@@ -17,8 +21,15 @@
 //! - No survivor is changed before all survivors are copied.
 
 mod execution;
+pub(super) mod in_place;
 mod proposal;
+mod replacement;
 
+use super::backup::Search;
+use super::journal::RecoveryDecision;
+use super::resources::short_hash;
+use super::spec::RecoveryPreference;
+use super::step::Step;
 use mutant::Bug;
 use std::time::Duration;
 
@@ -27,12 +38,14 @@ use super::reason::Reason;
 use super::spec::ClusterSpec;
 use super::state::{ClusterState, Data, ListedMember, Member, MemberReport, Process};
 use super::view::ClusterView;
-use super::{Next, Timestamp, bootstrap, cause, plan};
+use super::{Next, Timestamp, bootstrap, cause};
 
 /// Grace period for members that restart, even if their loss is proven.
 const GRACE_PROVEN: Duration = Duration::from_secs(5);
 /// Grace period before a recovery plan for unreachable members is published.
 const GRACE_SILENT: Duration = Duration::from_secs(15);
+/// A process that has just started is given this long, however long its member has been down.
+const GRACE_STARTED: Duration = Duration::from_secs(30);
 const REQUEUE: Duration = Duration::from_secs(1);
 
 /// Marks the data of a survivor as lost if an abandoned recovery changed it. `None` if there is no such survivor.
@@ -52,23 +65,34 @@ pub(super) fn discard_partial_recoveries(state: &ClusterState) -> Option<Cluster
     Some(state)
 }
 
-/// Whether the next step needs a backup that `state` does not contain, so that the stores have to be searched for it.
-pub fn needs_unknown_backup(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> bool {
-    // A healthy cluster is planned only once.
-    if ClusterView::new(spec, state, now).quorate {
-        return false;
-    }
-    let Some(decision) = &state.journal.recovery else {
-        let reason = Reason::AllMembersLost;
-        return plan(spec, state, now).next == Next::Blocked { reason };
-    };
-    match &decision.from {
-        RecoverySource::Survivor { .. } => false,
-        RecoverySource::Backup { backup, member, .. } => {
-            let is_restored = state.members.iter().any(|m| m.name == *member);
-            !is_restored && !state.backups.iter().any(|run| run.name == *backup)
+/// The backup that the next step needs and `state` does not contain, so that the stores have to be searched for it.
+pub fn backup_search(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Option<Search> {
+    let view = ClusterView::new(spec, state, now);
+    match state.journal.recovery.as_ref().map(|decision| &decision.from) {
+        Some(RecoverySource::Replacement(replacement)) => replacement::search_decided(&view, replacement),
+        None if !view.quorate && spec.replicas > 0 && QuorumLoss::new(&view).needs_replacement(&view) => {
+            replacement::search(&view)
         }
+        Some(RecoverySource::Survivor { .. }) | None => None,
     }
+}
+
+/// Identifies the settings that the decision with this hash rests on.
+fn basis(view: &ClusterView<'_>, hash: &str) -> String {
+    let recovery = &view.spec.recovery;
+    let is_approved = recovery.acknowledged.iter().any(|known| known == hash);
+    let modes = (recovery.automatic, recovery.from_backup_automatic);
+    short_hash(&format!(
+        "{:?} {modes:?} {is_approved} {:?}",
+        recovery.from, view.spec.restore
+    ))
+}
+
+/// Drops a decision. The next plan starts from the observed state.
+fn withdraw(journal: &mut Journal, decision: &RecoveryDecision, why: &str) -> Next {
+    journal.recovery = None;
+    let what = format!("the withdrawal of recovery {}: {why}", decision.hash);
+    execution::take(Step::Record { what }, decision)
 }
 
 /// Recovers the cluster, or reports what blocks the recovery. `None` while there is quorum and no recovery in progress.
@@ -77,15 +101,36 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return Some(Next::Blocked { reason });
     }
     // Act only on a decision that was read back.
-    if let Some(decision) = view.state.journal.recovery.clone() {
+    if let Some(mut decision) = view.state.journal.recovery.clone() {
+        if decision.basis.is_empty() {
+            decision.basis = basis(view, &decision.hash);
+            journal.recovery = Some(decision.clone());
+        }
         return execution::resume(view, journal, &decision);
     }
     if view.quorate {
+        if view
+            .spec
+            .restore
+            .as_ref()
+            .is_none_or(|request| journal.restored.as_ref() == Some(&request.0))
+        {
+            journal.rejected.clear();
+        }
         return None;
     }
     let loss = QuorumLoss::new(view);
     if loss.voters == 0 || loss.alive.len() >= view.quorum() {
-        return Some(wait_for_members(view, &loss));
+        match wait_for_members(view, &loss) {
+            Next::Wait { reason, .. }
+                if journal.quorum_lost_since.is_some() && lost_for(view, journal) >= view.spec.repair.after =>
+            {
+                if loss.voters == 0 || view.spec.recovery.from == RecoveryPreference::Survivor {
+                    return Some(stuck(view, reason));
+                }
+            }
+            next => return Some(next),
+        }
     }
     let grace = if loss.unreachable.is_empty() {
         GRACE_PROVEN
@@ -99,6 +144,27 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         });
     }
     Some(proposal::propose(view, journal, &loss))
+}
+
+/// Reports what is left of a cluster that neither comes back by itself nor has a plan.
+fn stuck(view: &ClusterView<'_>, cause: Reason) -> Next {
+    let describe = |listed: &ListedMember| match (view.proof_of_loss(listed), view.member_for(listed)) {
+        (Some(proof), _) => proof,
+        (None, Some(member)) if member.report.is_some() => format!("{}: responds, but has no leader", member.name),
+        (None, _) => describe_unreachable(view, listed),
+    };
+    let mut members: Vec<String> = view.voters().map(describe).collect();
+    members.push(view.newest_backup().map_or_else(
+        || "no verified backup is known".to_owned(),
+        |run| format!("backup {} of revision {}", run.name, run.stored.revision),
+    ));
+    Next::Blocked {
+        reason: Reason::QuorumStuck {
+            cause: Box::new(cause),
+            cluster: view.spec.name.clone(),
+            members,
+        },
+    }
 }
 
 fn lost_for(view: &ClusterView<'_>, journal: &Journal) -> Duration {
@@ -131,7 +197,7 @@ impl<'a> QuorumLoss<'a> {
             let member = view.member_for(listed);
             if let Some(proof) = view.proof_of_loss(listed) {
                 loss.gone.push((listed, proof));
-            } else if let Some(member) = member.filter(|m| alive(m)) {
+            } else if let Some(member) = member.filter(|m| alive(m) && !is_hung(view, m)) {
                 loss.alive.push((listed, member));
             } else if mutant::planted(Bug::TreatSilentMembersAsGone) {
                 loss.gone.push((listed, describe_unreachable(view, listed)));
@@ -140,6 +206,29 @@ impl<'a> QuorumLoss<'a> {
             }
         }
         loss
+    }
+
+    /// Whether the data has to come from a backup or from salvage: the user says so, or no member can come back by itself.
+    fn needs_replacement(&self, view: &ClusterView<'_>) -> bool {
+        let is_refused = |listed: &&ListedMember| {
+            view.member_for(listed)
+                .is_some_and(|m| matches!(m.data, Data::Corrupt { .. } | Data::Foreign { .. }))
+        };
+        view.spec.recovery.from != RecoveryPreference::Survivor
+            || (self.alive.is_empty() && self.unreachable.iter().all(is_refused))
+    }
+
+    /// The proof or the state of each missing voter.
+    fn evidence(&self, view: &ClusterView<'_>) -> Vec<String> {
+        let gone = self.gone.iter().map(|(_, proof)| proof.clone());
+        gone.chain(self.unreachable.iter().map(|listed| describe_unreachable(view, listed)))
+            .collect()
+    }
+
+    /// Names of the voters that would count as alive if they were not hung.
+    fn hung(&self, view: &ClusterView<'_>) -> Vec<String> {
+        let members = self.unreachable.iter().filter_map(|listed| view.member_for(listed));
+        members.filter(|m| alive(m)).map(|m| m.name.clone()).collect()
     }
 
     fn missing(&self, view: &ClusterView<'_>) -> Vec<String> {
@@ -166,10 +255,24 @@ fn alive(member: &Member) -> bool {
             && !matches!(member.process, Process::Unknown { .. }))
 }
 
+/// The member has had a process for all of `repair.after` without quorum, and has not responded: it hangs, crashes or is never started.
+fn is_hung(view: &ClusterView<'_>, member: &Member) -> bool {
+    let after = view.spec.repair.after;
+    let had_time = match member.process {
+        Process::Running { since } | Process::Pending { since, .. } => {
+            view.now.since(since) >= GRACE_STARTED.min(after)
+        }
+        Process::Exited { restarts, .. } => restarts > 2,
+        Process::Absent | Process::Unknown { .. } => false,
+    };
+    had_time && member.report.is_none() && member.health_for(view.now).min(lost_for(view, &view.state.journal)) >= after
+}
+
 /// Describes a member that is neither available nor proven lost.
 fn describe_unreachable(view: &ClusterView<'_>, listed: &ListedMember) -> String {
     let name = view.name_of(listed.id);
-    let Some(member) = view.member_for(listed).filter(|m| !m.may_run()) else {
+    let is_silent = |m: &Member| matches!(m.process, Process::Unknown { .. }) && m.may_run();
+    let Some(member) = view.member_for(listed).filter(|m| !is_silent(m)) else {
         return format!("{name}: unreachable, may still be running");
     };
     match &member.data {
@@ -179,7 +282,13 @@ fn describe_unreachable(view: &ClusterView<'_>, listed: &ListedMember) -> String
             "{name}: its data is unavailable but may come back ({})",
             cause::short(&member.health.message)
         ),
-        Data::Fresh | Data::Present | Data::Lost => format!("{name}: not running, but not proven lost"),
+        Data::Fresh | Data::Present | Data::Lost => match member.process {
+            Process::Running { .. } => format!("{name}: running, but does not respond; a restart may bring it back"),
+            Process::Pending { .. } | Process::Exited { .. } => {
+                format!("{name}: does not start ({})", bootstrap::detail(member))
+            }
+            Process::Absent | Process::Unknown { .. } => format!("{name}: not running, but not proven lost"),
+        },
     }
 }
 

@@ -18,6 +18,12 @@ pub struct ClusterSpec {
     pub name: String,
     /// UID of the cluster object: a cluster is bootstrapped once per uid. Also the bootstrap token.
     pub uid: String,
+    /// Creation time of the cluster object. `None` for an external cluster, whose owner may replace it at any time.
+    pub created: Option<Timestamp>,
+    /// Why the current spec is rejected. This one is then the last that was accepted.
+    pub rejected: Option<String>,
+    /// The `quorate.dev/restore` annotation.
+    pub restore: Option<RestoreRequest>,
     /// Published as `observedGeneration`.
     pub generation: i64,
     /// Number of voters; 0 stops all members and keeps their data.
@@ -308,20 +314,40 @@ pub struct RestoreSource {
     pub skip_hash_check: bool,
 }
 
+/// Asks for a running cluster to be rolled back: the name of a backup, then words that make the request unique.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RestoreRequest(pub String);
+
+impl RestoreRequest {
+    /// The word with which no backup of the present state is taken.
+    pub const NO_BACKUP: &str = "no-backup";
+
+    pub fn backup(&self) -> &str {
+        self.0.split(' ').next().unwrap_or_default()
+    }
+
+    pub fn skips_backup(&self) -> bool {
+        self.0.split(' ').skip(1).any(|word| word == Self::NO_BACKUP)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub enum BackupSource {
     /// The name of an `EtcdBackup`.
     Backup(String),
-    /// A stored object: `source` of the CRD in canonical form, interpreted only by the backup module.
-    Location(String),
+    /// The location in `bootstrap.restore.source`.
+    Location,
+    /// What can be read from the damaged data of this member.
+    Salvage(String),
 }
 
 impl fmt::Display for BackupSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             BackupSource::Backup(name) => write!(f, "backup {name}"),
-            // The runtime reports which object it is.
-            BackupSource::Location(_) => f.write_str("the backup that bootstrap.restore.source names"),
+
+            BackupSource::Salvage(member) => write!(f, "the salvaged data of {member}"),
+            BackupSource::Location => f.write_str("the backup that bootstrap.restore.source names"),
         }
     }
 }
@@ -355,6 +381,8 @@ pub enum RecoveryPreference {
     Survivor,
     /// A backup, even if a member survived: the named one, or the newest verified.
     Backup(Option<String>),
+    /// What can be read from a damaged member, even if it is incomplete.
+    Salvage,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -468,6 +496,9 @@ impl ClusterSpec {
             namespace: "default".into(),
             name: name.into(),
             uid: uid.into(),
+            created: None,
+            rejected: None,
+            restore: None,
             generation: 1,
             replicas,
             engine: Engine::Quorate,

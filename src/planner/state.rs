@@ -68,6 +68,10 @@ pub struct Member {
     pub log: Option<LogEnd>,
     /// Time of the last [`Step::CopyVolume`](super::Step::CopyVolume), if the data has not changed since.
     pub copied: Option<Timestamp>,
+    /// What [`Step::InspectDamage`](super::Step::InspectDamage) has found in its damaged data.
+    pub salvage: Option<Salvage>,
+    /// Its process is running again after a crash, and the runtime restarted it without the planner.
+    pub last_crash: Option<Crash>,
     /// Hash of the [`resources::template`](super::resources::template) that the process was started with.
     pub template: Option<String>,
     pub certificate: Option<Certificate>,
@@ -293,6 +297,28 @@ pub struct ListedMember {
     pub learner: bool,
 }
 
+/// What can be read from a damaged data directory.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Salvage {
+    /// `None` if nothing can be read.
+    pub content: Option<backup::Fingerprint>,
+    pub keys: u64,
+    /// The result is exactly the key space at its revision, not a mixture of several.
+    pub consistent: bool,
+    /// It holds everything that the member had committed.
+    pub complete: bool,
+    /// What is uncertain, or why nothing can be read.
+    pub problem: String,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Crash {
+    pub at: Timestamp,
+    /// All crashes of this process so far.
+    pub count: u32,
+    pub message: String,
+}
+
 /// The last entry of a member's log, read offline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
@@ -356,6 +382,8 @@ impl Member {
             report: None,
             log: None,
             copied: None,
+            salvage: None,
+            last_crash: None,
             template: None,
             certificate: None,
             external_url: None,

@@ -2,6 +2,7 @@
 //!
 //! Invariant: it is derived from one observation, so no field is older than another.
 
+use super::spec::Engine;
 use std::fmt;
 
 use super::conditions::conditions;
@@ -10,7 +11,7 @@ use super::migration::{self, MigrationStatus};
 use super::reason::Reason;
 use super::state::{AlarmKind, Data, HealthStatus, Member, Process};
 use super::view::ClusterView;
-use super::{ClusterId, Journal, MemberId, Next, Timestamp, backup, cause};
+use super::{ClusterId, Journal, MemberId, Next, Timestamp, cause};
 
 /// The condition of a cluster beside volumes of an earlier one with the same name.
 pub const VOLUMES_LEFT: &str = "VolumesLeft";
@@ -70,6 +71,8 @@ pub struct MemberStatus {
     pub health_since: Timestamp,
     pub observed_at: Timestamp,
     pub version: Option<String>,
+    /// Unknown for external members and those without a process.
+    pub engine: Option<Engine>,
     /// Name of its node.
     pub node: String,
     /// UID of its volume.
@@ -143,7 +146,7 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
         quota_percent: percent,
         members: members(view),
         next_since: journal.next_since.as_ref().map(|(_, since)| *since),
-        last_backup: backup::newest_verified(&state.backups).map(|run| run.name.clone()),
+        last_backup: view.newest_backup().map(|run| run.name.clone()),
         last_defrag: journal.defragmented.iter().map(|d| d.at).max(),
         recovery: recovery(journal, next),
         migration: migration::status(view, journal),
@@ -172,6 +175,7 @@ fn phase(view: &ClusterView<'_>, next: &Next) -> &'static str {
         "Hibernating"
     } else if view.quorate {
         match next {
+            _ if view.spec.rejected.is_some() => "Refused",
             Next::Settled => "Running",
             Next::Take { .. } | Next::Wait { .. } => "Progressing",
             Next::Blocked { .. } => "Degraded",
@@ -232,6 +236,7 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
                 health_since: m.health.since,
                 observed_at: m.health.at,
                 version: m.report.as_ref().map(|a| a.version.clone()),
+                engine: engine(view, m),
                 node: m.node.name.clone(),
                 volume: m.volume.uid.clone(),
                 db_bytes: m.report.as_ref().map_or(0, |a| a.db_bytes),
@@ -257,6 +262,7 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
             health_since: view.now,
             observed_at: view.now,
             version: None,
+            engine: None,
             node: String::new(),
             volume: String::new(),
             db_bytes: 0,
@@ -267,6 +273,17 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
         });
     }
     all
+}
+
+fn engine(view: &ClusterView<'_>, member: &Member) -> Option<Engine> {
+    let is_current = *member.template.as_ref()? == super::resources::template(view.spec);
+    let journal = &view.state.journal;
+    let earlier = journal
+        .previous_program
+        .as_ref()
+        .or(journal.program.as_ref())
+        .filter(|_| !is_current);
+    Some(earlier.map_or(view.spec.engine, |program| program.engine))
 }
 
 /// Why a member is unhealthy.

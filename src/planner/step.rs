@@ -39,6 +39,10 @@ pub enum CreateMode {
     /// never partial.
     Restored {
         backup: super::spec::BackupSource,
+        /// What was planned. The runtime refuses anything else.
+        expected: Option<super::backup::Fingerprint>,
+        /// Hash of the recovery. The volume records it, so that it is never started if the recovery is withdrawn.
+        recovery: Option<String>,
         /// `--initial-cluster-token`.
         token: String,
         /// Restored revisions start above this one, with older history marked compacted. `None`: above the revision in
@@ -51,6 +55,14 @@ pub enum CreateMode {
 }
 
 impl CreateMode {
+    /// The recovery that the new member belongs to.
+    pub fn recovery(&self) -> Option<String> {
+        match self {
+            CreateMode::Restored { recovery, .. } => recovery.clone(),
+            CreateMode::Initial { .. } | CreateMode::Joiner => None,
+        }
+    }
+
     /// What the volume of the new member records.
     pub fn origin(&self) -> Origin {
         match self {
@@ -153,6 +165,10 @@ pub enum Step {
     InspectLog {
         member: MemberRef,
     },
+    /// Finds out what can be salvaged from damaged data, without changing it.
+    InspectDamage {
+        member: MemberRef,
+    },
     /// Copies the data of a stopped member (or snapshots its volume) before recovery changes it; refused while it runs.
     CopyVolume {
         member: MemberRef,
@@ -215,6 +231,7 @@ impl Step {
             Step::RemoveMember { id, name, .. } => format!("RemoveMember {name} {id}"),
             Step::RetireMember { member } => format!("RetireMember {member}"),
             Step::InspectLog { member } => format!("InspectLog {member}"),
+            Step::InspectDamage { member } => format!("InspectDamage {member}"),
             Step::CopyVolume { member } => format!("CopyVolume {member}"),
             Step::RecoverQuorum { survivor, .. } => format!("RecoverQuorum {survivor}"),
             Step::Compact { .. } => "Compact".into(),
@@ -241,6 +258,7 @@ impl Step {
             Step::RemoveMember { .. } => "RemoveMember",
             Step::RetireMember { .. } => "RetireMember",
             Step::InspectLog { .. } => "InspectLog",
+            Step::InspectDamage { .. } => "InspectDamage",
             Step::CopyVolume { .. } => "CopyVolume",
             Step::RecoverQuorum { .. } => "RecoverQuorum",
             Step::Compact { .. } => "Compact",
@@ -292,6 +310,9 @@ impl fmt::Display for Step {
             Step::RemoveMember { id, name, .. } => write!(f, "remove {name} ({id}) from the cluster"),
             Step::RetireMember { member } => write!(f, "retire {member} and retain its volume"),
             Step::InspectLog { member } => write!(f, "read the last log entry of {member}"),
+            Step::InspectDamage { member } => {
+                write!(f, "find out what can be salvaged from the damaged data of {member}")
+            }
             Step::CopyVolume { member } => write!(f, "copy the data of {member}"),
             Step::RecoverQuorum { survivor, .. } => write!(f, "recover the cluster from {survivor}"),
             Step::Compact { revision } => write!(f, "compact up to revision {revision}"),
@@ -301,7 +322,7 @@ impl fmt::Display for Step {
             Step::CancelDowngrade { to } => write!(f, "cancel the downgrade to etcd {to}"),
             Step::ExpandVolume { member, bytes } => write!(f, "expand the volume of {member} to {bytes} bytes"),
             Step::Release { delete_data: true } => f.write_str("delete the volumes and remove the finalizer"),
-            Step::Release { delete_data: false } => f.write_str("keep the volumes and remove the finalizer"),
+            Step::Release { delete_data: false } => f.write_str("remove the finalizer without deleting the volumes"),
         }
     }
 }

@@ -5,6 +5,7 @@
 //!   observation.
 //! - `list` is that list. Without quorum it is the last confirmed one, and no membership change may rely on it.
 
+use super::backup::{self, Lineage, Run};
 use super::journal::{Journal, KnownMember, LastLeader, LearnerProgress};
 use super::spec::ClusterSpec;
 use super::state::{Alarm, ClusterState, Data, ListedMember, Member, MemberReport, NodeState, Origin, Process};
@@ -59,6 +60,18 @@ impl<'a> ClusterView<'a> {
             let first = ids.next()?;
             ids.all(|id| id == first).then_some(first)
         })
+    }
+
+    pub fn lineage(&self) -> Lineage {
+        Lineage {
+            cluster_id: self.cluster_id(),
+            since: self.spec.created,
+        }
+    }
+
+    /// The newest verified backup of this cluster. Those of an earlier cluster with its name do not count.
+    pub fn newest_backup(&self) -> Option<&'a Run> {
+        backup::newest_verified(&self.state.backups, self.lineage())
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &ListedMember> {

@@ -31,8 +31,23 @@ pub const RESYNC: Duration = Duration::from_secs(300);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     Take,
+    /// Check that the stored backup can still be restored.
+    Check,
     /// Delete the artifact.
     Remove,
+}
+
+impl Purpose {
+    /// The object as a job needs it: a deletion works without the encryption key.
+    pub fn view(self, object: &EtcdBackup) -> EtcdBackup {
+        let mut object = object.clone();
+        object
+            .spec
+            .destination
+            .encryption_secret_ref
+            .take_if(|_| self == Purpose::Remove);
+        object
+    }
 }
 
 /// One attempt at a purpose.
@@ -41,6 +56,8 @@ pub struct Attempt {
     pub purpose: Purpose,
     /// From 1.
     pub number: i32,
+    /// The version of the encryption Secret and the last request for a check. A change calls for another check.
+    pub basis: String,
 }
 
 /// A pod or task that carries out an attempt. A backup has at most one.
@@ -67,6 +84,8 @@ pub enum JobState {
 pub enum Obstacle {
     Invalid(String),
     SecretMissing(String),
+    /// The Secret with the encryption key is missing.
+    KeyMissing(String),
     NoCluster(String),
     /// The cluster exists, but no member is healthy.
     NoMember(String),
@@ -79,7 +98,7 @@ impl Obstacle {
     fn describe(&self) -> (&'static str, &str) {
         match self {
             Obstacle::Invalid(why) => ("Invalid", why),
-            Obstacle::SecretMissing(why) => ("SecretMissing", why),
+            Obstacle::SecretMissing(why) | Obstacle::KeyMissing(why) => ("SecretMissing", why),
             Obstacle::NoCluster(why) | Obstacle::NoMember(why) => ("NoSource", why),
             Obstacle::Terminating => ("Terminating", "the namespace is being deleted"),
         }
@@ -92,6 +111,12 @@ pub trait BackupRuntime: Send + Sync {
 
     /// The backups that a policy has created.
     fn runs(&self, policy: &EtcdBackup) -> Vec<Run>;
+
+    /// When the cluster of a policy was created, if the operator runs its members.
+    fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp>;
+
+    /// Changes whenever the Secret with the encryption key does, and reveals nothing of it. Empty without encryption.
+    fn key_version(&self, object: &EtcdBackup) -> impl Future<Output = Result<String, Error>> + Send;
 
     /// Creates a backup of a policy, unless it exists.
     fn create(&self, policy: &EtcdBackup, request: &Request) -> impl Future<Output = Result<(), Error>> + Send;
@@ -138,7 +163,7 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
     }
     let (job, now) = (runtime.job(object).await?, runtime.now());
     let mut status = object.status.clone().unwrap_or_default();
-    match lifecycle::decide(object, job.as_ref(), now) {
+    match lifecycle::decide(object, job.as_ref(), &runtime.key_version(object).await?, now) {
         Next::Done => return Ok(None),
         Next::Wait(pause) => return Ok(Some(pause)),
         Next::Protect => runtime.protect(object).await?,
@@ -160,7 +185,7 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
 
 async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Attempt) -> Result<Duration, Error> {
     match (obstacle(runtime, object, attempt.purpose).await?, attempt.purpose) {
-        (None, _) => runtime.start_job(object, attempt).await?,
+        (None, _) => runtime.start_job(&attempt.purpose.view(object), attempt).await?,
         (Some(obstacle), Purpose::Take) => {
             let mut status = object.status.clone().unwrap_or_default();
             status.phase = Some(BackupPhase::Pending);
@@ -176,7 +201,19 @@ async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Atte
             runtime.release(object).await?;
             return Ok(REQUEUE_WAITING);
         }
-        (Some(obstacle), _) => record(runtime, object, attempt, &Outcome::failure(obstacle.describe().1, true)).await?,
+        (Some(obstacle), _) => {
+            let defect = matches!(obstacle, Obstacle::KeyMissing(_)).then(|| "KeyMissing".to_owned());
+            record(
+                runtime,
+                object,
+                attempt,
+                &Outcome {
+                    defect,
+                    ..Outcome::failure(obstacle.describe().1, true)
+                },
+            )
+            .await?;
+        }
     }
     Ok(Duration::ZERO)
 }
@@ -189,7 +226,7 @@ async fn obstacle(
     let problems: Vec<String> = convert::check_backup(object).iter().map(ToString::to_string).collect();
     match purpose == Purpose::Take && !problems.is_empty() {
         true => Ok(Some(Obstacle::Invalid(problems.join("; ")))),
-        false => runtime.obstacle(object, purpose).await,
+        false => runtime.obstacle(&purpose.view(object), purpose).await,
     }
 }
 

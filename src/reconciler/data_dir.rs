@@ -15,9 +15,11 @@
 
 use super::REVISION_MARGIN;
 use super::etcd::error_contains;
-use super::volume::LogRecord;
+use super::volume::{LogRecord, SalvageRecord};
 use crate::etcd_client::Connections;
 use crate::files;
+use crate::planner::backup::Fingerprint;
+use crate::planner::cause::abridge;
 use crate::process::{self, Program, Programs};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
@@ -36,6 +38,8 @@ pub enum Error {
     File(#[from] files::Error),
     #[error("etcdutl {command} failed: {output}")]
     Tool { command: String, output: String },
+    #[error("the damaged data has changed since the plan was made: it now yields {0}")]
+    Changed(Fingerprint),
     #[error("{name} does not serve alone: {why}")]
     ServesNotAlone { name: String, why: String },
 }
@@ -113,6 +117,34 @@ impl DataDir {
     pub async fn identity(&self) -> Result<Identity, Error> {
         let arguments = ["inspect".into(), "--identity".into(), text(&self.data())];
         json(&self.programs.inspector, &arguments).await
+    }
+
+    /// Writes what can be read from the damaged data into the snapshot file `into`. The data is not changed.
+    pub async fn salvage(&self, into: &Path, expected: Option<&Fingerprint>) -> Result<SalvageRecord, Error> {
+        files::remove(into)?;
+        let arguments = [
+            "salvage".into(),
+            format!("--data-dir={}", self.data().display()),
+            "--allow-partial".into(),
+            text(into),
+        ];
+        let mut record: SalvageRecord = json(&self.programs.inspector, &arguments).await?;
+        if expected.is_some_and(|expected| *expected != record.fingerprint()) {
+            return Err(Error::Changed(record.fingerprint()));
+        }
+        // It must fit into a termination message and an annotation.
+        record.uncertain = vec![abridge(&record.uncertain.join(" "), 1000)];
+        Ok(record)
+    }
+
+    /// As [`DataDir::salvage`], but keeps no snapshot. A failure of the tool is a result.
+    pub async fn inspect_damage(&self, scratch: &Path) -> Result<SalvageRecord, Error> {
+        let record = match self.salvage(scratch, None).await {
+            Err(Error::Tool { output, .. }) => SalvageRecord::nothing(&output),
+            other => other?,
+        };
+        files::remove(scratch)?;
+        Ok(record)
     }
 
     /// Copies the data into `copies`, under the time in milliseconds behind `prefix`.

@@ -15,7 +15,7 @@ const CORRUPT: &[&str] = &[
     // Go's protobuf, at a record of the log.
     "illegal wireType",
     "wrong wireType",
-    // This server: a damaged record of the log, missing parts of the log, a damaged database.
+    // Earlier releases of this server: a damaged record of the log, missing parts of the log, a damaged database.
     "replace this member, or restore it from a backup",
     "no log file starts at or before index",
     "a log file is missing before",
@@ -38,6 +38,19 @@ pub fn is_disk_full(lines: &str) -> bool {
 
 /// Finds the reason why the server rejected its data directory.
 pub fn refusal<'a>(lines: impl IntoIterator<Item = &'a str> + Clone) -> Option<Refusal> {
+    // This server classifies its fatal errors itself. Upstream etcd has only their text.
+    let classified = lines
+        .clone()
+        .into_iter()
+        .filter_map(|line| Some((line, field(line, "damage")?)))
+        .last();
+    if let Some((line, damage)) = classified {
+        return match damage.as_str() {
+            "corrupt" => Some(Refusal::Corrupt(cause(line))),
+            "foreign" => Some(Refusal::Foreign(cause(line))),
+            _ => None,
+        };
+    }
     let find = |refuses: &dyn Fn(&str) -> bool| lines.clone().into_iter().find(|line| refuses(line));
     if let Some(line) = find(&|line| FOREIGN.iter().any(|words| line.contains(words))) {
         return Some(Refusal::Foreign(cause(line)));
@@ -45,11 +58,15 @@ pub fn refusal<'a>(lines: impl IntoIterator<Item = &'a str> + Clone) -> Option<R
     find(&is_corruption_error).map(|line| Refusal::Corrupt(cause(line)))
 }
 
+/// A text field of a JSON line.
+fn field(line: &str, name: &str) -> Option<String> {
+    let json: serde_json::Value = serde_json::from_str(line).ok()?;
+    json.get(name)?.as_str().map(str::to_owned)
+}
+
 /// The error of a JSON line; its message only says that the member cannot start.
 fn cause(line: &str) -> String {
-    let json: Option<serde_json::Value> = serde_json::from_str(line).ok();
-    let error = json.as_ref().and_then(|json| json["error"].as_str());
-    error.map_or_else(|| summarize(line), str::to_owned)
+    field(line, "error").unwrap_or_else(|| summarize(line))
 }
 
 /// Whether a member that resumed from its data found none.
@@ -74,7 +91,14 @@ pub fn relevant<T: AsRef<str>>(lines: &[T]) -> &[T] {
 
 /// `how` a process ended, with its last log lines.
 pub fn describe<'a>(how: &str, lines: impl IntoIterator<Item = &'a str>) -> String {
-    let lines: Vec<String> = lines.into_iter().map(summarize).collect();
+    // A routine line is not the cause of an exit.
+    let is_routine =
+        |line: &&str| field(line, "level").is_some_and(|level| ["debug", "info", "warn"].contains(&level.as_str()));
+    let lines: Vec<String> = lines
+        .into_iter()
+        .filter(|line| !is_routine(line))
+        .map(summarize)
+        .collect();
     if lines.is_empty() {
         return how.to_owned();
     }
@@ -83,9 +107,7 @@ pub fn describe<'a>(how: &str, lines: impl IntoIterator<Item = &'a str>) -> Stri
 
 /// A log line for people: message and error of a JSON line, at most 300 characters.
 fn summarize(line: &str) -> String {
-    let json: Option<serde_json::Value> = serde_json::from_str(line).ok();
-    let field = |name: &str| json.as_ref()?.get(name)?.as_str().map(str::to_owned);
-    let text = match (field("msg"), field("error")) {
+    let text = match (field(line, "msg"), field(line, "error")) {
         (Some(message), Some(error)) => format!("{message}: {error}"),
         (Some(message), None) => message,
         (None, _) => line.to_owned(),
@@ -153,6 +175,26 @@ mod tests {
         assert_eq!(
             describe("exited with code 1", [line]),
             "exited with code 1; last log lines: cannot open: walpb: crc mismatch"
+        );
+    }
+
+    #[test]
+    fn the_classification_of_our_server_overrides_the_text() {
+        let line = |damage: &str, error: &str| {
+            format!(r#"{{"level":"fatal","msg":"m","error":"{error}","damage":"{damage}"}}"#)
+        };
+        assert_eq!(
+            refusal([line("corrupt", "new words").as_str()]),
+            Some(Refusal::Corrupt("new words".into()))
+        );
+        assert_eq!(refusal([line("none", "key file: unexpected EOF").as_str()]), None);
+    }
+
+    #[test]
+    fn a_routine_line_is_not_quoted_as_the_cause() {
+        assert_eq!(
+            describe("exited with code 2", [r#"{"level":"info","msg":"saved snapshot"}"#]),
+            "exited with code 2"
         );
     }
 }

@@ -94,7 +94,7 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
     notes.extend(estimate::effects(forecast.steps.iter().chain(later)));
     let mut background: Vec<String> = current.background.iter().map(describe).collect();
     for policy in spec.backups.iter().filter(|_| spec.deleting.is_none()) {
-        let due = backup::plan(policy, &state.backups, now);
+        let due = backup::plan(policy, &state.backups, spec.created, now);
         background.extend(due.create.map(|request| describe(&BackgroundTask::Backup(request))));
         background.extend(due.prune.iter().map(|name| format!("delete expired backup {name}")));
     }

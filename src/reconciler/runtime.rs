@@ -10,11 +10,12 @@
 //! 3. An operation checks the live state before it acts, and returns [`Error::Refused`] when that differs from what the plan
 //!    was based on.
 
-use super::volume::{LogRecord, VolumeState};
+use super::volume::{LogRecord, SalvageRecord, VolumeState};
 use crate::etcd_client::{self, Connections};
-use crate::planner::backup::{Request, Run};
+use crate::planner::backup::Fingerprint;
+use crate::planner::backup::{Request, Run, Search};
 use crate::planner::step::{CreateMode, StartMode};
-use crate::planner::{ClusterId, ClusterSpec, ClusterState, Ensure, Journal, Plan, Program, Timestamp};
+use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Plan, Program, Timestamp};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
@@ -25,6 +26,12 @@ pub enum Error {
     /// A precondition does not hold (any more). The next plan starts from the new state.
     #[error("{0}")]
     Refused(String),
+    /// The work continues in the background. The step is repeated to get its result.
+    #[error("{0}")]
+    InProgress(String),
+    /// The data to restore is damaged, missing, another one than planned, or encrypted with a missing key.
+    #[error("{0}")]
+    Unusable(String),
     /// A call to a member failed.
     #[error(transparent)]
     Member(#[from] etcd_client::Error),
@@ -84,6 +91,15 @@ pub struct MemberVolume {
     pub state: VolumeState,
 }
 
+/// The `EtcdBackup` in whose destination this backup was found.
+pub fn found_in<'a>(found: &'a [FoundBackup], expected: Option<&Fingerprint>) -> Option<&'a str> {
+    let matches = |run: &Run| expected.is_none_or(|expected| *expected == run.stored);
+    let found = found
+        .iter()
+        .find(|one| matches!(&one.found, Ok(Some(run)) if matches(run)))?;
+    Some(&found.policy)
+}
+
 /// The newest verified backup of a cluster in the destination of an `EtcdBackup`, or why it cannot be searched.
 #[derive(Debug, Clone)]
 pub struct FoundBackup {
@@ -102,7 +118,7 @@ pub trait Observer: Send + Sync {
     fn observe(&mut self) -> impl Future<Output = Result<ClusterState, Error>> + Send;
 
     /// What is known of the destinations of the cluster's `EtcdBackup`s, by the manifests there.
-    fn search_backups(&mut self, id: ClusterId) -> impl Future<Output = Result<Vec<FoundBackup>, Error>> + Send;
+    fn search_backups(&mut self, search: &Search) -> impl Future<Output = Result<Vec<FoundBackup>, Error>> + Send;
 
     /// Connections to the members, shared with work in the background.
     fn connections(&self) -> Arc<Connections>;
@@ -192,6 +208,9 @@ pub trait MemberRuntime: Runtime {
 
     /// Reads the end of a stopped member's log.
     fn inspect_data(&mut self, member: &str) -> impl Future<Output = Result<LogRecord, Error>> + Send;
+
+    /// Finds out what can be salvaged from a member's damaged data, without changing it.
+    fn inspect_damage(&mut self, member: &str) -> impl Future<Output = Result<SalvageRecord, Error>> + Send;
 
     /// Copies a stopped member's data.
     fn copy_data(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;

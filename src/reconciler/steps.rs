@@ -74,6 +74,11 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
             volume.state.log = Some(runtime.inspect_data(&member.name).await?);
             runtime.save_volume(&member.name, volume.state).await
         }
+        Step::InspectDamage { member } => {
+            let mut volume = volume(runtime, member)?;
+            volume.state.salvage = Some(runtime.inspect_damage(&member.name).await?);
+            runtime.save_volume(&member.name, volume.state).await
+        }
         Step::CopyVolume { member } => {
             let mut volume = stopped_volume(runtime, member).await?;
             let at = runtime.observer().now();

@@ -3,9 +3,12 @@
 //!
 //! Invariants:
 //! 1. `started` is stored before the first process can write to the volume.
-//! 2. Facts about the content (`copied`, `log`, `refused`, `lost`) are cleared before the content can change.
+//! 2. Facts about the content (`copied`, `log`, `refused`, `salvage`, `lost`) are cleared before the content can change.
 //! 3. The JSON form is released: fields are added with a default and never renamed.
 
+use crate::planner::backup::Fingerprint;
+use crate::planner::cause::abridge;
+use crate::planner::state::Salvage;
 use crate::planner::state::{Data, LogEnd, Origin, Volume};
 use crate::planner::step::CreateMode;
 use crate::planner::{ClusterId, MemberId, Timestamp};
@@ -47,6 +50,9 @@ pub struct VolumeState {
     /// Why the server refuses its data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<Refusal>,
+    /// What can be read from its refused data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub salvage: Option<SalvageRecord>,
     /// When it was taken out of use, in milliseconds since the epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retired: Option<u64>,
@@ -72,13 +78,23 @@ impl VolumeState {
             recovered: None,
             recovering: None,
             refused: None,
+            salvage: None,
             retired: None,
+        }
+    }
+
+    /// The state of the volume of a new member.
+    pub fn created(create: &CreateMode) -> VolumeState {
+        VolumeState {
+            recovering: create.recovery(),
+            ..VolumeState::new(create.into())
         }
     }
 
     /// Clears the facts about content that is about to change.
     pub fn invalidate_content(&mut self) {
         (self.copied, self.log, self.refused, self.lost) = (None, None, None, false);
+        self.salvage = None;
     }
 
     /// Stores the identity of the member that answered on this volume, unless it is known.
@@ -207,6 +223,53 @@ impl From<LogRecord> for LogEnd {
             index: record.index,
             commit: record.commit,
             revision: record.revision,
+        }
+    }
+}
+
+/// The stored form of [`Salvage`], as `etcdutl salvage` prints it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct SalvageRecord {
+    pub complete: bool,
+    /// 0 if nothing can be read.
+    pub revision: i64,
+    /// The result is exactly the key space at this revision; 0 if it is a mixture.
+    pub complete_revision: i64,
+    pub total_key: u64,
+    /// In hexadecimal; empty if it is unknown.
+    pub cluster_id: String,
+    pub uncertain: Vec<String>,
+}
+
+impl SalvageRecord {
+    pub fn nothing(why: &str) -> SalvageRecord {
+        SalvageRecord {
+            uncertain: vec![abridge(why, 600)],
+            ..SalvageRecord::default()
+        }
+    }
+
+    pub fn fingerprint(&self) -> Fingerprint {
+        Fingerprint {
+            cluster_id: ClusterId::parse(&self.cluster_id),
+            revision: self.revision,
+            checksum: format!(
+                "salvage-{}-{}-{}",
+                self.revision, self.complete_revision, self.total_key
+            ),
+        }
+    }
+}
+
+impl From<&SalvageRecord> for Salvage {
+    fn from(record: &SalvageRecord) -> Salvage {
+        Salvage {
+            content: (record.revision > 0).then(|| record.fingerprint()),
+            keys: record.total_key,
+            consistent: record.complete || record.complete_revision > 0,
+            complete: record.complete,
+            problem: record.uncertain.join(" "),
         }
     }
 }

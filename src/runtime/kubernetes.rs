@@ -66,7 +66,7 @@ use crate::planner::step::{CreateMode, StartMode};
 use crate::planner::{ClusterState, Ensure, Journal, Plan, Program};
 use crate::reconciler::access::AccessSync;
 use crate::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
-use crate::reconciler::volume::{LogRecord, VolumeState};
+use crate::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
 use events::Recorder;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Pod;
@@ -186,6 +186,16 @@ impl KubernetesRuntime {
             self.published.seen(status);
         }
         self.observer.update(object, backups)
+    }
+
+    /// Call it after [`KubernetesRuntime::update`] has rejected an object. Returns whether the last accepted spec is used instead.
+    pub async fn keep_accepted(
+        &mut self,
+        object: &EtcdCluster,
+        backups: Vec<Arc<EtcdBackup>>,
+        why: &str,
+    ) -> Result<bool, Failure> {
+        self.observer.keep_accepted(object, backups, why).await
     }
 
     /// Objects of this cluster may have changed: read them again in the next reconciliation.
@@ -328,6 +338,7 @@ impl Runtime for KubernetesRuntime {
                 render.names.record()
             )));
         };
+        record.accepted = serde_json::to_string(&convert::Accepted::of(&render.object)).ok();
         if let Err(failure) = record
             .write(
                 &api,
@@ -476,8 +487,12 @@ impl MemberRuntime for KubernetesRuntime {
         Ok(self.inspect(member).await?)
     }
 
+    async fn inspect_damage(&mut self, member: &str) -> Result<SalvageRecord, Error> {
+        self.salvage(member).await
+    }
+
     async fn copy_data(&mut self, member: &str) -> Result<(), Error> {
-        Ok(self.run_job(member, "copy", Vec::new(), None).await.map(drop)?)
+        Ok(self.run_job(member, "copy", Vec::new()).await.map(drop)?)
     }
 
     async fn recover_data(&mut self, member: &str, above_revision: i64, hash: &str) -> Result<(), Error> {

@@ -44,7 +44,7 @@ use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan, Pro
 use crate::process::Programs;
 use crate::reconciler::access::AccessSync;
 use crate::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
-use crate::reconciler::volume::{LogRecord, VolumeState};
+use crate::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
 pub use observer::LocalObserver;
 use records::{ClusterRecord, Layout};
 use std::io::Write;
@@ -141,12 +141,13 @@ impl Runtime for LocalRuntime {
             cluster_id: voters
                 .clone()
                 .find_map(|member| Some(member.report.as_ref()?.cluster_id.0)),
+            cluster_uid: self.observer.wanted.created.map(|_| self.observer.record.uid.clone()),
             endpoints: voters
                 .filter_map(|member| self.observer.endpoints.get(&member.name).cloned())
                 .collect(),
             connections: Arc::clone(&self.observer.connections),
         };
-        backups::lock(&self.sources).insert(source.cluster.clone(), source);
+        backups::lock(&self.sources).insert(source.cluster.clone(), (source, self.observer.wanted.created));
         for (name, record) in std::mem::take(&mut self.observer.exits) {
             self.put_process_record(&name, &record)?;
         }
@@ -185,7 +186,8 @@ impl Runtime for LocalRuntime {
         if delete_data {
             files::remove(self.observer.layout.root())?;
         }
-        Ok(())
+        // As on Kubernetes, a deleted cluster has no status.
+        Ok(files::remove(&self.observer.layout.file("status.yaml"))?)
     }
 }
 
@@ -312,6 +314,13 @@ impl MemberRuntime for LocalRuntime {
 
     async fn inspect_data(&mut self, member: &str) -> Result<LogRecord, Error> {
         Ok(self.data_dir(member).inspect().await?)
+    }
+
+    async fn inspect_damage(&mut self, member: &str) -> Result<SalvageRecord, Error> {
+        Ok(self
+            .data_dir(member)
+            .inspect_damage(&self.observer.layout.file("salvage.db"))
+            .await?)
     }
 
     async fn copy_data(&mut self, member: &str) -> Result<(), Error> {

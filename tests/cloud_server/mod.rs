@@ -26,6 +26,7 @@ struct State {
     requests: Vec<Recorded>,
     /// The status and error code of every response, if set.
     refused: Option<(u16, &'static str)>,
+    fails_once: bool,
 }
 
 pub struct CloudServer {
@@ -66,6 +67,11 @@ impl CloudServer {
     pub fn refuse(&self, status: u16, code: &'static str) {
         lock(&self.state).refused = Some((status, code));
     }
+
+    /// Answers the next request with 503.
+    pub fn fail_once(&self) {
+        lock(&self.state).fails_once = true;
+    }
 }
 
 impl Drop for CloudServer {
@@ -96,7 +102,8 @@ async fn respond(state: Arc<Mutex<State>>, request: Request<Incoming>) -> Result
         authorization: authorization.unwrap_or_default().to_owned(),
         body: String::from_utf8(body.clone()).unwrap_or_default(),
     });
-    let (status, content) = match state.refused {
+    let unavailable = std::mem::take(&mut state.fails_once).then_some((503, "Unavailable"));
+    let (status, content) = match unavailable.or(state.refused) {
         Some((status, code)) => {
             let error = format!("<Error><Code>{code}</Code><Message>Refused.\nRequestId:1</Message></Error>");
             (status, format!("\u{feff}<?xml version=\"1.0\"?>\n{error}").into_bytes())

@@ -148,6 +148,14 @@ groups:
       summary: 'EtcdBackup {{ $labels.namespace }}/{{ $labels.name }} has failed'
       description: 'Its status shows the cause and the remedy.'
       runbook: docs/runbooks/backup-failing.md
+  - alert: QuorateBackupUnusable
+    expr: quorate_backup_phase{phase="Unusable"} == 1
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: 'EtcdBackup {{ $labels.namespace }}/{{ $labels.name }} cannot be restored'
+      description: 'Its status shows the cause and the remedy.'
+      runbook: docs/runbooks/backup-failing.md
   - alert: QuorateScheduleFails
     expr: quorate_backup_scheduled_timestamp_seconds > quorate_backup_verified_timestamp_seconds
     for: 2h

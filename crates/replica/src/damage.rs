@@ -102,9 +102,11 @@ impl OpenError {
             | OpenError::DatabaseAheadOfLog { .. }
             | OpenError::LogMissing { .. } => Damage::Corrupt,
             OpenError::OtherIdentity { .. } | OpenError::ForeignDatabase { .. } => Damage::Foreign,
-            OpenError::NotInInitialCluster { .. } | OpenError::LogElsewhere { .. } | OpenError::NoData { .. } => {
-                Damage::None
-            }
+            OpenError::NotInInitialCluster { .. }
+            | OpenError::LogElsewhere { .. }
+            | OpenError::NoData { .. }
+            | OpenError::LogDirectoryInUse { .. }
+            | OpenError::ForcedWithoutVote { .. } => Damage::None,
         }
     }
 }

@@ -5,6 +5,7 @@
 use crate::api::object::{Key, field, is_deleting, resource_version, text, uid};
 use crate::api::request::ApiRequest;
 use crate::api::store::ApiError;
+use crate::etcd::Volume;
 use crate::etcd::data::{DataDir, Member};
 use crate::faults::{Caller, USER};
 use crate::kubernetes::claim_of;
@@ -44,6 +45,12 @@ pub enum Invariant {
     DataReadable,
     /// A restore never overwrites data.
     RestoreIntoEmpty,
+    /// A recovery serves the data that its approved plan names.
+    RestoredIsApproved,
+    /// No member is stopped for a restore before the restored data is complete.
+    VerifiedFirst,
+    /// A cluster without quorum is being recovered, or its status says what to do, once `repair.after` has passed.
+    QuorumLossReported,
     /// Every cluster reaches its spec in the end.
     Converges,
     /// Nothing is written while nothing changes.
@@ -104,6 +111,8 @@ pub struct Checks {
     unavailable: BTreeMap<String, Instant>,
     /// Since when the budget of an EtcdCluster is too low.
     budget_too_low: BTreeMap<String, Instant>,
+    /// Since when the status of an EtcdCluster should say what to do about its lost quorum, and does not.
+    silent: BTreeMap<String, Instant>,
 }
 
 /// The EtcdCluster with this uid.
@@ -249,6 +258,41 @@ fn check_one_disruption(state: &mut State, data: &DataDir, owner: &str, member: 
     }
 }
 
+/// Whether an approved restore replaces the cluster with this data.
+fn is_restoring(state: &State, owner: &str, data: &DataDir) -> bool {
+    let is_replaced = |cluster: Arc<Value>| {
+        !is_shut_down(&cluster)
+            && text(&cluster, "/status/clusterID") == format!("{:x}", data.cluster_id)
+            && state
+                .etcd
+                .approved
+                .get(owner)
+                .is_some_and(|plan| plan.contains("restore backup"))
+            && cluster["status"]["recovery"].is_object()
+    };
+    find_cluster(state, owner).is_some_and(is_replaced)
+}
+
+fn check_quorum_loss_reported(state: &mut State, key: &Key, cluster: &Value) {
+    const REPAIR_AFTER: Duration = Duration::from_secs(300);
+    let status = &cluster["status"];
+    let is_lost = state
+        .checks
+        .unavailable
+        .get(uid(cluster))
+        .is_some_and(|since| clock::since(*since) > REPAIR_AFTER + MAX_LAG);
+    let is_exempt = is_shut_down(cluster) || status["clusterID"].is_null();
+    let is_reported = status["plan"]["blockedBy"].is_string() || status["recovery"]["acting"] == true;
+    if exceeds_lag(
+        &mut state.checks.silent,
+        uid(cluster),
+        is_lost && !is_exempt && !is_reported,
+    ) {
+        let message = format!("{key} has no quorum, and its plan is only {}", status["plan"]);
+        state.checks.report(Invariant::QuorumLossReported, message);
+    }
+}
+
 fn check_pod_delete(state: &mut State, key: &Key) {
     if key.plural != "pods" {
         return;
@@ -262,6 +306,23 @@ fn check_pod_delete(state: &mut State, key: &Key) {
     };
     let (member, owner) = (data.member_id, volume.owner.clone());
     let data = latest_data(state, data);
+    if is_restoring(state, &owner, &data) {
+        let is_new = |volume: &&Volume| {
+            volume.owner == owner
+                && volume.restored.is_some()
+                && volume
+                    .data
+                    .as_ref()
+                    .is_some_and(|new| new.cluster_id != data.cluster_id)
+        };
+        if !state.etcd.volumes.values().any(|volume| is_new(&volume)) {
+            state.checks.report(
+                Invariant::VerifiedFirst,
+                format!("pod {} is deleted before any data is restored", key.name),
+            );
+        }
+        return;
+    }
     let voters = data.voters();
     if voters.contains(&member) {
         let operation = format!("pod {} is deleted", key.name);
@@ -531,6 +592,7 @@ pub fn check_all(state: &mut State) {
         let needed = needed.map(|data| pods_of_quorum(state, data));
         check_available(state, &key, &cluster, has_leader);
         check_budget(state, &key, &cluster, needed);
+        check_quorum_loss_reported(state, &key, &cluster);
         let disrupted = state.checks.disrupted.get(&owner).copied();
         if disrupted.is_some_and(|member| has_recovered(state, &owner, member)) {
             state.checks.disrupted.remove(&owner);

@@ -54,7 +54,8 @@ fn pending(state: &State) -> Option<String> {
     cluster.or_else(|| {
         let backups = state.store.list("etcdbackups", None);
         let mut pending = backups.iter().filter(|(_, backup)| {
-            backup["spec"]["schedule"].is_null() && backup["status"]["phase"] != json!("Completed")
+            backup["spec"]["schedule"].is_null()
+                && !matches!(backup["status"]["phase"].as_str(), Some("Completed" | "Unusable"))
         });
         let (key, backup) = pending.next()?;
         Some(format!("{key}: {}", backup["status"]))
@@ -75,7 +76,10 @@ fn pending_cluster(state: &State, key: &Key, cluster: &Value) -> Option<String> 
         .list("etcdbackups", Some(&key.namespace))
         .iter()
         .any(|(_, backup)| {
-            backup["spec"]["clusterRef"]["name"] == *key.name && backup["status"]["verified"].is_object()
+            backup["spec"]["clusterRef"]["name"] == *key.name
+                && backup["status"]["verified"].is_object()
+                && backup["status"]["phase"] == "Completed"
+                && backup["status"]["artifact"]["clusterID"] == status["clusterID"]
         });
     if has_backup && status["lastBackup"].is_null() {
         return Some("the status does not name the last backup".to_owned());

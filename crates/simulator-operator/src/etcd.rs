@@ -14,6 +14,7 @@ pub mod startup;
 mod versions;
 
 use crate::checks::{Invariant, Violation};
+use crate::kubernetes::backup_jobs::StoredBackup;
 use crate::tls::CertificateSet;
 use data::{DataDir, EntryKind, Member};
 use quorate::clock::Instant;
@@ -30,8 +31,10 @@ pub struct Volume {
     pub owner: String,
     /// A process has written to it.
     pub used: bool,
-    /// Its data came from a backup.
-    pub restored: bool,
+    /// Where its data was restored from, in the words of a recovery plan.
+    pub restored: Option<String>,
+    /// No server starts on its data.
+    pub damaged: bool,
 }
 
 /// A running member.
@@ -76,7 +79,12 @@ pub struct Etcd {
     /// Uids of EtcdClusters whose recovery may lose writes.
     pub data_loss_accepted: BTreeSet<String>,
     /// Snapshots by their key in the store.
-    pub backups: BTreeMap<String, DataDir>,
+    pub backups: BTreeMap<String, StoredBackup>,
+    pub store_down: bool,
+    /// The last plan that a user approved, by the uid of its EtcdCluster.
+    pub approved: BTreeMap<String, String>,
+    /// Addresses of processes that neither respond nor exit.
+    pub hung: BTreeSet<String>,
     writes: u64,
     /// By cluster id.
     versions: BTreeMap<u64, versions::ClusterVersion>,
@@ -107,9 +115,14 @@ impl Etcd {
         data.filter(move |data| data.cluster_id == cluster)
     }
 
+    /// Whether nothing gets a response from this process.
+    pub fn is_silent(&self, process: &Process) -> bool {
+        self.partitioned_nodes.contains(&process.node) || self.hung.contains(&process.address)
+    }
+
     fn connected(&self, a: &Process, b: &Process) -> bool {
-        let partitioned = self.partitioned_nodes.contains(&a.node) || self.partitioned_nodes.contains(&b.node);
-        !partitioned
+        !self.is_silent(a)
+            && !self.is_silent(b)
             && !self.is_separated(a, b)
             && match (&a.tls, &b.tls) {
                 (Some(a), Some(b)) => a.accepts_peer(b) && b.accepts_peer(a),

@@ -5,6 +5,7 @@
 //! 2. A container that exited is restarted after a back-off, and its termination message stays readable.
 //! 3. The volume of a deleted claim exists until the last pod that uses it is gone.
 
+pub mod backup_jobs;
 mod controllers;
 mod jobs;
 mod kubelet;

@@ -54,7 +54,7 @@ impl Dialer for SimNetwork {
             let (tls, partitioned) = {
                 let state = self.world.lock();
                 let process = process_at(&state, address).ok_or_else(refused)?;
-                let partitioned = state.etcd.partitioned_nodes.contains(&process.node);
+                let partitioned = state.etcd.is_silent(process);
                 (process.tls.clone(), partitioned)
             };
             if partitioned {
@@ -118,7 +118,7 @@ impl SimConnection {
         let Some(process) = process_at(state, &self.address).cloned() else {
             return Some(Err(unavailable("connection refused")));
         };
-        if state.etcd.partitioned_nodes.contains(&process.node) {
+        if state.etcd.is_silent(&process) {
             return None;
         }
         let accepted = match &process.tls {

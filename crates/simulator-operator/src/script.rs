@@ -14,7 +14,10 @@
 //! partition N ...              nodes become unreachable      heal                 ends all partitions
 //! remove-node N ...            with the data on it           alarm N KIND         raises an alarm
 //! fragment N MIB               mostly free database          corrupt-record       of all clusters
-//! external N                   an etcd of N members without pods, for the next EtcdCluster with spec.external or bootstrap.adopt
+//! hang N ...                   processes stop responding     damage N ...         no server starts on their data
+//! spoil BACKUP damaged|sealed|foreign|missing                store down|up        the store of backups
+//! annotate NAME KEY VALUE...   an EtcdCluster                check BACKUP         requests a check of the stored backup
+//! external N                     an etcd of N members without pods, for the next EtcdCluster with spec.external or bootstrap.adopt
 //! external fill MIB            its databases exceed the quota
 //! external kill N|leader       one of its members exits    external restart     its owner starts it
 //! external isolate             it and members with pods cannot reach each other, until heal
@@ -34,6 +37,7 @@ use crate::convergence::{self, CONVERGENCE_TIMEOUT};
 use crate::etcd::data::DatabaseSize;
 use crate::etcd::{Etcd, Process};
 use crate::kubernetes;
+use crate::kubernetes::backup_jobs::{self, Defect};
 use crate::operators::OperatorDeployment;
 use crate::previews;
 use crate::world::{State, World};
@@ -211,6 +215,15 @@ fn edit_spec(state: &mut State, name: &str, spec: Value) -> Result<(), String> {
     edited.map(drop).map_err(|error| error.message)
 }
 
+fn annotate(state: &mut State, plural: &str, name: &str, key: &str, value: &str) -> Result<(), String> {
+    let kind = Kind::from_plural(plural).ok_or("unknown resource")?;
+    let patch = json!({"metadata": {"annotations": {key: value}}});
+    let edited = state
+        .store
+        .patch(kind, &Key::new(kind.plural, NAMESPACE, name), &patch, "user", None);
+    edited.map(drop).map_err(|error| error.message)
+}
+
 fn delete(state: &mut State, key: &Key) -> Result<(), String> {
     let deleted = state.store.delete(key, &DeleteOptions::default());
     deleted.map(drop).map_err(|error| error.message)
@@ -255,6 +268,10 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
                 return Err("no recovery is published".to_owned());
             }
             state.etcd.data_loss_accepted.insert(uid(&cluster).to_owned());
+            state.etcd.approved.insert(
+                uid(&cluster).to_owned(),
+                text(&cluster, "/status/recovery/plan").to_owned(),
+            );
             edit_spec(state, name, json!({"recovery": {"acknowledge": hash}}))?;
         }
         ["backup", name, cluster] => {
@@ -268,6 +285,48 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
             delete(state, &Key::new(kind.plural, NAMESPACE, name))?;
         }
         ["namespace", "delete"] => delete(state, &Key::new("namespaces", "", NAMESPACE))?,
+        ["store", how] => state.etcd.store_down = *how == "down",
+        ["spoil", name, "missing"] => drop(
+            state
+                .etcd
+                .backups
+                .remove(&backup_jobs::key_of(name))
+                .ok_or("backup not found")?,
+        ),
+        ["spoil", name, defect] => {
+            let backup = state
+                .etcd
+                .backups
+                .get_mut(&backup_jobs::key_of(name))
+                .ok_or("backup not found")?;
+            backup.defect = Some(match *defect {
+                "damaged" => Defect::Damaged,
+                "sealed" => Defect::Sealed,
+                "foreign" => Defect::Foreign,
+                _ => return Err(format!("unknown defect {defect}")),
+            });
+        }
+        ["annotate", name, key, value @ ..] => annotate(state, "etcdclusters", name, key, &value.join(" "))?,
+        ["check", name] => annotate(state, "etcdbackups", name, "quorate.dev/check", "now")?,
+        ["hang", members @ ..] => for_each_member(state, members, |state, _, pod| {
+            state.etcd.hung.extend(
+                state
+                    .etcd
+                    .processes
+                    .get(uid(pod))
+                    .map(|process| process.address.clone()),
+            );
+        }),
+        ["damage", members @ ..] => for_each_member(state, members, |state, key, pod| {
+            let volume = state.etcd.processes.get(uid(pod)).map(|process| process.volume.clone());
+            state
+                .etcd
+                .volumes
+                .entry(volume.unwrap_or_default())
+                .or_default()
+                .damaged = true;
+            kill(state, key, pod);
+        }),
         ["corrupt-record"] => {
             for (key, _) in state.store.list("configmaps", Some(NAMESPACE)) {
                 if key.name.ends_with("-record") {

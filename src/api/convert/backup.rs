@@ -1,6 +1,7 @@
 //! Validation and conversion of `EtcdBackup`.
 
-use crate::api::etcd_backup::{BackupPhase, PRUNE};
+use crate::api::etcd_backup::{BackupPhase, CHECKED_AT, PRUNE};
+use crate::planner::ClusterId;
 use kube::ResourceExt;
 
 use super::{Checker, FieldError, pod_template, store::store};
@@ -127,6 +128,7 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         return None;
     }
     let status = object.status.clone().unwrap_or_default();
+    let entry = |key: &str| object.artifact()?.store.get(key);
     let tick = object
         .annotations()
         .get(SCHEDULED_AT_ANNOTATION)
@@ -140,16 +142,35 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
             BackupPhase::Running => backup::Phase::Running,
             BackupPhase::Verifying => backup::Phase::Verifying,
             BackupPhase::Completed => backup::Phase::Completed,
+            BackupPhase::Unusable => backup::Phase::Unusable,
             BackupPhase::Failed => backup::Phase::Failed,
             BackupPhase::Pending | BackupPhase::Scheduled | BackupPhase::Suspended => backup::Phase::Pending,
         },
         completed: status.completed_at.as_deref().and_then(parse_rfc3339),
         verified: status.verified.is_some(),
-        revision: status.artifact.map_or(0, |a| a.revision),
+        stored: fingerprint(object).unwrap_or_default(),
+        keys: entry("liveKeys")
+            .and_then(|keys| keys.parse().ok())
+            .or(object.artifact().map(|stored| stored.keys.unsigned_abs()))
+            .unwrap_or(0),
+        checked: entry(CHECKED_AT).and_then(|time| parse_rfc3339(time)),
+        problem: status
+            .message
+            .filter(|_| status.failures > 0 || object.phase() == BackupPhase::Unusable),
     })
 }
 
-/// The backup of a policy for one tick.
+/// Identifies the content of a completed backup.
+pub fn fingerprint(object: &EtcdBackup) -> Option<backup::Fingerprint> {
+    let artifact = object.artifact()?;
+    Some(backup::Fingerprint {
+        cluster_id: ClusterId::parse(&artifact.cluster_id),
+        revision: artifact.revision,
+        checksum: artifact.checksum.trim_start_matches("sha256:").to_owned(),
+    })
+}
+
+/// The backup of a policy for one tick. With a single backup as `policy`: another one with its settings, which no retention deletes.
 pub fn child(policy: &EtcdBackup, name: &str, scheduled: Timestamp) -> EtcdBackup {
     let spec = EtcdBackupSpec {
         schedule: None,
@@ -164,7 +185,14 @@ pub fn child(policy: &EtcdBackup, name: &str, scheduled: Timestamp) -> EtcdBacku
     };
     let mut child = EtcdBackup::new(name, spec);
     child.metadata.namespace = policy.metadata.namespace.clone();
-    child.labels_mut().insert(SCHEDULED_BY_LABEL.into(), policy.name_any());
+    if let Some(names) = child.spec.destination.object_names_mut()
+        && let Some(key) = names.key.take()
+    {
+        *names.prefix = key.rsplit_once('/').map(|(directory, _)| directory.to_owned());
+    }
+    if policy.spec.schedule.is_some() {
+        child.labels_mut().insert(SCHEDULED_BY_LABEL.into(), policy.name_any());
+    }
     child
         .annotations_mut()
         .insert(SCHEDULED_AT_ANNOTATION.into(), scheduled.0.to_string());

@@ -28,6 +28,8 @@ pub const RECOVER_ANNOTATION: &str = "quorate.dev/recover";
 /// `Join`: external members may join the cluster. `Leave`: they keep it, and those of the operator leave.
 /// `Cancel`: they are removed.
 pub const HANDOVER_ANNOTATION: &str = "quorate.dev/handover";
+/// Requests a restore in place: the name of a backup, a space, and a token that makes the request unique.
+pub const RESTORE_ANNOTATION: &str = "quorate.dev/restore";
 /// `"true"` is equivalent to `spec.paused: true`.
 pub const PAUSE_ANNOTATION: &str = "quorate.dev/pause";
 
@@ -51,6 +53,10 @@ pub fn cluster_spec<'a>(
     result.defrag_token = annotation(DEFRAG_ANNOTATION).unwrap_or_default();
     result.replace_member = annotation(REPLACE_ANNOTATION);
     result.move_leader = annotation(MOVE_LEADER_ANNOTATION);
+    result.restore = annotation(RESTORE_ANNOTATION)
+        .filter(|text| !text.is_empty())
+        .map(plan::RestoreRequest);
+    result.created = lineage_start(cluster);
     result.recovery.acknowledged.extend(annotation(RECOVER_ANNOTATION));
     if let Some(goal) = annotation(HANDOVER_ANNOTATION).filter(|goal| !goal.is_empty()) {
         handover(&mut check, &goal, &mut result);
@@ -68,6 +74,16 @@ pub fn cluster_spec<'a>(
         .collect();
     result.name = name;
     check.finish(format!("EtcdCluster {}", result.name), result)
+}
+
+/// See [`plan::ClusterSpec::created`].
+pub fn lineage_start(cluster: &EtcdCluster) -> Option<Timestamp> {
+    let created = cluster
+        .metadata
+        .creation_timestamp
+        .as_ref()
+        .filter(|_| cluster.spec.external.is_none())?;
+    parse_rfc3339(&created.0.to_string())
 }
 
 /// All errors in a cluster, including its defragmentation schedule.
@@ -150,6 +166,9 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         namespace: String::new(),
         name: String::new(),
         uid: String::new(),
+        created: None,
+        rejected: None,
+        restore: None,
         generation: 0,
         replicas: u32::try_from(spec.replicas).unwrap_or(0),
         engine: spec.engine.into(),
@@ -341,7 +360,7 @@ fn bootstrap(check: &mut Checker, bootstrap: Option<&spec::Bootstrap>) -> plan::
                             "set key (the object to restore) or prefix (the newest verified backup below it)",
                         );
                     }
-                    plan::BackupSource::Location(canonical(&Some(source)))
+                    plan::BackupSource::Location
                 }
                 _ => {
                     check.reject(
@@ -403,6 +422,7 @@ fn recovery(check: &mut Checker, recovery: &spec::Recovery) -> plan::Recovery {
         acknowledged: recovery.acknowledge.iter().cloned().collect(),
         from: match recovery.from {
             spec::RecoverySource::Survivor => plan::RecoveryPreference::Survivor,
+            spec::RecoverySource::Salvage => plan::RecoveryPreference::Salvage,
             spec::RecoverySource::Backup => {
                 plan::RecoveryPreference::Backup(recovery.backup_ref.as_ref().map(|r| r.name.clone()))
             }

@@ -28,12 +28,42 @@ struct Token {
     expires_in: u64,
 }
 
+const ATTEMPTS_MAX: u32 = 5;
+
+/// A response that a retry does not change.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Denied(String);
+
 impl MetadataIdentity {
     pub fn new(http: HttpClient, host: String) -> MetadataIdentity {
         MetadataIdentity {
             http,
             host,
             token: Mutex::default(),
+        }
+    }
+
+    /// Retries while the server is unavailable, as it is in the first seconds of a pod.
+    async fn request_with_retries(&self) -> object_store::Result<Token> {
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let error = match self.request().await {
+                Ok(token) => return Ok(token),
+                Err(error) => error,
+            };
+            let source = format!("the metadata server has no token for this pod: {error}").into();
+            if error.is::<Denied>() {
+                return Err(object_store::Error::Unauthenticated {
+                    path: self.host.clone(),
+                    source,
+                });
+            }
+            if attempts == ATTEMPTS_MAX {
+                return Err(object_store::Error::Generic { store: "GCS", source });
+            }
+            tokio::time::sleep(Duration::from_millis(250 << attempts)).await;
         }
     }
 
@@ -49,7 +79,9 @@ impl MetadataIdentity {
         let response = self.http.execute(request).await?;
         let (status, body) = (response.status(), response.into_body().bytes().await?);
         if !status.is_success() {
-            return Err(format!("{status}: {}", String::from_utf8_lossy(&body).trim()).into());
+            let text = format!("{status}: {}", String::from_utf8_lossy(&body).trim());
+            let is_denied = status.is_client_error() && status != http::StatusCode::TOO_MANY_REQUESTS;
+            return Err(if is_denied { Denied(text).into() } else { text.into() });
         }
         Ok(serde_json::from_slice(&body)?)
     }
@@ -64,13 +96,7 @@ impl CredentialProvider for MetadataIdentity {
         if let Some((token, _)) = known.as_ref().filter(|(_, until)| *until > Instant::now()) {
             return Ok(Arc::clone(token));
         }
-        let token = self
-            .request()
-            .await
-            .map_err(|error| object_store::Error::Unauthenticated {
-                path: self.host.clone(),
-                source: format!("the metadata server has no token for this pod: {error}").into(),
-            })?;
+        let token = self.request_with_retries().await?;
         let credential = Arc::new(GcpCredential {
             bearer: token.access_token,
         });

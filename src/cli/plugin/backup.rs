@@ -146,7 +146,10 @@ async fn wait_for(target: &Target, cluster: &str, name: &str, wait: &WaitOptions
             eprintln!("{name}: {line}");
             printed = line;
         }
-        if matches!(phase, BackupPhase::Completed | BackupPhase::Failed) {
+        if matches!(
+            phase,
+            BackupPhase::Completed | BackupPhase::Unusable | BackupPhase::Failed
+        ) {
             return Ok(status);
         }
         if Instant::now() > end {

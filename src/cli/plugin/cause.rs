@@ -5,7 +5,8 @@ use crate::api::status::{Condition, EtcdClusterStatus};
 use crate::planner::cause::{short, truncate};
 
 /// Conditions that describe a problem of a cluster that works, by the status that they have then.
-const PROBLEMS: [(&str, &str); 7] = [
+const PROBLEMS: [(&str, &str); 8] = [
+    ("MembersCrashed", "True"),
     ("StorageReady", "False"),
     ("DiskFull", "True"),
     ("CertificatesValid", "False"),

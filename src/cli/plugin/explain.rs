@@ -86,7 +86,12 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
 /// pending recovery.
 pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Format) -> String {
     if let Some(recovery) = &status.recovery {
-        return recovery_lines(recovery, approve, output);
+        let mut text = recovery_lines(recovery, approve, status.phase.as_deref() == Some("QuorumLost"), output);
+        // A step of the recovery may be failing.
+        if let Some(plan) = status.plan.as_ref().filter(|_| recovery.acting) {
+            let _ = writeln!(text, "  now: {}", plan.next_action);
+        }
+        return text;
     }
     let Some(plan) = &status.plan else {
         return "  next: no plan yet: is the operator running?\n".to_owned();
@@ -101,7 +106,7 @@ pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Fo
     }
 }
 
-fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, output: Format) -> String {
+fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, is_lost: bool, output: Format) -> String {
     let plan = match output {
         Format::Wide => &recovery.plan,
         // The members' messages have the evidence.
@@ -109,6 +114,9 @@ fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, output: Form
     };
     let loss = &recovery.loss_bound;
     match approve.filter(|_| !recovery.acting) {
+        Some(approve) if !is_lost => {
+            format!("  a restore in place is requested: {plan}\n  loses: {loss}\n  to approve: {approve}\n")
+        }
         Some(approve) => format!(
             "  quorum is lost, so writes fail until the missing members are back. If they are lost for good:\n  \
              recovery: {plan}\n  may lose: {loss}\n  to approve: {approve}\n"
@@ -121,7 +129,7 @@ fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, output: Form
 fn is_abnormal(condition: &Condition) -> bool {
     let normal = match condition.kind.as_str() {
         "Progressing" | "Degraded" | "Upgrading" | "Paused" | "RecoveryRequired" | "VolumeGone" | "VolumesLeft"
-        | "DiskFull" => "False",
+        | "DiskFull" | "MembersCrashed" => "False",
         // For other tools: they repeat the others.
         "Ready" | "Reconciling" | "Stalled" => return false,
         _ => "True",

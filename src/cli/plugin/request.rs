@@ -244,10 +244,11 @@ pub(super) fn must_be_managed(target: &Target) -> anyhow::Result<()> {
 }
 
 /// The current time as a unique value.
-fn token() -> String {
+pub(super) fn token() -> String {
     jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
+/// An empty value withdraws a request.
 pub(super) async fn annotate(
     target: &Target,
     known: &KnownCluster,
@@ -257,7 +258,8 @@ pub(super) async fn annotate(
     match target {
         Target::Kubernetes { client, namespace, .. } => {
             let api: Api<EtcdCluster> = Api::namespaced(client.clone(), namespace);
-            let patch = json!({ "metadata": { "annotations": { annotation: value } } });
+            let patch =
+                json!({ "metadata": { "annotations": { annotation: Some(value).filter(|value| !value.is_empty()) } } });
             api.patch(&known.name, &PatchParams::default(), &Patch::Merge(patch))
                 .await
                 .with_context(|| format!("annotating EtcdCluster {}", known.name))?;
@@ -265,7 +267,9 @@ pub(super) async fn annotate(
         Target::Directory(directory) => up::request(&Layout::new(directory, &known.name), annotation, value)?,
         Target::Endpoints { .. } => bail!("not supported with --endpoints"),
     }
-    eprintln!("{}: requested {annotation}={value}", known.name);
+    if !value.is_empty() {
+        eprintln!("{}: requested {annotation}={value}", known.name);
+    }
     Ok(())
 }
 
@@ -279,10 +283,24 @@ async fn request_and_wait(
     done: impl Fn(&KnownCluster) -> bool,
 ) -> anyhow::Result<()> {
     annotate(target, known, annotation, &value).await?;
+    // If the approved data is unusable, the operator offers another plan and waits.
+    let other_plan = |now: &KnownCluster| {
+        let offer = now.status.recovery.clone();
+        offer.filter(|offer| annotation == RECOVER_ANNOTATION && offer.hash != value && !offer.acting)
+    };
+    let done = |now: &KnownCluster| done(now) || other_plan(now).is_some();
     let (known, done) = match request.wait.no_wait {
         true => (known.clone(), false),
         false => (follow(target, &known.name, &request.wait, progress, done).await?, true),
     };
+    if let Some(offer) = other_plan(&known) {
+        bail!(
+            "plan {value} was not carried out. The operator offers plan {} instead: {}; kubectl quorate explain {} shows its data loss",
+            offer.hash,
+            offer.plan,
+            known.name
+        );
+    }
     let outcome = Outcome {
         annotation,
         value,

@@ -1,27 +1,60 @@
-//! `kubectl quorate restore --plan`: the content and data loss of a restore, and its manifest.
+//! `kubectl quorate restore`: chooses a backup and shows its data loss.
 //!
-//! Invariant: it changes nothing. A restore is a new EtcdCluster, which the user applies.
+//! ```text
+//! manifest   `--plan`: a new EtcdCluster, which the user applies      in_place   `--in-place`: rolls the cluster back
+//! ```
+//! Invariant: what is not known, such as whether the backup still exists, is reported as unknown.
 
+mod in_place;
+mod manifest;
+
+use super::follow::WaitOptions;
+use super::request::must_be_managed;
 use super::status::now;
 use super::table::{self, bytes};
 use super::target::{KnownCluster, Target};
 use super::{Format, Selection};
-use crate::api::schedule::parse_rfc3339;
-use crate::api::{EtcdBackup, EtcdCluster};
+use crate::api::etcd_backup::{BackupPhase, CHECK};
+use crate::api::{EtcdBackup, convert};
+use crate::planner::backup::{Lineage, Phase, Run};
+use crate::planner::{ClusterId, Timestamp};
+use crate::reconciler::backups::lifecycle::{RESTORABLE, is_checked};
+use crate::runtime::local::backups;
+use crate::runtime::local::records::{ClusterRecord, Layout};
 use anyhow::{Context, bail};
 use clap::Args;
-use kube::ResourceExt;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, ResourceExt};
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::fmt::Write;
+use std::cmp::Reverse;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+/// Time for the operator to check the backup, and for the members to report their revision.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Backups that are listed.
+const LISTED_MAX: usize = 10;
 
 #[derive(Debug, Clone, Args)]
 pub struct Options {
     /// The cluster whose backups are looked through; may be left out when there is one only.
     pub cluster: Option<String>,
-    /// Print the plan; required, because this command never restores by itself
-    #[arg(long, required = true)]
+    /// Print the data loss, and the manifest of a new cluster. Nothing is restored
+    #[arg(long, required_unless_present = "in_place", conflicts_with = "in_place")]
     pub plan: bool,
+    /// Roll the running cluster back. Its name, Service and certificates stay
+    #[arg(long, requires = "backup", conflicts_with = "into")]
+    pub in_place: bool,
+    /// Do not ask for confirmation
+    #[arg(long, requires = "in_place")]
+    pub yes: bool,
+    /// Do not take a backup of the present state first
+    #[arg(long, requires = "in_place")]
+    pub no_backup: bool,
+    #[command(flatten)]
+    pub wait: WaitOptions,
     /// Name of the backup [default: the newest verified one]
     #[arg(long)]
     pub backup: Option<String>,
@@ -45,138 +78,307 @@ struct Plan {
     age_seconds: Option<i64>,
     /// The highest known revision of the cluster.
     revision_known: Option<i64>,
-    /// Maximum number of revisions that the backup lacks.
+    /// Revisions that the backup lacks, up to that one.
     revisions_lost: Option<i64>,
+    /// The members reported that revision just now. Otherwise they may have written more.
+    revision_is_current: bool,
     warnings: Vec<String>,
+    /// The other backups, newest first.
+    alternatives: Vec<String>,
     manifest: Value,
+    /// The backup policies of the new cluster.
+    policies: Vec<Value>,
 }
 
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
     let target = Target::open(selection).await?;
     let known = target.one(options.cluster.as_deref()).await?;
-    let backups = target.backups(&known.name).await?;
-    let backup = chosen(&backups, &known.name, options.backup.as_deref())?;
     let into = options
         .into
         .clone()
         .unwrap_or_else(|| format!("{}-restored", known.name));
-    let plan = plan(&known, backup, &into, now())?;
+    if into == known.name {
+        bail!(
+            "--into {into}: this cluster exists, and bootstrap applies only to a new one. To roll it back, use --in-place instead of --plan"
+        );
+    }
+    let record = match &target {
+        Target::Directory(directory) => ClusterRecord::load(&Layout::new(directory, &known.name))?,
+        _ => None,
+    };
+    let since = known
+        .object
+        .as_ref()
+        .and_then(convert::lineage_start)
+        .or(record.as_ref().map(|record| Timestamp(record.created)));
+    let lineage = Lineage {
+        cluster_id: known.status.cluster_id.as_deref().and_then(ClusterId::parse),
+        since,
+    };
+    let objects = target.backups(&known.name).await?;
+    let mut runs: Vec<Run> = objects
+        .iter()
+        .filter_map(convert::run)
+        .filter(|run| run.completed.is_some() && run.phase != Phase::Failed)
+        .collect();
+    runs.sort_by_key(|run| Reverse((run.completed, run.stored.revision)));
+    let name = match &options.backup {
+        Some(name) => name.clone(),
+        None => newest(&runs, lineage, &known.name)?,
+    };
+    let backup = objects
+        .iter()
+        .find(|object| object.name_any() == name)
+        .with_context(|| format!("--backup {name}: {} has no such EtcdBackup", known.name))?;
+    let (backup, unchecked) = check(&target, &known.name, backup).await;
+    let others = runs.iter().filter(|run| run.name != name);
+    let alternatives: Vec<String> = others.take(LISTED_MAX).map(|run| describe(run, lineage)).collect();
+    let mut plan = plan(
+        &known,
+        &backup,
+        current_revision(&target, &known).await,
+        lineage,
+        alternatives,
+    )?;
+    plan.warnings.extend(unchecked);
+    if options.in_place {
+        return in_place::run(&target, &known, options, &plan, output).await;
+    }
+    let spec = known
+        .object
+        .as_ref()
+        .map(|object| object.spec.clone())
+        .or_else(|| Some(record?.accepted()?.spec));
+    manifest::add(&mut plan, &known, spec, &objects, &into)?;
     table::print(&plan, output, |_| text(&plan))
 }
 
-fn chosen<'a>(backups: &'a [EtcdBackup], cluster: &str, name: Option<&str>) -> anyhow::Result<&'a EtcdBackup> {
-    if let Some(name) = name {
-        return backups
-            .iter()
-            .find(|backup| backup.name_any() == name)
-            .with_context(|| format!("--backup {name}: {cluster} has no such EtcdBackup"));
-    }
-    backups
-        .iter()
-        .filter(|backup| backup.status.as_ref().is_some_and(|status| status.verified.is_some()))
-        .max_by_key(|backup| {
-            backup
-                .status
-                .as_ref()
-                .and_then(|status| status.artifact.as_ref().map(|a| a.revision))
-        })
-        .with_context(|| format!("{cluster} has no verified backup; bootstrap.restore.source can name one in a store"))
+fn describe(run: &Run, lineage: Lineage) -> String {
+    let note = match (&run.problem, lineage.owns(run)) {
+        (Some(problem), _) => format!(", {problem}"),
+        (None, false) => ", of an earlier cluster with this name".to_owned(),
+        (None, true) => String::new(),
+    };
+    format!(
+        "{}: taken at {}, revision {}, {} keys{note}",
+        run.name,
+        run.completed.unwrap_or_default(),
+        run.stored.revision,
+        run.keys
+    )
 }
 
-fn plan(known: &KnownCluster, backup: &EtcdBackup, into: &str, now: i64) -> anyhow::Result<Plan> {
-    let name = backup.name_any();
-    let status = backup.status.clone().unwrap_or_default();
-    let Some(artifact) = status.artifact else {
+/// The newest usable backup of `runs`, which has the newest first. The user must choose if it may be the result of the accident.
+fn newest(runs: &[Run], lineage: Lineage, cluster: &str) -> anyhow::Result<String> {
+    let list = || {
+        runs.iter()
+            .take(LISTED_MAX)
+            .map(|run| format!("\n  {}", describe(run, lineage)))
+            .collect::<String>()
+    };
+    let usable: Vec<&Run> = runs
+        .iter()
+        .filter(|run| run.verified && run.phase == Phase::Completed)
+        .collect();
+    let Some(newest) = usable.first() else {
         bail!(
-            "{name} has no artifact: {}",
-            status.message.unwrap_or_else(|| backup.phase().to_string())
+            "{cluster} has no usable verified backup; bootstrap.restore.source can name one in a store{}",
+            list()
         );
     };
-    let completed = status.completed_at.as_deref().and_then(parse_rfc3339);
-    let age = completed
-        .and_then(|at| i64::try_from(at.0 / 1000).ok())
-        .map(|at| now - at);
-    let highest = known.status.revision_high_water.max(known.status.revision);
-    let lost = highest.map(|highest| (highest - artifact.revision).max(0));
+    if let Some(larger) = usable.iter().find(|run| run.keys > newest.keys.saturating_mul(2)) {
+        bail!(
+            "the newest backup has {} keys, and {} has {}: it may have been taken after a loss. Choose one with --backup:{}",
+            newest.keys,
+            larger.name,
+            larger.keys,
+            list()
+        );
+    }
+    Ok(newest.name.clone())
+}
+
+/// Lets the operator check that the backup can still be restored. Returns the object afterwards, and a warning if that is unknown.
+async fn check(target: &Target, cluster: &str, backup: &EtcdBackup) -> (EtcdBackup, Option<String>) {
+    let (name, request) = (backup.name_any(), jiff::Timestamp::now().as_millisecond().to_string());
+    let checked = async {
+        must_be_managed(target)?;
+        backup.artifact().context("it is not completed")?;
+        match target {
+            Target::Kubernetes { client, namespace, .. } => {
+                let patch = Patch::Merge(json!({ "metadata": { "annotations": { CHECK: request } } }));
+                Api::<EtcdBackup>::namespaced(client.clone(), namespace)
+                    .patch(&name, &PatchParams::default(), &patch)
+                    .await?;
+            }
+            Target::Directory(directory) => backups::edit(&Layout::new(directory, cluster), &name, |object| {
+                object.annotations_mut().insert(CHECK.to_owned(), request.clone());
+            })?,
+            Target::Endpoints { .. } => bail!("not supported with --endpoints"),
+        }
+        eprintln!("{name}: checking the stored backup");
+        loop {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            let mut all = target.backups(cluster).await?.into_iter();
+            if let Some(object) = all.find(|object| object.name_any() == name && is_checked(object, &request)) {
+                return anyhow::Ok(object);
+            }
+        }
+    };
+    match tokio::time::timeout(CHECK_TIMEOUT, checked)
+        .await
+        .unwrap_or_else(|_| bail!("the operator did not respond"))
+    {
+        Ok(object) => {
+            let conditions = object.status.iter().flat_map(|status| &status.conditions);
+            let unknown = conditions
+                .into_iter()
+                .find(|known| known.kind == RESTORABLE && known.status == "Unknown");
+            let warning = unknown.map(|condition| format!("{name} {}", condition.message));
+            (object, warning)
+        }
+        Err(error) => (
+            backup.clone(),
+            Some(format!("it is unknown whether {name} is still in its store: {error:#}")),
+        ),
+    }
+}
+
+/// The revision that the members report now. The status may be minutes behind.
+async fn current_revision(target: &Target, known: &KnownCluster) -> Option<i64> {
+    let revision = async {
+        let members = target.connect(known).await.ok()?;
+        let calls = members
+            .endpoints
+            .iter()
+            .map(|endpoint| async { members.member(endpoint).await.ok()?.status().await.ok() });
+        let statuses = futures_util::future::join_all(calls).await;
+        statuses
+            .into_iter()
+            .flatten()
+            .filter(|status| status.leader != 0)
+            .map(|status| status.revision)
+            .max()
+    };
+    tokio::time::timeout(MEMBERS_TIMEOUT, revision).await.ok()?
+}
+
+fn plan(
+    known: &KnownCluster,
+    backup: &EtcdBackup,
+    current: Option<i64>,
+    lineage: Lineage,
+    alternatives: Vec<String>,
+) -> anyhow::Result<Plan> {
+    let (name, status) = (backup.name_any(), backup.status.clone().unwrap_or_default());
+    let usable = status.artifact.filter(|_| backup.phase() == BackupPhase::Completed);
+    let (Some(artifact), Some(run)) = (usable, convert::run(backup)) else {
+        let why = status.message.unwrap_or_else(|| format!("it is {}", backup.phase()));
+        let others: String = alternatives.iter().map(|line| format!("\n  {line}")).collect();
+        bail!(
+            "{name} is not usable: {why}{}{others}",
+            if others.is_empty() { "" } else { "\nOther backups:" }
+        );
+    };
+    let highest = current.max(known.status.revision_high_water).max(known.status.revision);
     let mut warnings = Vec::new();
-    if status.verified.is_none() {
+    if !run.verified {
         warnings.push(format!("{name} is not verified: choose a verified backup"));
     }
-    if known.status.phase.as_deref() == Some("Running") {
+    if !lineage.owns(&run) {
         warnings.push(format!(
-            "{} is running: {into} will be a second cluster, and clients keep using the first until you change them",
-            known.name
+            "{name} was taken from an earlier cluster with this name: it has none of the present data"
         ));
     }
-    let mut spec = match &known.object {
-        Some(EtcdCluster { spec, .. }) => serde_json::to_value(spec)?,
-        None => json!({ "replicas": known.status.replicas.max(1) }),
-    };
-    if let Some(spec) = spec.as_object_mut() {
-        spec.remove("recovery");
-    }
-    spec["bootstrap"] = json!({ "restore": { "backupRef": { "name": name } } });
-    let mut metadata = json!({ "name": into });
-    if let Some(namespace) = known.object.as_ref().and_then(ResourceExt::namespace) {
-        metadata["namespace"] = namespace.into();
-    }
     Ok(Plan {
-        manifest: json!({
-            "apiVersion": "quorate.dev/v1alpha1", "kind": "EtcdCluster", "metadata": metadata, "spec": spec,
-        }),
         artifact: artifact.uri,
         size_bytes: artifact.size_bytes,
         revision: artifact.revision,
-        keys: artifact.keys,
+        keys: i64::try_from(run.keys).unwrap_or(i64::MAX),
         etcd_version: artifact.etcd_version,
         verified: status.verified.map(|verified| verified.time),
-        age_seconds: age,
+        age_seconds: run
+            .completed
+            .and_then(|at| i64::try_from(at.0 / 1000).ok())
+            .map(|at| now() - at),
         revision_known: highest,
-        revisions_lost: lost,
+        revisions_lost: highest
+            .filter(|_| lineage.owns(&run))
+            .map(|highest| (highest - artifact.revision).max(0)),
+        revision_is_current: current.is_some(),
         warnings,
+        alternatives,
+        manifest: Value::Null,
+        policies: Vec::new(),
         backup: name,
     })
 }
 
-fn text(plan: &Plan) -> String {
-    let mut text = String::new();
-    let comment = |text: &mut String, line: String| {
-        let _ = writeln!(text, "# {line}");
-    };
-    let size = bytes(u64::try_from(plan.size_bytes).unwrap_or(0));
-    comment(
-        &mut text,
+/// The content and the data loss, one statement per line.
+fn summary(plan: &Plan) -> Vec<String> {
+    let size = bytes(plan.size_bytes.unsigned_abs());
+    let mut lines = vec![
         format!(
             "{}: revision {}, {} keys, {size}, by etcd {}",
             plan.backup, plan.revision, plan.keys, plan.etcd_version
         ),
-    );
-    comment(&mut text, format!("stored in {}", plan.artifact));
-    comment(
-        &mut text,
-        match &plan.verified {
-            Some(at) => format!("verified at {at}"),
-            None => "not verified".to_owned(),
+        format!("stored in {}", plan.artifact),
+        plan.verified
+            .as_ref()
+            .map_or_else(|| "not verified".to_owned(), |at| format!("verified at {at}")),
+        match (plan.age_seconds, plan.revisions_lost) {
+            (Some(age), Some(lost)) => {
+                let bound = if plan.revision_is_current { "" } else { "at least " };
+                format!("missing: writes of the last {} min, {bound}{lost} revisions", age / 60)
+            }
+            _ => "unknown how much was written since".to_owned(),
         },
-    );
-    match (plan.age_seconds, plan.revisions_lost) {
-        (Some(age), Some(lost)) => comment(
-            &mut text,
-            format!("missing: writes of the last {} min, at most {lost} revisions", age / 60),
-        ),
-        _ => comment(&mut text, "unknown how much was written since".to_owned()),
-    }
-    comment(
-        &mut text,
         "revisions are bumped and history is marked as compacted, so watchers list again".to_owned(),
-    );
-    for warning in &plan.warnings {
-        comment(&mut text, format!("warning: {warning}"));
+    ];
+    lines.extend(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines
+}
+
+fn text(plan: &Plan) -> String {
+    let mut lines = summary(plan);
+    lines.extend(plan.alternatives.iter().map(|other| format!("or --backup {other}")));
+    lines.push("nothing was restored; apply this manifest to restore:".to_owned());
+    let mut text = String::new();
+    // A message with a line break must not end the comment.
+    for line in lines.iter().flat_map(|line| line.lines()) {
+        let _ = writeln!(text, "# {line}");
     }
-    comment(
-        &mut text,
-        "nothing was changed; apply this manifest to restore:".to_owned(),
-    );
-    text.push_str(&serde_yaml::to_string(&plan.manifest).unwrap_or_default());
-    text
+    let documents = std::iter::once(&plan.manifest).chain(&plan.policies);
+    let documents: Vec<String> = documents
+        .map(|document| serde_yaml::to_string(document).unwrap_or_default())
+        .collect();
+    text + &documents.join("---\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_from_after_a_mass_deletion_is_not_the_default() {
+        let run = |name: &str, keys| Run {
+            name: name.into(),
+            keys,
+            phase: Phase::Completed,
+            verified: true,
+            ..Run::default()
+        };
+        let lineage = Lineage {
+            cluster_id: None,
+            since: None,
+        };
+        assert_eq!(
+            newest(&[run("new", 690), run("old", 700)], lineage, "db").unwrap(),
+            "new"
+        );
+        let error = newest(&[run("new", 3), run("old", 700)], lineage, "db")
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("--backup") && error.contains("700 keys"), "{error}");
+    }
 }

@@ -14,6 +14,7 @@ use crate::api::status::{EtcdClusterStatus, MemberStatus};
 use crate::environment::{Environment, SystemEnvironment};
 use crate::planner::Timestamp;
 use crate::runtime::local::arguments::member_process;
+use crate::runtime::local::backups;
 use crate::runtime::local::lock;
 use crate::runtime::local::records::Layout;
 use crate::runtime::local::up;
@@ -79,6 +80,10 @@ pub async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -
         eprintln!("{}", target.hint_without_clusters());
     }
     let operator = Operator::find(&target).await;
+    let standalone = match &target {
+        Target::Directory(directory) if cluster.is_none() => backups::objects(&backups::standalone(directory))?,
+        _ => Vec::new(),
+    };
     let mut output_of = Vec::new();
     for mut cluster in known {
         cluster.status.journal = None;
@@ -114,6 +119,12 @@ pub async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -
             texts.push(text);
         }
         texts.extend(output_of.iter().map(|cluster| text(cluster, now(), output, colors)));
+        if !standalone.is_empty() {
+            texts.push(format!(
+                "backups without a cluster here:\n{}",
+                backups_text(&standalone, output, colors)
+            ));
+        }
         texts.join("\n")
     })
 }
@@ -212,8 +223,20 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
             let _ = writeln!(text, "  {}: {}", member.name, brief(why, output));
         }
     }
-    if !cluster.backups.is_empty() {
-        let rows: Vec<[Cell; 6]> = cluster.backups.iter().map(backup_row).collect();
+    text.push_str(&backups_text(&cluster.backups, output, colors));
+    for condition in problems(status) {
+        let _ = writeln!(text, "  problem: {}", line(&problem(condition), output));
+    }
+    if cluster.stale.is_none() {
+        text.push_str(&next(status, cluster.approve.as_deref(), output));
+    }
+    text
+}
+
+fn backups_text(backups: &[EtcdBackup], output: Format, colors: bool) -> String {
+    let mut text = String::new();
+    if !backups.is_empty() {
+        let rows: Vec<[Cell; 6]> = backups.iter().map(backup_row).collect();
         text.push_str(&indented(&table::table(
             ["BACKUP", "PHASE", "REVISION", "SIZE", "VERIFIED", "LOCATION"],
             &rows,
@@ -221,19 +244,13 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
         )));
     }
     let mut printed = BTreeSet::new();
-    for backup in cluster.backups.iter().rev() {
+    for backup in backups.iter().rev() {
         // Backups of a schedule often fail for the same reason.
         if let Some(why) = backup.status.as_ref().and_then(|status| status.message.as_ref())
             && printed.insert(why)
         {
             let _ = writeln!(text, "  {}: {}", backup.name_any(), line(why, output));
         }
-    }
-    for condition in problems(status) {
-        let _ = writeln!(text, "  problem: {}", line(&problem(condition), output));
-    }
-    if cluster.stale.is_none() {
-        text.push_str(&next(status, cluster.approve.as_deref(), output));
     }
     text
 }
@@ -266,7 +283,10 @@ fn row(member: &MemberStatus, place: Option<String>, now: i64) -> [Cell; 10] {
         }),
         (member.health.clone(), health),
         member.raft_index_lag.map_or_else(dash, |lag| plain(lag.to_string())),
-        text(&member.version),
+        match (&member.version, &member.engine) {
+            (Some(version), Some(engine)) => plain(format!("{version} ({engine})")),
+            (version, _) => text(version),
+        },
         member
             .db_size
             .map_or_else(dash, |size| plain(bytes(u64::try_from(size).unwrap_or(0)))),
@@ -283,7 +303,7 @@ fn backup_row(backup: &EtcdBackup) -> [Cell; 6] {
     let status = backup.status.clone().unwrap_or_default();
     let phase = match backup.phase() {
         BackupPhase::Pending if status.failures > 0 => ("Failed, retrying".to_owned(), Paint::Bad),
-        phase @ BackupPhase::Failed => (phase.to_string(), Paint::Bad),
+        phase @ (BackupPhase::Failed | BackupPhase::Unusable) => (phase.to_string(), Paint::Bad),
         phase @ BackupPhase::Completed => (phase.to_string(), Paint::Good),
         phase => plain(phase.to_string()),
     };

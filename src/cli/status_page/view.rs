@@ -232,7 +232,7 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
         "Refused" => (
             Level::Warning,
             "Invalid spec",
-            "The operator does not manage it until the spec is valid".to_owned(),
+            "The last accepted spec stays in force".to_owned(),
         ),
         "QuorumLost" if is_recovering => (Level::Critical, "Recovering from a lost quorum", healthy),
         "QuorumLost" => (Level::Critical, "Quorum lost: writes fail", healthy),
@@ -330,7 +330,7 @@ pub fn failed_backup(backups: &[EtcdBackup]) -> Option<String> {
     let status = newest
         .status
         .as_ref()
-        .filter(|status| status.phase == Some(BackupPhase::Failed))?;
+        .filter(|status| matches!(status.phase, Some(BackupPhase::Failed | BackupPhase::Unusable)))?;
     let why = status.message.as_deref().unwrap_or("unknown reason");
     Some(format!(
         "backup {} failed: {}",
@@ -339,15 +339,18 @@ pub fn failed_backup(backups: &[EtcdBackup]) -> Option<String> {
     ))
 }
 
+fn writes_fail(status: &EtcdClusterStatus) -> bool {
+    status.phase.as_deref() == Some("QuorumLost") || status.members.iter().any(|member| !member.alarms.is_empty())
+}
+
 /// `approve` is how the pending recovery is approved; `others` are problems that the status does not have.
 pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[String]) -> Vec<Task> {
     let mut tasks = Vec::new();
     let blocked = status.plan.as_ref().and_then(|plan| plan.blocked_by.as_deref());
     match (&status.recovery, blocked) {
         (Some(recovery), Some(_)) if !recovery.acting => {
-            tasks.push(Task {
-                text: format!(
-                    "Bring the missing members back. If that is impossible, approve the recovery: {}",
+ let first = match status.phase.as_deref() { Some("QuorumLost") => "Bring the missing members back. If that is impossible, approve the recovery", _ => "Approve or withdraw the restore" };
+ tasks.push(Task { text: format!( "{first}: {}",
                     recovery.plan.split("; evidence: ").next().unwrap_or_default()
                 ),
                 command: None,
@@ -362,9 +365,13 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
             text: sentence(why),
             command: None,
         }),
-        (_, None) => {}
-    }
-    const ACTIONABLE: [&str; 5] = [
+        (_, None) if writes_fail(status) => tasks.push(Task {
+ text: "Writes fail. The operator is working on it; if nothing changes within minutes, find out what it waits for".to_owned(),
+ command: Some("kubectl quorate explain".to_owned()),
+ }),
+ (_, None) => {} }
+    const ACTIONABLE: [&str; 6] = [
+        "MembersCrashed",
         "BackupReady",
         "CertificatesValid",
         "DiskFull",
@@ -553,5 +560,14 @@ mod tests {
             }]
         );
         assert_eq!(next.then.as_deref(), Some("Then it waits: a backup"));
+    }
+
+    #[test]
+    fn there_is_something_to_do_while_writes_fail() {
+        let status = EtcdClusterStatus {
+            phase: Some("QuorumLost".into()),
+            ..EtcdClusterStatus::default()
+        };
+        assert!(todo(&status, None, &[])[0].text.starts_with("Writes fail"));
     }
 }

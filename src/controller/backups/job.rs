@@ -1,6 +1,6 @@
 //! What the pod of a backup shows about its job. Pure.
 
-use super::pod::ATTEMPT;
+use super::pod::{ATTEMPT, BASIS};
 use crate::api::schedule::parse_rfc3339;
 use crate::backup::run::Outcome;
 use crate::reconciler::backups::{Attempt, Job, JobState, Purpose};
@@ -17,6 +17,7 @@ pub fn job(pod: &Pod, purpose: Purpose) -> Job {
         attempt: Attempt {
             purpose,
             number: number.unwrap_or(0),
+            basis: pod.annotations().get(BASIS).cloned().unwrap_or_default(),
         },
         created: created.unwrap_or_default(),
         state: match outcome(pod) {

@@ -26,6 +26,8 @@ use std::time::Duration;
 pub const BACKUP_LABEL: &str = "quorate.dev/backup";
 /// Annotation: number of the attempt, from 1.
 pub const ATTEMPT: &str = "quorate.dev/attempt";
+/// Annotation: [`Attempt::basis`].
+pub const BASIS: &str = "quorate.dev/basis";
 pub const CONTAINER: &str = "backup";
 /// An unprivileged user, as in distroless images.
 const USER: i64 = 65532;
@@ -40,6 +42,7 @@ pub struct Origin {
     pub endpoints: Vec<String>,
     /// Expected cluster id.
     pub cluster_id: Option<String>,
+    pub cluster_uid: Option<String>,
     /// Secret with the client certificate.
     pub tls_secret: Option<String>,
     pub db_bytes: Option<i64>,
@@ -49,6 +52,7 @@ pub struct Origin {
 pub fn name(backup: &str, purpose: Purpose) -> String {
     let suffix = match purpose {
         Purpose::Take => "backup",
+        Purpose::Check => "check",
         Purpose::Remove => "remove",
     };
     if backup.len() + suffix.len() < 63 {
@@ -140,6 +144,9 @@ fn metadata(object: &EtcdBackup, own: &PodTemplate, attempt: &Attempt) -> Object
     }
     let mut annotations = given.annotations;
     annotations.insert(ATTEMPT.into(), attempt.number.to_string());
+    if !attempt.basis.is_empty() {
+        annotations.insert(BASIS.into(), attempt.basis.clone());
+    }
     ObjectMeta {
         name: Some(name(&backup, attempt.purpose)),
         namespace: object.namespace(),
@@ -156,9 +163,10 @@ fn metadata(object: &EtcdBackup, own: &PodTemplate, attempt: &Attempt) -> Object
 fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<String> {
     let mut passed = EtcdBackup::new(&object.name_any(), object.spec.clone());
     passed.metadata.namespace = object.namespace();
+    passed.metadata.uid = object.uid();
     // The program in the pod does not need it.
     passed.spec.pod_template = None;
-    if purpose == Purpose::Remove {
+    if purpose != Purpose::Take {
         passed.status.clone_from(&object.status);
     }
     let mut arguments = vec![
@@ -168,7 +176,9 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
     ];
     match purpose {
         Purpose::Remove => arguments.push("--remove".into()),
+        Purpose::Check => arguments.push("--check".into()),
         Purpose::Take => {
+            arguments.extend(origin.cluster_uid.iter().map(|uid| format!("--cluster-uid={uid}")));
             arguments.push(format!("--endpoints={}", origin.endpoints.join(",")));
             arguments.extend(origin.cluster_id.iter().map(|id| format!("--cluster-id={id}")));
         }
@@ -257,6 +267,7 @@ mod tests {
     #[test]
     fn the_pod_is_restricted_and_has_a_deadline() {
         let origin = Origin {
+            cluster_uid: None,
             cluster: "db".into(),
             endpoints: vec!["https://a:2379".into(), "https://b:2379".into()],
             cluster_id: Some("cafe".into()),
@@ -271,6 +282,7 @@ mod tests {
             &Attempt {
                 purpose: Purpose::Take,
                 number: 2,
+                basis: String::new(),
             },
             &origin,
             "image",

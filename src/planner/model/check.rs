@@ -1,5 +1,6 @@
 //! Checks the invariants of a plan independently of the deciders: from the observed state, without their helpers.
 
+use crate::planner::journal::RecoverySource;
 use crate::planner::spec::ClusterSpec;
 use crate::planner::state::{ClusterState, Data, ListedMember, Member, MemberReport, Origin, Process};
 use crate::planner::step::{CreateMode, MemberRef, StartMode, Step};
@@ -173,7 +174,7 @@ impl<'a> Facts<'a> {
                     CreateMode::Restored { .. } => {
                         let first = self.state.journal.bootstrap.is_some() && self.state.members.is_empty();
                         must(first || recovering, "neither a bootstrap nor a recovery needs it");
-                        must(!quorate, "the cluster has quorum");
+                        must(!quorate || self.spec.restore.is_some(), "the cluster has quorum");
                     }
                 }
             }
@@ -208,6 +209,14 @@ impl<'a> Facts<'a> {
                 let Some(m) = self.member(member) else {
                     return must(false, "there is no such member");
                 };
+                if let Some(RecoverySource::Replacement(new)) =
+                    self.state.journal.recovery.as_ref().map(|decision| &decision.from)
+                {
+                    must(
+                        going_down || self.state.members.iter().any(|m| m.name == new.member),
+                        "its replacement is not restored yet",
+                    );
+                }
                 if m.healthy() && !going_down && !recovering && self.voters().count() > 1 {
                     must(self.quorum_without(m), "too few healthy voters would remain");
                 }
@@ -261,6 +270,11 @@ impl<'a> Facts<'a> {
                 must(!m.may_run(), "its process may be running");
                 must(recovering, "no recovery was read back");
             }
+            Step::InspectDamage { member } => must(
+                self.member(member)
+                    .is_some_and(|m| matches!(m.data, Data::Corrupt { .. })),
+                "it is not damaged",
+            ),
             Step::RecoverQuorum { survivor, .. } => {
                 let Some(m) = self.member(survivor) else {
                     return must(false, "there is no such member");

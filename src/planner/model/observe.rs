@@ -92,6 +92,8 @@ impl World {
             report,
             log,
             copied: m.copied,
+            salvage: m.salvage.clone(),
+            last_crash: None,
             template: m.template.clone(),
             certificate: None,
             external_url: None,

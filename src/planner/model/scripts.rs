@@ -24,13 +24,17 @@
 //! - `policy NAME` adds a backup policy without a schedule; `no-backups on` lets its backups fail
 //! - `volume-size GIB` sets the size of all volumes; `backup NAME REVISION` adds a verified backup; `acknowledge`
 //!   approves the recovery plan
+//! - `backup NAME REVISION foreign` adds one of an earlier cluster; `spoil NAME` lets the restore of a backup fail;
+//!   `salvageable REVISION [partly]` sets what is found in damaged data
 //! - `tick SECONDS` runs the cluster without the operator; `sleep SECONDS` only advances the clock
 //! - `reconcile N` reconciles N times without output
 //! - `run [SECONDS]` reconciles until nothing has changed for that long (default 60) and prints every step, wait and
 //!   block
 //! - `status` prints phase, members and the conditions that differ from a healthy cluster
 
+use crate::planner::ClusterId;
 use crate::planner::spec::Mode;
+use crate::planner::spec::RestoreRequest;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
@@ -206,8 +210,18 @@ impl Script {
                 phase: backup::Phase::Completed,
                 completed: Some(self.world.now),
                 verified: true,
-                revision: i64::try_from(number(1)?).unwrap_or(0),
+                stored: backup::Fingerprint {
+                    cluster_id: rest.get(2).map(|_| ClusterId(1)).or(self.world.journal.cluster_id),
+                    revision: i64::try_from(number(1)?).unwrap_or(0),
+                    checksum: rest[0].into(),
+                },
+                keys: 1,
+                ..Default::default()
             }),
+            "spoil" => self.world.unusable.push(rest[0].into()),
+            "salvageable" => {
+                self.world.salvageable = Some((i64::try_from(number(0)?).unwrap_or(0), rest.get(1) != Some(&"partly")))
+            }
             "policy" => self.world.spec.backups.push(backup::Policy {
                 name: rest[0].into(),
                 created: self.world.now,
@@ -267,6 +281,13 @@ impl Script {
             ["repair.after", n] => spec.repair.after = seconds(n)?,
             ["recovery", mode] => spec.recovery.automatic = *mode == "automatic",
             ["recovery.from", "backup"] => spec.recovery.from = RecoveryPreference::Backup(None),
+            ["recovery.from", "backup", name] => spec.recovery.from = RecoveryPreference::Backup(Some((*name).into())),
+            ["recovery.from", "survivor"] => spec.recovery.from = RecoveryPreference::Survivor,
+            ["recovery.from", "salvage"] => spec.recovery.from = RecoveryPreference::Salvage,
+            ["restore", request @ ..] => {
+                spec.restore = Some(RestoreRequest(request.join(" "))).filter(|_| !request.is_empty())
+            }
+            ["rejected"] => spec.rejected = Some("spec.replicas is invalid".into()),
             ["fromBackup", "automatic"] => spec.recovery.from_backup_automatic = true,
             ["nospace", "detect"] => spec.maintenance.nospace_auto = false,
             ["corrupt", "detect"] => spec.maintenance.corrupt_replace = false,

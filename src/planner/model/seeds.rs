@@ -6,7 +6,7 @@ use super::{Faults, SimMember, World};
 use crate::planner::journal::Journal;
 use crate::planner::reason::Reason;
 use crate::planner::step::Step;
-use crate::planner::{Next, backup, needs_unknown_backup, resources};
+use crate::planner::{Next, backup, backup_search, resources};
 
 /// `count` seeds starting at `first`; built with `QUORATE_SEEDS=20`, twenty times as many. (The variable is read at
 /// compile time, because the planner and its tests do not read the environment.)
@@ -167,7 +167,7 @@ fn total_loss_restores_a_backup_after_approval() {
         assert_eq!(
             next,
             Next::Blocked {
-                reason: Reason::AllMembersLost
+                reason: Reason::AllMembersLost { unusable: Vec::new() }
             },
             "seed {seed}"
         );
@@ -178,7 +178,7 @@ fn total_loss_restores_a_backup_after_approval() {
             phase: backup::Phase::Completed,
             completed: Some(world.now),
             verified: true,
-            revision: 5,
+            ..Default::default()
         });
         let next = world.reconcile(Faults::None);
         assert!(
@@ -216,7 +216,7 @@ fn stores_are_searched_although_a_learner_responds() {
     }
     let state = world.observe();
     assert!(state.members.iter().any(|member| member.report.is_some()));
-    assert!(needs_unknown_backup(&world.spec, &state, world.now));
+    assert!(backup_search(&world.spec, &state, world.now).is_some());
 }
 
 #[test]

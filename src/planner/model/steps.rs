@@ -1,17 +1,29 @@
 //! Carries out steps on the model, with the refusals of a real runtime.
 
+use crate::planner::backup::Fingerprint;
+use crate::planner::spec::BackupSource;
+use crate::planner::state::Salvage;
 use crate::planner::state::{HealthStatus, ListedMember, Member, Node, RetiredVolume};
 use crate::planner::step::{CreateMode, MemberRef, Placement, StartMode, Step};
 use crate::planner::{ClusterId, MemberId, resources};
 
 use super::{Disk, SimMember, World};
 
+pub(super) const UNUSABLE: &str = "it is damaged";
 const MIB: u64 = 1 << 20;
 
 impl World {
     pub(super) fn carry_out(&mut self, step: &Step) -> Result<(), String> {
         match step {
             Step::Record { .. } | Step::Release { .. } => {}
+            Step::CreateMember {
+                create:
+                    CreateMode::Restored {
+                        backup: BackupSource::Backup(name),
+                        ..
+                    },
+                ..
+            } if self.unusable.contains(name) => return Err(UNUSABLE.into()),
             Step::CreateMember { name, create } => self.create(name, create),
             Step::StartMember { member, start } => self.start(member, start)?,
             Step::StopMember { member } => {
@@ -35,6 +47,20 @@ impl World {
             Step::RemoveMember { id, .. } => self.remove(*id)?,
             Step::RetireMember { member } => self.retire(member)?,
             Step::InspectLog { member } => self.find(member)?.inspected = true,
+            Step::InspectDamage { member } => {
+                let found = self.salvageable;
+                self.find(member)?.salvage = Some(Salvage {
+                    content: found.map(|(revision, _)| Fingerprint {
+                        revision,
+                        checksum: "salvage".into(),
+                        cluster_id: None,
+                    }),
+                    keys: 1,
+                    consistent: found.is_some_and(|(_, consistent)| consistent),
+                    complete: false,
+                    problem: "pages are damaged".into(),
+                });
+            }
             Step::CopyVolume { member } => {
                 let now = self.now;
                 self.find(member)?.copied = Some(now);
@@ -105,6 +131,7 @@ impl World {
             },
             node: Node::default(),
             data_override: None,
+            salvage: None,
             stalled: self.stall_learners,
             disk_full: false,
             server_version: self.program.minor_version(),
@@ -127,8 +154,7 @@ impl World {
                 config_version: 0,
             });
             member.wrote = true;
-            member.volume.member_id = Some(id);
-            member.volume.cluster_id = Some(cluster);
+            member.volume.recovering = create.recovery();
             self.loss_accepted = true;
             self.recovered = true;
         }

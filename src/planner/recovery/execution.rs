@@ -1,10 +1,12 @@
 //! Carries out a recovery that was decided and read back.
 
 use super::proposal::completeness;
-use super::{QuorumLoss, REQUEUE, wait_for_members};
+use super::{QuorumLoss, REQUEUE, basis, wait_for_members, withdraw};
+use crate::planner::journal::Replacement;
 use crate::planner::journal::{Journal, RecoveryDecision, RecoverySource};
 use crate::planner::reason::Reason;
-use crate::planner::spec::{BackupSource, Engine};
+use crate::planner::spec::Engine;
+use crate::planner::state::NodeState;
 use crate::planner::state::{Data, ListedMember, Member, Process};
 use crate::planner::step::{CreateMode, StartMode, Step};
 use crate::planner::view::ClusterView;
@@ -13,17 +15,26 @@ use crate::planner::{Next, power};
 /// The next step of a decided recovery. Drops the decision if a quorum is back, either because the recovery is complete
 /// or because the members returned.
 pub(super) fn resume(view: &ClusterView<'_>, journal: &mut Journal, decision: &RecoveryDecision) -> Option<Next> {
-    if view.quorate {
+    // A cluster that is rolled back has quorum until its members are stopped.
+    let is_over = match (&decision.from, &decision.request) {
+        (RecoverySource::Replacement(new), Some(_)) => view
+            .member(&new.member)
+            .and_then(|m| m.report.as_ref())
+            .is_some_and(|report| report.linearizable),
+        _ => view.quorate,
+    };
+    if is_over {
         journal.recovery = None;
+        journal.restored = decision.request.clone().or(journal.restored.take());
         return None;
     }
     match &decision.from {
         RecoverySource::Survivor { candidates, .. } => resume_with_survivor(view, journal, decision, candidates),
-        RecoverySource::Backup { backup, member, token } => {
-            Some(resume_from_backup(view, journal, decision, (backup, member, token)))
-        }
+        RecoverySource::Replacement(new) => Some(resume_replacement(view, journal, decision, new)),
     }
 }
+
+const SPEC_CHANGED: &str = "the spec or the approval has changed";
 
 fn reason(decision: &RecoveryDecision) -> Reason {
     Reason::Recovering {
@@ -33,7 +44,7 @@ fn reason(decision: &RecoveryDecision) -> Reason {
     }
 }
 
-fn take(step: Step, decision: &RecoveryDecision) -> Next {
+pub(super) fn take(step: Step, decision: &RecoveryDecision) -> Next {
     let reason = reason(decision);
     Next::Take { step, reason }
 }
@@ -45,7 +56,7 @@ fn resume_with_survivor(
     candidates: &[String],
 ) -> Option<Next> {
     if let Some(done) = recovered_member(view, decision) {
-        return Some(start_alone(view, done, reason(decision)));
+        return Some(start_alone(view, journal, decision, done));
     }
     let loss = QuorumLoss::new(view);
     let mut survivors: Vec<(&ListedMember, &Member)> = loss
@@ -56,15 +67,20 @@ fn resume_with_survivor(
         .collect();
     // A survivor that the recovery has started to change no longer counts towards a quorum.
     let changed = |m: &Member| m.volume.recovering.as_ref() == Some(&decision.hash);
-    let unchanged = loss.alive.iter().filter(|(_, m)| !changed(m)).count();
+    let is_available = |m: &Member| !changed(m) && (m.report.is_some() || !decision.hung.contains(&m.name));
+    let unchanged = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
+    // A survivor that cannot be recovered has been copied, and must not keep the user from choosing a backup.
+    let keeps_failing = journal.failures.iter().any(|failure| failure.count >= 3);
+    if decision.basis != basis(view, &decision.hash) && (keeps_failing || !view.state.members.iter().any(changed)) {
+        return Some(withdraw(journal, decision, SPEC_CHANGED));
+    }
     if survivors.is_empty() || unchanged >= view.quorum() {
         journal.recovery = None;
         journal.quorum_lost_since = Some(view.now);
         return Some(wait_for_members(view, &loss));
     }
-    if let Some(member) = stoppable(view).next() {
-        let member = view.member_ref(member);
-        return Some(take(Step::StopMember { member }, decision));
+    if let Some(stop) = next_stop(view, journal, decision, "") {
+        return Some(take(stop, decision));
     }
     if let Some((_, member)) = survivors.iter().find(|(_, m)| m.log.is_none()) {
         let member = view.member_ref(member);
@@ -91,30 +107,54 @@ fn resume_with_survivor(
     Some(take(step, decision))
 }
 
-fn resume_from_backup(
+/// Restores and verifies the data first. Only then are the other members stopped, and their data is never changed.
+fn resume_replacement(
     view: &ClusterView<'_>,
-    journal: &Journal,
+    journal: &mut Journal,
     decision: &RecoveryDecision,
-    (backup, name, token): (&str, &str, &str),
+    new: &Replacement,
 ) -> Next {
-    if let Some(other) = stoppable(view).find(|m| m.name != name) {
-        let member = view.member_ref(other);
-        return take(Step::StopMember { member }, decision);
+    let restored = view.member(&new.member);
+    let may_serve = |m: &Member| {
+        m.volume.recovering.is_none() || matches!(m.process, Process::Running { .. } | Process::Unknown { .. })
+    };
+    if decision.basis != basis(view, &decision.hash) && !restored.is_some_and(may_serve) {
+        return withdraw(journal, decision, SPEC_CHANGED);
     }
-    if let Some(restored) = view.member(name) {
-        return start_alone(view, restored, reason(decision));
-    }
-    let step = Step::CreateMember {
-        name: name.into(),
-        create: CreateMode::Restored {
-            backup: BackupSource::Backup(backup.into()),
-            token: token.into(),
+    let Some(restored) = restored else {
+        let create = CreateMode::Restored {
+            backup: new.source.clone(),
+            expected: new.expected.clone(),
+            recovery: Some(decision.hash.clone()),
+            token: new.token.clone(),
             above_revision: Some(journal.revision_high_water),
             revision_bump: None,
             skip_hash_check: false,
-        },
+        };
+        return take(
+            Step::CreateMember {
+                name: new.member.clone(),
+                create,
+            },
+            decision,
+        );
     };
-    take(step, decision)
+    if let Some(stop) = next_stop(view, journal, decision, &new.member).filter(|_| !is_gone(restored)) {
+        return take(stop, decision);
+    }
+    // Members that could not be stopped still serve: two clusters must not.
+    if view.quorate && !is_gone(restored) {
+        return Next::Wait {
+            reason: reason(decision),
+            requeue_after: REQUEUE,
+        };
+    }
+    start_alone(view, journal, decision, restored)
+}
+
+fn is_gone(member: &Member) -> bool {
+    let is_deleted = member.volume.deleted || (member.volume.bound_to_node && member.node.state == NodeState::Deleted);
+    is_deleted || matches!(member.data, Data::Lost | Data::Corrupt { .. } | Data::Foreign { .. })
 }
 
 /// Upstream's `--force-new-cluster` drops the log above the persisted commit index (etcd
@@ -145,16 +185,33 @@ fn recovered_member<'a>(view: &ClusterView<'a>, decision: &RecoveryDecision) -> 
         .find(|m| m.volume.recovered.as_ref() == Some(&decision.hash))
 }
 
-/// Processes that can be stopped. Those on an unreachable node cannot; the recovered cluster rejects them later.
-fn stoppable<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a Member> {
-    view.state
+/// Stops the next process other than that of `except`. Those on an unreachable node cannot be stopped, nor can those that hang on
+/// their disk; the recovered cluster rejects them later.
+fn next_stop(view: &ClusterView<'_>, journal: &Journal, decision: &RecoveryDecision, except: &str) -> Option<Step> {
+    let running = view
+        .state
         .members
         .iter()
-        .filter(|m| m.may_run() && !matches!(m.process, Process::Unknown { .. }))
+        .filter(|m| m.name != except && m.may_run() && !matches!(m.process, Process::Unknown { .. }));
+    let mut steps = running.map(|m| {
+        (
+            m,
+            Step::StopMember {
+                member: view.member_ref(m),
+            },
+        )
+    });
+    steps
+        .find(|(m, step)| m.report.is_some() || !decision.hung.contains(&m.name) || journal.failure_count(step) == 0)
+        .map(|(_, step)| step)
 }
 
 /// Starts the only member, or waits until it confirms reads.
-fn start_alone(view: &ClusterView<'_>, member: &Member, reason: Reason) -> Next {
+fn start_alone(view: &ClusterView<'_>, journal: &mut Journal, decision: &RecoveryDecision, member: &Member) -> Next {
+    if is_gone(member) {
+        return withdraw(journal, decision, &format!("the data of {} is lost", member.name));
+    }
+    let reason = reason(decision);
     match power::start_backoff(member, view) {
         Some(pause) if pause.is_zero() => Next::Take {
             step: Step::StartMember {

@@ -1,43 +1,45 @@
 //! Proposes a recovery plan with its evidence and potential data loss.
 
-use super::{QuorumLoss, describe_unreachable, lost_for};
+use super::{QuorumLoss, basis, lost_for, replacement, stuck};
+use crate::planner::Next;
 use crate::planner::journal::{Journal, RecoveryDecision, RecoverySource};
 use crate::planner::reason::{Reason, rounded};
 use crate::planner::resources::short_hash;
-use crate::planner::spec::{Engine, RecoveryPreference};
+use crate::planner::spec::Engine;
 use crate::planner::state::{ListedMember, Member};
 use crate::planner::step::Step;
 use crate::planner::view::ClusterView;
-use crate::planner::{Next, backup};
 
 /// Why a recovery is not automatic after the journal was lost.
-const UNCONFIRMED: &str = "the member list is not confirmed: the operator's journal was lost, and a single member may \
+pub(super) const UNCONFIRMED: &str = "the member list is not confirmed: the operator's journal was lost, and a single member may \
                            not know of later changes";
 
 /// Publishes a recovery plan, and decides it if that is allowed.
 pub(super) fn propose(view: &ClusterView<'_>, journal: &mut Journal, loss: &QuorumLoss<'_>) -> Next {
-    let spec = &view.spec.recovery;
-    let backup = match &spec.from {
-        RecoveryPreference::Backup(name) => Some(name.clone()),
-        RecoveryPreference::Survivor if loss.alive.is_empty() && loss.unreachable.is_empty() => Some(None),
-        RecoveryPreference::Survivor => None,
+    let proposal = if loss.needs_replacement(view) {
+        replacement::propose(view, journal, loss).map_err(|next| *next)
+    } else if loss.alive.is_empty() {
+        Err(stuck(view, loss.lost(view)))
+    } else {
+        Ok(from_survivor(view, journal, loss))
     };
-    let proposal = match backup {
-        Some(name) => from_backup(view, journal, loss, name),
-        None if loss.alive.is_empty() => {
-            return Next::Blocked {
-                reason: loss.lost(view),
-            };
+    match proposal {
+        Ok(mut proposal) => {
+            proposal.decision.hung = loss.hung(view);
+            decide(view, journal, proposal)
         }
-        None => Ok(from_survivor(view, journal, loss)),
-    };
+        Err(next) => next,
+    }
+}
+
+/// Records the decision if it is automatic or approved, and publishes the plan otherwise.
+pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Proposal) -> Next {
     let Proposal {
-        decision,
+        mut decision,
         approval_reason,
-    } = match proposal {
-        Ok(proposal) => proposal,
-        Err(reason) => return Next::Blocked { reason },
-    };
+    } = proposal;
+    decision.basis = basis(view, &decision.hash);
+    let (spec, in_place) = (&view.spec.recovery, decision.request.is_some());
     let acknowledged = spec.acknowledged.contains(&decision.hash);
     let RecoveryDecision {
         hash, plan, loss_bound, ..
@@ -49,6 +51,7 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &mut Journal, loss: &Quor
                 plan,
                 loss_bound,
                 approval_reason,
+                in_place,
             },
         },
         Some(_) | None => {
@@ -64,10 +67,35 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &mut Journal, loss: &Quor
     }
 }
 
-struct Proposal {
-    decision: RecoveryDecision,
+pub(super) struct Proposal {
+    pub decision: RecoveryDecision,
     /// `None`: the recovery is automatic.
-    approval_reason: Option<String>,
+    pub approval_reason: Option<String>,
+}
+
+impl Proposal {
+    pub fn new(
+        view: &ClusterView<'_>,
+        hash: String,
+        from: RecoverySource,
+        (plan, loss_bound): (String, String),
+        approval_reason: Option<String>,
+    ) -> Proposal {
+        let decision = RecoveryDecision {
+            hash,
+            from,
+            at: view.now,
+            plan,
+            loss_bound,
+            basis: String::new(),
+            hung: Vec::new(),
+            request: None,
+        };
+        Proposal {
+            decision,
+            approval_reason,
+        }
+    }
 }
 
 fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Proposal {
@@ -78,8 +106,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
     let (name, revision) = best.map_or((String::new(), 0), |(l, m)| (m.name.clone(), revision(journal, l, m)));
 
     let complete = best.is_some_and(|(listed, _)| proven_complete(view, journal, loss, listed));
-    let mut evidence: Vec<String> = loss.gone.iter().map(|(_, proof)| proof.clone()).collect();
-    evidence.extend(loss.unreachable.iter().map(|listed| describe_unreachable(view, listed)));
+    let mut evidence = loss.evidence(view);
     if complete {
         evidence.push(format!(
             "{name}: led with a quorum after those members were lost, so it holds every acknowledged write"
@@ -119,17 +146,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
             names.join(", ")
         ))
     };
-    let decision = RecoveryDecision {
-        hash,
-        from,
-        at: view.now,
-        plan,
-        loss_bound,
-    };
-    Proposal {
-        decision,
-        approval_reason,
-    }
+    Proposal::new(view, hash, from, (plan, loss_bound), approval_reason)
 }
 
 /// The survivor led with a quorum after the lost members were gone, and the other voters cannot form a quorum without
@@ -163,70 +180,8 @@ fn loss_bound(view: &ClusterView<'_>, journal: &Journal, complete: bool, survivo
     format!("{only_missing}writes since the last observation (revision {high}{ago}){tail}")
 }
 
-fn from_backup(
-    view: &ClusterView<'_>,
-    journal: &Journal,
-    loss: &QuorumLoss<'_>,
-    named: Option<String>,
-) -> Result<Proposal, Reason> {
-    let runs = &view.state.backups;
-    let run = match &named {
-        Some(name) => runs
-            .iter()
-            .find(|run| run.name == *name && run.phase == backup::Phase::Completed),
-        None => backup::newest_verified(runs),
-    };
-    let run = run.ok_or(Reason::AllMembersLost)?;
-    let member = view.state.fresh_names.first().cloned().ok_or(Reason::NoFreshName)?;
-    let age = rounded(view.now.since(run.completed.unwrap_or(run.scheduled)));
-    let high = journal.revision_high_water;
-    let hash = hash(view, loss, &format!("backup {}", run.name));
-    let mut evidence: Vec<String> = loss.gone.iter().map(|(_, proof)| proof.clone()).collect();
-    evidence.extend(loss.unreachable.iter().map(|listed| describe_unreachable(view, listed)));
-    evidence.extend(
-        loss.alive
-            .iter()
-            .map(|(_, m)| format!("{}: available, but discarded because of recovery.from", m.name)),
-    );
-    let plan = format!("restore backup {}; evidence: {}", run.name, evidence.join("; "));
-    let known = high.saturating_sub(run.revision).max(0);
-    let loss_bound = format!(
-        "all writes after revision {} of the backup, taken {age} ago: {known} revisions up to the highest observed ({high})",
-        run.revision
-    );
-    let token = format!("{}-{hash}", view.spec.uid);
-    let from = RecoverySource::Backup {
-        backup: run.name.clone(),
-        member,
-        token,
-    };
-    let all_gone = loss.alive.is_empty() && loss.unreachable.is_empty();
-    let spec = &view.spec.recovery;
-    let approval_reason = if spec.automatic && spec.from_backup_automatic && all_gone && !journal.members.is_empty() {
-        None
-    } else if !spec.automatic {
-        Some("recovery.mode is Manual".into())
-    } else if !all_gone {
-        Some("not every member is proven lost".into())
-    } else if journal.members.is_empty() {
-        Some(UNCONFIRMED.into())
-    } else {
-        Some("restoring a backup discards newer writes (recovery.fromBackup is Acknowledge)".into())
-    };
-    Ok(Proposal {
-        decision: RecoveryDecision {
-            hash,
-            from,
-            at: view.now,
-            plan,
-            loss_bound,
-        },
-        approval_reason,
-    })
-}
-
 /// Identifies a plan: other survivors, proofs or member lists give another hash.
-fn hash(view: &ClusterView<'_>, loss: &QuorumLoss<'_>, source: &str) -> String {
+pub(super) fn hash(view: &ClusterView<'_>, loss: &QuorumLoss<'_>, source: &str) -> String {
     let ids = |list: &mut dyn Iterator<Item = &ListedMember>| {
         let mut ids: Vec<String> = list.map(|l| l.id.to_string()).collect();
         ids.sort();

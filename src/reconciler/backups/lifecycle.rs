@@ -8,7 +8,7 @@
 
 use super::{Attempt, Job, JobState, Purpose};
 use crate::api::EtcdBackup;
-use crate::api::etcd_backup::{BackupPhase, DeletionPolicy, EtcdBackupStatus, PRUNE};
+use crate::api::etcd_backup::{BackupPhase, CHECK, CHECKED_AT, DeletionPolicy, EtcdBackupStatus, PRUNE};
 use crate::api::schedule::{parse_rfc3339, rfc3339};
 use crate::api::status::Condition;
 use crate::backup::run::Outcome;
@@ -25,6 +25,14 @@ const BACKOFF: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// A job must start within the timeout of the backup plus this time.
 const START_GRACE: Duration = Duration::from_secs(180);
+/// A stored backup is checked this often, ...
+const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// ... and this often while its store cannot be read.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(900);
+/// The entry of `status.artifact.store` with the [`Attempt::basis`] of the last check.
+const CHECKED_FOR: &str = "checkedFor";
+/// The condition with the result of the last check.
+pub const RESTORABLE: &str = "Restorable";
 /// The entry of `status.artifact.store` with the end of an Object Lock.
 const LOCKED_UNTIL: &str = "lockedUntil";
 
@@ -45,7 +53,9 @@ pub enum Next {
     Release,
 }
 
-pub fn decide(object: &EtcdBackup, job: Option<&Job>, now: Timestamp) -> Next {
+pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Timestamp) -> Next {
+    let basis = format!("{key_version}{}", request_suffix(object.annotation(CHECK)));
+    let until_check = next_check(object, &basis).map(|at| at.since(now));
     let status = object.status.clone().unwrap_or_default();
     let is_deleted = object.metadata.deletion_timestamp.is_some();
     let deletes = object.spec.deletion_policy == DeletionPolicy::Delete;
@@ -53,22 +63,33 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, now: Timestamp) -> Next {
         _ if object.annotation(PRUNE).is_some() || (is_deleted && deletes) => Some(Purpose::Remove),
         // The job is deleted with its owner.
         _ if is_deleted => return Next::Release,
-        BackupPhase::Completed | BackupPhase::Failed => None,
+        BackupPhase::Completed | BackupPhase::Unusable => {
+            (until_check == Some(Duration::ZERO)).then_some(Purpose::Check)
+        }
+        BackupPhase::Failed => None,
         _ => Some(Purpose::Take),
     };
     let attempt = purpose.map(|purpose| Attempt {
         purpose,
         number: status.failures + 1,
+        basis,
     });
     if let Some(job) = job {
-        return match attempt.as_ref() == Some(&job.attempt) {
+        // Only a check is outdated by another basis.
+        let is_current = |attempt: &Attempt| {
+            (attempt.purpose, attempt.number) == (job.attempt.purpose, job.attempt.number)
+                && (attempt.purpose != Purpose::Check || attempt.basis == job.attempt.basis)
+        };
+        return match attempt.as_ref().is_some_and(is_current) {
             true => follow(object, job, now),
             // A pod disappears once the kubelet confirms that nothing is running.
             false if job.terminating => Next::Wait(Duration::from_secs(10)),
             false => Next::DeleteJob(job.clone()),
         };
     }
-    let Some(attempt) = attempt else { return Next::Done };
+    let Some(attempt) = attempt else {
+        return until_check.map_or(Next::Done, Next::Wait);
+    };
     let is_protected = object
         .metadata
         .finalizers
@@ -85,11 +106,71 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, now: Timestamp) -> Next {
             )),
         ),
         Purpose::Remove if object.artifact_key().is_none() => Next::Release,
+        Purpose::Check => Next::Start(attempt),
         Purpose::Take | Purpose::Remove => match retry_time(&status).map(|at| at.since(now)) {
             Some(left) if !left.is_zero() => Next::Wait(left),
             _ => Next::Start(attempt),
         },
     }
+}
+
+fn request_suffix(request: Option<&str>) -> String {
+    request.map_or(String::new(), |request| format!("/{request}"))
+}
+
+/// Whether the check that this value of the annotation requests has been made.
+pub fn is_checked(object: &EtcdBackup, request: &str) -> bool {
+    let basis = object.artifact().and_then(|artifact| artifact.store.get(CHECKED_FOR));
+    basis.is_some_and(|basis| basis.ends_with(&request_suffix(Some(request))))
+}
+
+/// When the stored backup is to be checked. `None` if there is none.
+fn next_check(object: &EtcdBackup, basis: &str) -> Option<Timestamp> {
+    let (status, entries) = (object.status.as_ref()?, &object.artifact()?.store);
+    if entries.get(CHECKED_FOR).map_or("", String::as_str) != basis {
+        return Some(Timestamp::default());
+    }
+    let last = entries
+        .get(CHECKED_AT)
+        .or(status.completed_at.as_ref())
+        .and_then(|time| parse_rfc3339(time));
+    let is_unknown = status
+        .conditions
+        .iter()
+        .any(|known| known.kind == RESTORABLE && known.status == "Unknown");
+    Some(
+        last.unwrap_or_default()
+            .plus(if is_unknown { RECHECK_INTERVAL } else { CHECK_INTERVAL }),
+    )
+}
+
+/// Records the result of a check. A store that cannot be read changes nothing that is known about the backup.
+fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp) -> Option<Event> {
+    let before = status.message.take();
+    let (value, reason, message) = match (outcome.error(), &outcome.defect) {
+        (None, _) => ("True", "Stored", "the backup is in its store".to_owned()),
+        (Some(why), Some(defect)) => ("False", defect.as_str(), format!("cannot be restored: {why}")),
+        (Some(why), None) => ("Unknown", "StoreUnreachable", format!("could not be checked: {why}")),
+    };
+    set_condition(status, RESTORABLE, value, reason, &message, now);
+    if value != "Unknown" {
+        status.phase = Some(if value == "True" {
+            BackupPhase::Completed
+        } else {
+            BackupPhase::Unusable
+        });
+        set_condition(status, "Ready", value, reason, &message, now);
+    }
+    status.message = Some(message).filter(|_| value != "True");
+    let news = status.message.as_ref().filter(|_| status.message != before)?;
+    Some(Event::warning(
+        if value == "False" {
+            "BackupUnusable"
+        } else {
+            "BackupUnchecked"
+        },
+        news,
+    ))
 }
 
 /// The next action while the current attempt has a job.
@@ -143,6 +224,17 @@ pub fn record(
     now: Timestamp,
 ) -> (EtcdBackupStatus, Option<Event>) {
     let mut status = object.status.clone().unwrap_or_default();
+    let note_check = |status: &mut EtcdBackupStatus| {
+        if let Some(artifact) = &mut status.artifact {
+            artifact.store.insert(CHECKED_AT.to_owned(), rfc3339(now));
+            artifact.store.insert(CHECKED_FOR.to_owned(), attempt.basis.clone());
+        }
+    };
+    if attempt.purpose == Purpose::Check {
+        note_check(&mut status);
+        let event = record_check(&mut status, outcome, now);
+        return (status, event);
+    }
     let Some(why) = outcome.error() else {
         let (uri, revision) =
             (outcome.status.artifact.as_ref()).map_or(("", 0), |stored| (&stored.uri, stored.revision));
@@ -156,13 +248,12 @@ pub fn record(
             format!("stored as {uri}, revision {revision}{verified}"),
         );
         let started_at = outcome.status.started_at.clone().or(status.started_at);
-        return (
-            EtcdBackupStatus {
-                started_at,
-                ..outcome.status.clone()
-            },
-            Some(event),
-        );
+        status = EtcdBackupStatus {
+            started_at,
+            ..outcome.status.clone()
+        };
+        note_check(&mut status);
+        return (status, Some(event));
     };
     status.failures = attempt.number;
     // The time of the condition is that of this failure.
@@ -191,7 +282,7 @@ pub fn record(
                 format!("attempt {} failed, retrying in {pause} s: {why}", attempt.number),
             )
         }
-        (Purpose::Take, _) => {
+        (Purpose::Take | Purpose::Check, _) => {
             (status.phase, status.completed_at) = (Some(BackupPhase::Failed), Some(rfc3339(now)));
             Event::warning("BackupFailed", why)
         }
@@ -237,6 +328,10 @@ pub(super) fn set_condition(
 mod tests {
     use super::*;
 
+    fn decide(object: &EtcdBackup, job: Option<&Job>, now: Timestamp) -> Next {
+        super::decide(object, job, "", now)
+    }
+
     const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
     const STORED: &str = "{phase: Completed, completedAt: '2027-01-15T08:00:00Z', artifact: {uri: u, sizeBytes: 1, checksum: c, revision: 1, store: {key: k}}}";
 
@@ -248,7 +343,11 @@ mod tests {
     }
 
     fn attempt(purpose: Purpose, number: i32) -> Attempt {
-        Attempt { purpose, number }
+        Attempt {
+            purpose,
+            number,
+            basis: String::new(),
+        }
     }
 
     fn job(purpose: Purpose, number: i32, state: JobState) -> Job {
@@ -298,7 +397,7 @@ mod tests {
         );
         assert_eq!(finish(&mut object, Some(&done), NOW), "BackupCompleted");
         assert_eq!(decide(&object, Some(&done), NOW), Next::DeleteJob(done));
-        assert_eq!(decide(&object, None, NOW), Next::Done);
+        assert_eq!(decide(&object, None, NOW), Next::Wait(CHECK_INTERVAL));
     }
 
     #[test]
@@ -396,5 +495,60 @@ mod tests {
             "RemoveDelayed"
         );
         assert_eq!(decide(&object, None, NOW), Next::Wait(day));
+    }
+
+    #[test]
+    fn a_check_marks_a_backup_unusable_only_with_proof() {
+        let mut object = backup("", STORED);
+        let mut now = NOW;
+        let missing = Outcome {
+            defect: Some("Missing".into()),
+            ..Outcome::failure("k does not exist", true)
+        };
+        for (outcome, event, phase, pause) in [
+            (
+                Outcome::failure("refused", true),
+                "BackupUnchecked",
+                BackupPhase::Completed,
+                RECHECK_INTERVAL,
+            ),
+            (missing, "BackupUnusable", BackupPhase::Unusable, CHECK_INTERVAL),
+            (
+                Outcome::failure("refused", true),
+                "BackupUnchecked",
+                BackupPhase::Unusable,
+                RECHECK_INTERVAL,
+            ),
+            (Outcome::default(), "", BackupPhase::Completed, CHECK_INTERVAL),
+        ] {
+            now = now.plus(CHECK_INTERVAL);
+            assert_eq!(decide(&object, None, now), Next::Start(attempt(Purpose::Check, 1)));
+            let done = job(Purpose::Check, 1, ended(outcome));
+            assert_eq!(
+                (finish(&mut object, Some(&done), now).as_str(), object.phase()),
+                (event, phase)
+            );
+            assert_eq!(decide(&object, Some(&done), now), Next::DeleteJob(done));
+            assert_eq!(decide(&object, None, now), Next::Wait(pause));
+        }
+    }
+
+    #[test]
+    fn a_changed_secret_or_a_request_starts_a_check_at_once() {
+        let mut object = backup("", STORED);
+        assert!(matches!(
+            super::decide(&object, None, "v2", NOW),
+            Next::Start(Attempt {
+                purpose: Purpose::Check,
+                ..
+            })
+        ));
+        annotate(&mut object, CHECK);
+        let Next::Start(attempt) = decide(&object, None, NOW) else {
+            panic!("no check starts")
+        };
+        assert!(!is_checked(&object, "true"));
+        object.status = Some(record(&object, &attempt, &Outcome::default(), NOW).0);
+        assert!(is_checked(&object, "true"));
     }
 }

@@ -27,7 +27,7 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         return Ok(RESYNC);
     };
     let runs = runtime.runs(object);
-    let due = backup::plan(&policy, &runs, now);
+    let due = backup::plan(&policy, &runs, runtime.cluster_created(object), now);
     let is_deleting = object.metadata.deletion_timestamp.is_some();
     if !is_deleting {
         if let Some(request) = &due.create {
@@ -65,10 +65,10 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
             "the backup of {} was skipped: startingDeadlineSeconds has passed",
             rfc3339(*tick)
         )),
-        ScheduleState::Due(_) | ScheduleState::Waiting(_) | ScheduleState::Suspended => None,
+        ScheduleState::Due(_) | ScheduleState::Waiting(_) | ScheduleState::Suspended => (due.inherited > 0).then(|| format!("{} backups of an earlier cluster are exempt from retention: delete them when they are no longer needed", due.inherited)),
     };
-    let (ready, reason, message) = match newest.map(|run| run.phase) {
-        Some(Phase::Failed) => ("False", "LastBackupFailed", "the newest backup failed: see its status"),
+    let (ready, reason, message) = match newest.filter(|run| run.problem.is_some() || run.phase == Phase::Failed) {
+        Some(_) => ("False", "LastBackupFailed", "the newest backup failed: see its status"),
         _ if policy.suspended => ("True", "Suspended", "suspend is true"),
         _ => ("True", "Scheduled", "backups are taken on schedule"),
     };

@@ -1,101 +1,72 @@
-//! Finds the backup that a cluster is restored from: by the status of its EtcdBackup, or by the manifests in a store.
+//! Searches the destinations of a cluster's EtcdBackups by the manifests there. Pods do that, because they have the credentials.
 
 use super::chores::Chore;
 use super::names::MEMBER;
 use super::{Failure, KubernetesObserver, pods};
 use crate::api::parts::Store;
 use crate::backup::Manifest;
-use crate::backup::location::set_artifact;
-use crate::backup::source::run_from_manifest;
+use crate::backup::source::{Selection, run_from_manifest};
 use crate::clock::{self, Instant};
-use crate::planner::ClusterId;
-use crate::planner::spec::BackupSource;
+use crate::planner::backup::Search;
 use crate::reconciler::runtime::FoundBackup;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The result of a search is reused for this long.
+/// The result of a search is reused for this long, ...
 const SEARCH_INTERVAL: Duration = Duration::from_secs(300);
+/// ... and its failure for this long.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The newest verified backup of the cluster in one destination, and its location.
+/// The newest matching backup in one destination.
 #[derive(Debug)]
-pub(super) struct Search {
-    at: Instant,
-    destination: Store,
+pub(super) struct SearchResult {
+    expires: Instant,
     found: Result<Option<Manifest>, String>,
 }
 
 impl KubernetesObserver {
-    /// The store of a backup with the key of its artifact. If no object has the key any more: the store, and arguments that
-    /// search it.
-    pub(super) fn backup_location(&self, backup: &BackupSource) -> Result<(Store, Vec<String>), Failure> {
-        let name = match backup {
-            BackupSource::Location(text) => {
-                let location = serde_json::from_str(text).map_err(|error| {
-                    Failure::Other(format!("spec.bootstrap.restore.source cannot be read: {error}"))
-                })?;
-                return Ok((location, Vec::new()));
+    /// Returns what the search pods have found so far, and asks for new ones.
+    pub(super) async fn search_stores(&mut self, search: &Search) -> Result<Vec<FoundBackup>, Failure> {
+        let wanted = &self.render.wanted;
+        let selection = Selection::of_search(search, &wanted.name, &wanted.uid);
+        let (mut all, mut searched) = (Vec::new(), BTreeSet::new());
+        // Policies first: they have the current encryption Secret.
+        let mut objects: Vec<_> = self
+            .backups
+            .iter()
+            .filter(|backup| backup.is_of(&wanted.name))
+            .collect();
+        objects.sort_by_key(|object| object.spec.schedule.is_none());
+        for object in objects {
+            // Manifests are not encrypted.
+            let store = Store {
+                encryption_secret_ref: None,
+                ..object.spec.destination.clone()
+            };
+            let mut arguments = vec!["volume".to_owned(), "search".to_owned()];
+            arguments.extend(selection_arguments(&store, &selection));
+            let name = self.render.names.search_pod(&arguments.join(" "));
+            if !searched.insert(name.clone()) {
+                continue;
             }
-            BackupSource::Backup(name) => name,
-        };
-        let object = self.backups.iter().find(|object| object.name_any() == *name);
-        if let Some((object, key)) = object.and_then(|object| Some((object, object.artifact_key()?))) {
-            let mut location = object.spec.destination.clone();
-            set_artifact(&mut location, key);
-            return Ok((location, Vec::new()));
-        }
-        let mut found = self
-            .searches
-            .values()
-            .filter_map(|search| Some((search, search.found.as_ref().ok()?.as_ref()?)));
-        if let Some((search, manifest)) = found.find(|(_, manifest)| manifest.backup == *name) {
-            let mut location = search.destination.clone();
-            set_artifact(&mut location, &manifest.artifact);
-            return Ok((location, Vec::new()));
-        }
-        let object = object.ok_or_else(|| {
-            Failure::Other(format!(
-                "there is no EtcdBackup {name} in this namespace: create it with the destination that holds the backup"
-            ))
-        })?;
-        let mut search = vec![format!("--sought-backup={name}")];
-        search.extend(
-            object
-                .spec
-                .cluster_ref
-                .iter()
-                .map(|of| format!("--sought-cluster={}", of.name)),
-        );
-        Ok((object.spec.destination.clone(), search))
-    }
-
-    /// Returns what the search pods have found so far.
-    pub(super) async fn search_stores(&mut self, id: ClusterId) -> Result<Vec<FoundBackup>, Failure> {
-        let cluster = self.render.wanted.name.clone();
-        let own = self.backups.iter().filter(|backup| backup.is_of(&cluster));
-        let destinations: Vec<(String, Store)> = own.map(|b| (b.name_any(), b.spec.destination.clone())).collect();
-        let mut all = Vec::new();
-        for (backup, destination) in destinations {
-            let arguments = vec![
-                "volume".to_owned(),
-                "search".to_owned(),
-                format!("--location={}", serde_json::to_string(&destination).unwrap_or_default()),
-                format!("--cluster={cluster}"),
-                format!("--cluster-id={id}"),
-            ];
-            let pod = self.render.names.search_pod(&arguments.join(" "));
-            let known = self.searches.get(&pod);
-            if known.is_none_or(|search| clock::since(search.at) >= SEARCH_INTERVAL)
-                && self.api::<Pod>().get_opt(&pod).await?.is_none()
+            let known = self.searches.get(&name);
+            if known.is_none_or(|result| clock::now() >= result.expires)
+                && self.api::<Pod>().get_opt(&name).await?.is_none()
             {
-                let job = self.render.work_pod(&pod, None, arguments, Some(&destination));
-                self.chores.push(Chore::CreateJob(Box::new(job)));
+                let pod = self.render.work_pod(&name, None, arguments, Some(&store));
+                self.chores.push(Chore::CreateJob(Box::new(pod)));
             }
-            if let Some(search) = self.searches.get(&pod) {
-                let found = search.found.clone().map(|found| found.as_ref().map(run_from_manifest));
-                all.push(FoundBackup { policy: backup, found });
-            }
+            all.extend(known.map(|result| FoundBackup {
+                policy: object.name_any(),
+                found: result.found.clone().map(|found| found.as_ref().map(run_from_manifest)),
+            }));
+        }
+        self.searches.retain(|name, _| searched.contains(name));
+        // The search of a decision starts without a result, and the previous one still names the destination.
+        if !all.is_empty() {
+            self.found.clone_from(&all);
         }
         Ok(all)
     }
@@ -106,14 +77,16 @@ impl KubernetesObserver {
         let Some(result) = pods::job_result(pod).filter(|_| is_search) else {
             return false;
         };
-        let location = pods::job_arguments(pod)
-            .iter()
-            .find_map(|argument| argument.strip_prefix("--location="));
-        if let Some(destination) = location.and_then(|text| serde_json::from_str(text).ok()) {
-            let found = result.and_then(|text| serde_json::from_str(&text).map_err(|error| format!("{error}: {text}")));
-            let at = clock::now();
-            self.searches.insert(pod.name_any(), Search { at, destination, found });
-        }
+        let found = result.and_then(|text| serde_json::from_str(&text).map_err(|error| format!("{error}: {text}")));
+        let expires = clock::now() + if found.is_ok() { SEARCH_INTERVAL } else { RETRY_INTERVAL };
+        self.searches.insert(pod.name_any(), SearchResult { expires, found });
         true
     }
+}
+
+pub(super) fn selection_arguments(store: &Store, selection: &Selection) -> [String; 2] {
+    [
+        format!("--location={}", serde_json::to_string(store).unwrap_or_default()),
+        format!("--selection={}", serde_json::to_string(selection).unwrap_or_default()),
+    ]
 }

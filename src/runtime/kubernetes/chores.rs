@@ -14,6 +14,7 @@ use serde_json::json;
 
 pub(super) enum Chore {
     DeletePod(Box<Pod>),
+    DeleteClaim(Box<PersistentVolumeClaim>),
     CreateJob(Box<Pod>),
     /// From its next start on, the container of this pod resumes from its data or exits.
     ResumeOnly(Box<Pod>),
@@ -42,6 +43,10 @@ impl KubernetesRuntime {
                     let deleted = apply::delete(&self.api::<Pod>(), &*pod, None).await;
                     report("delete the unneeded pod", pod.name_any(), deleted);
                 }
+                Chore::DeleteClaim(claim) => {
+                    let deleted = apply::delete(&self.api::<PersistentVolumeClaim>(), &*claim, None).await;
+                    report("delete the unfinished volume", claim.name_any(), deleted);
+                }
                 Chore::CreateJob(pod) => report("create pod", pod.name_any(), self.create_job(&pod).await.map(drop)),
                 Chore::ResumeOnly(pod) => self.resume_only(&pod).await?,
                 Chore::SaveVolume { member, uid, state } => self.write_state(&member, &uid, *state).await?,
@@ -55,7 +60,17 @@ impl KubernetesRuntime {
                     let issued = self.peer_access(&settings).await;
                     self.observer.peer_access = Some(issued.map_err(|error| error.to_string()));
                 }
-                Chore::ProbeNamespace => self.observer.namespace_terminating = self.is_namespace_terminating().await,
+                Chore::ProbeNamespace => {
+                    self.observer.namespace_terminating = self.is_namespace_terminating().await;
+                    if self.observer.namespace_terminating {
+                        let wanted = &self.observer.render.wanted;
+                        tracing::warn!(
+                            namespace = wanted.namespace,
+                            cluster = wanted.name,
+                            "the namespace is being deleted with its volumes, and no pod can start in it: no last backup is taken"
+                        );
+                    }
+                }
             }
         }
         Ok(problems)

@@ -7,6 +7,7 @@
 
 use crate::clock::{self, Instant};
 use crate::environment::Environment;
+use crate::planner::cause::abridge;
 use crate::reconciler::runtime::Event;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::events::v1::{Event as Written, EventSeries};
@@ -143,7 +144,7 @@ impl Recorder {
             uid: about.uid.clone().unwrap_or_default(),
             normal: event.normal,
             reason: event.reason.clone(),
-            note: truncate(&event.message),
+            note: abridge(&event.message, NOTE_BYTES_MAX),
         };
         if event.normal {
             tracing::info!(
@@ -231,17 +232,6 @@ impl Recorder {
     }
 }
 
-fn truncate(text: &str) -> String {
-    if text.len() <= NOTE_BYTES_MAX {
-        return text.to_owned();
-    }
-    let mut end = NOTE_BYTES_MAX - 3;
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    format!("{}...", &text[..end])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -307,7 +297,7 @@ mod tests {
     #[test]
     fn truncates_at_a_character_boundary() {
         let text = "ä".repeat(600);
-        let note = truncate(&text);
-        assert!(note.len() <= NOTE_BYTES_MAX && note.ends_with("..."), "{}", note.len());
+        let note = abridge(&text, NOTE_BYTES_MAX);
+        assert!(note.len() <= NOTE_BYTES_MAX && note.contains("..."), "{}", note.len());
     }
 }

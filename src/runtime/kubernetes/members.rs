@@ -27,7 +27,7 @@ const RESIZE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl KubernetesRuntime {
     pub(super) async fn create(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {
-        let state = VolumeState::new(create.into());
+        let state = VolumeState::created(create);
         let claim = self.observer.render.claim(member, &state);
         let api: Api<PersistentVolumeClaim> = self.api();
         let created = match api.create(&apply::post(), &claim).await {

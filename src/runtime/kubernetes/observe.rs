@@ -12,6 +12,7 @@ use super::volumes::{self, is_unbound};
 use super::{Failure, KubernetesObserver, pods};
 use crate::api::convert;
 use crate::api::schedule::parse_rfc3339;
+use crate::planner::ClusterId;
 use crate::planner::resources::template;
 use crate::planner::spec::DeletionPolicy;
 use crate::planner::state::{ClusterState, Data, Health, HealthStatus, Member, Node, Process, RetiredVolume, Volume};
@@ -60,6 +61,7 @@ impl KubernetesObserver {
             claims.into_iter().map(|claim| (claim.name_any(), claim)).collect();
         let predecessor = self.observe_predecessor(&claims, &pods.items).await?;
         self.find_stale_pods(&pods.items, &claims);
+        self.find_abandoned_restores(&pods.items, &claims);
         let pods: BTreeMap<String, Pod> = pods
             .into_iter()
             .filter(|pod| self.is_ours(pod) && pods::is_member(pod))
@@ -164,13 +166,13 @@ impl KubernetesObserver {
 
     /// Reads the record from the API server. Without a cluster id in it, the one in the status counts: a cluster that was
     /// bootstrapped is never bootstrapped again because a ConfigMap was deleted or emptied.
-    async fn read_record(&self) -> Result<Record, Failure> {
+    pub(super) async fn read_record(&self) -> Result<Record, Failure> {
         let mut record = Record::read(&self.api(), &self.render.names.record(), &self.render.wanted.uid).await?;
         let status = self.render.object.status.as_ref();
         if record.journal.cluster_id.is_none()
-            && let Some(id) = status.and_then(|status| u64::from_str_radix(status.cluster_id.as_deref()?, 16).ok())
+            && let Some(id) = status.and_then(|status| ClusterId::parse(status.cluster_id.as_deref()?))
         {
-            record.journal.cluster_id = Some(crate::planner::ClusterId(id));
+            record.journal.cluster_id = Some(id);
         }
         Ok(record)
     }
@@ -255,6 +257,8 @@ impl KubernetesObserver {
             report: None,
             log: state.log.map(Into::into),
             copied: state.copied.map(Timestamp),
+            salvage: state.salvage.as_ref().map(Into::into),
+            last_crash: pod.and_then(pods::last_crash),
             template: pod.and_then(|pod| pod.annotations().get(TEMPLATE).cloned()),
             certificate,
             external_url: None,
@@ -283,12 +287,13 @@ impl KubernetesObserver {
                 self.chores
                     .extend(pod.map(|pod| Chore::ResumeOnly(Box::new(pod.clone()))));
                 (state.wrote, state.lost, state.refused) = (true, false, None);
+                state.salvage = None;
             }
         } else if let Some(pod) = pod
             && let Process::Exited { message, .. } = &member.process
         {
             let resumed = state.wrote || pod.annotations().get(INITIAL_STATE).is_some_and(|state| state != "new");
-            match exit_log::refusal(message.split(" | ")) {
+            match pods::refusal(pod) {
                 Some(refusal) => state.refused = Some(refusal),
                 None if resumed && state.wrote && exit_log::found_no_data(message) => state.lost = true,
                 None => {}

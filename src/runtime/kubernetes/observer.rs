@@ -1,7 +1,7 @@
 //! The part of the runtime that reads. It has no client that can write: changes that an observation calls for are left as
 //! [`Chore`]s, which a preview drops.
 
-use super::backup_search::Search;
+use super::backup_search::SearchResult;
 use super::certificates::Secrets;
 use super::chores::Chore;
 use super::nodes::NodeCache;
@@ -13,9 +13,10 @@ use super::{Failure, Settings, apply};
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::environment::Environment;
 use crate::etcd_client::{Access, Connections};
+use crate::planner::backup::Search;
 use crate::planner::spec::DeletionPolicy;
 use crate::planner::state::Health;
-use crate::planner::{ClusterId, ClusterSpec, ClusterState, Timestamp};
+use crate::planner::{ClusterSpec, ClusterState, Timestamp};
 use crate::reconciler::external::ExternalMembers;
 use crate::reconciler::member_names::FreshNames;
 use crate::reconciler::runtime::{Error, FoundBackup, MemberVolume, Observer};
@@ -51,7 +52,9 @@ pub struct KubernetesObserver {
     pub(super) client_service: ObservedService,
     pub(super) secrets: Secrets,
     /// Results of the pods that searched for backups, by pod.
-    pub(super) searches: BTreeMap<String, Search>,
+    pub(super) searches: BTreeMap<String, SearchResult>,
+    /// The last results by destination.
+    pub(super) found: Vec<FoundBackup>,
     /// The namespace is being deleted, so nothing can be created in it.
     pub(super) namespace_terminating: bool,
     pub(super) chores: Vec<Chore>,
@@ -84,6 +87,7 @@ impl KubernetesObserver {
             client_service: ObservedService::default(),
             secrets: Secrets::default(),
             searches: BTreeMap::new(),
+            found: Vec::new(),
             namespace_terminating: false,
             chores: Vec::new(),
         }
@@ -100,6 +104,30 @@ impl KubernetesObserver {
         self.render = Arc::new(Render::new(wanted, object, Arc::clone(&self.render.settings)));
         self.backups = backups;
         Ok(())
+    }
+
+    /// Continues with the last accepted spec of an object whose current one is rejected. Returns whether there is one.
+    pub(super) async fn keep_accepted(
+        &mut self,
+        object: &EtcdCluster,
+        backups: Vec<Arc<EtcdBackup>>,
+        why: &str,
+    ) -> Result<bool, Failure> {
+        if self.record.is_none() {
+            self.record = Some(self.read_record().await?);
+        }
+        let accepted = self
+            .record
+            .as_ref()
+            .and_then(|record| serde_json::from_str(record.accepted.as_deref()?).ok());
+        let Some(accepted) = accepted.or_else(|| convert::Accepted::for_deletion(object)) else {
+            return Ok(false);
+        };
+        let is_valid = self.update(Arc::new(accepted.apply_to(object)), backups).is_ok();
+        if is_valid {
+            Arc::make_mut(&mut Arc::make_mut(&mut self.render).wanted).rejected = Some(why.to_owned());
+        }
+        Ok(is_valid)
     }
 
     pub(super) fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(&self) -> ReadApi<K> {
@@ -155,8 +183,8 @@ impl Observer for KubernetesObserver {
         Ok(self.observe_cluster().await?)
     }
 
-    async fn search_backups(&mut self, id: ClusterId) -> Result<Vec<FoundBackup>, Error> {
-        Ok(self.search_stores(id).await?)
+    async fn search_backups(&mut self, search: &Search) -> Result<Vec<FoundBackup>, Error> {
+        Ok(self.search_stores(search).await?)
     }
 
     fn connections(&self) -> Arc<Connections> {

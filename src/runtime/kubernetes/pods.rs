@@ -2,8 +2,10 @@
 
 use super::names::{MEMBER, ROLE, WORK};
 use crate::planner::Timestamp;
+use crate::planner::state::Crash;
 use crate::planner::state::{NodeState, Process};
 use crate::reconciler::exit_log;
+use crate::reconciler::volume::Refusal;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
@@ -130,6 +132,35 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
         since: created,
         reason: pending_reason(pod, "etcd"),
     }
+}
+
+/// The last crash of a member's container that is running again.
+pub fn last_crash(pod: &Pod) -> Option<Crash> {
+    let container = container_of(pod).filter(|_| address(pod).is_some())?;
+    let ended = container
+        .last_state
+        .as_ref()?
+        .terminated
+        .as_ref()
+        .filter(|ended| ended.exit_code != 0)?;
+    let (reason, log) = (
+        ended.reason.as_deref().unwrap_or_default(),
+        ended.message.as_deref().unwrap_or_default(),
+    );
+    Some(Crash {
+        at: timestamp(ended.finished_at.as_ref()?),
+        count: container.restart_count.unsigned_abs(),
+        message: exit_message(reason, ended.exit_code, log),
+    })
+}
+
+/// Why the server has rejected its data directory, by the log in the container's last termination message.
+pub fn refusal(pod: &Pod) -> Option<Refusal> {
+    let container = container_of(pod)?;
+    let mut states = [&container.state, &container.last_state].into_iter().flatten();
+    let log = states.find_map(|state| state.terminated.as_ref())?.message.as_deref()?;
+    let lines: Vec<&str> = log.lines().filter(|line| !line.trim().is_empty()).collect();
+    exit_log::refusal(exit_log::relevant(&lines).iter().copied())
 }
 
 /// Whether Services send clients to this pod.
@@ -324,5 +355,17 @@ status: {phase: Failed, reason: Evicted, message: 'The node was low on resource:
         };
         assert_eq!(message, "Evicted: The node was low on resource: memory.");
         assert!(!restarts_automatically);
+    }
+
+    #[test]
+    fn a_running_member_shows_its_last_oom_kill() {
+        let status = "{podIP: 10.0.0.1, containerStatuses: [{name: etcd, image: i, imageID: i, ready: true, restartCount: 5, state: {running: {}}, \
+            lastState: {terminated: {exitCode: 137, reason: OOMKilled, finishedAt: '2026-01-01T00:00:00Z'}}}]}";
+        let crash = last_crash(&Pod {
+            status: serde_yaml::from_str(status).unwrap(),
+            ..Pod::default()
+        })
+        .unwrap();
+        assert_eq!((crash.count, crash.message.as_str()), (5, "OOMKilled (code 137)"));
     }
 }

@@ -1,4 +1,4 @@
-//! The record of a cluster: the planner's journal and the cluster's volumes, in a ConfigMap that is deleted with the cluster
+//! The record of a cluster: the planner's journal, the volumes and the last accepted spec, in a ConfigMap that is deleted with the cluster
 //! (docs/decisions/0004).
 //!
 //! Invariants:
@@ -53,6 +53,8 @@ pub struct Record {
     pub journal: Journal,
     /// All volumes by member, retired ones too.
     pub volumes: BTreeMap<String, VolumeRecord>,
+    /// The last accepted spec, as [`crate::api::convert::Accepted`] in JSON.
+    pub accepted: Option<String>,
     /// There was no readable record.
     pub missing: bool,
     /// The release of the operator that wrote it.
@@ -65,6 +67,7 @@ struct Written {
     resource_version: String,
     journal: JournalRecord,
     volumes: BTreeMap<String, VolumeRecord>,
+    accepted: Option<String>,
     at: Instant,
 }
 
@@ -88,12 +91,14 @@ impl Record {
         Ok(Record {
             journal: Journal::from(&journal),
             volumes: volumes.clone(),
+            accepted: data.get("spec").cloned(),
             missing,
             release: map.annotations().get(RELEASE).cloned(),
             written: Some(Written {
                 resource_version: map.resource_version().unwrap_or_default(),
                 journal,
                 volumes,
+                accepted: data.get("spec").cloned(),
                 at: clock::now(),
             }),
         })
@@ -137,6 +142,9 @@ impl Record {
             ])),
             ..ConfigMap::default()
         };
+        map.data
+            .get_or_insert_default()
+            .extend(self.accepted.clone().map(|spec| ("spec".to_owned(), spec)));
         let stored = match &self.written {
             Some(written) => {
                 map.metadata.resource_version = Some(written.resource_version.clone());
@@ -150,13 +158,17 @@ impl Record {
             resource_version: stored.resource_version().unwrap_or_default(),
             journal: text,
             volumes: self.volumes.clone(),
+            accepted: self.accepted.clone(),
             at: clock::now(),
         });
         Ok(())
     }
 
     fn has_relevant_change(&self, written: &Written, text: &JournalRecord) -> bool {
-        if self.volumes != written.volumes || without_progress(text) != without_progress(&written.journal) {
+        if self.volumes != written.volumes
+            || self.accepted != written.accepted
+            || without_progress(text) != without_progress(&written.journal)
+        {
             return true;
         }
         let moved = text.revision_high_water - written.journal.revision_high_water;
@@ -218,6 +230,7 @@ mod tests {
     fn writes_revisions_rarely_and_decisions_at_once() {
         let record = Record::default();
         let last_written = |age: Duration| Written {
+            accepted: None,
             resource_version: "1".into(),
             journal: text(10),
             volumes: BTreeMap::new(),

@@ -8,8 +8,11 @@
 
 use super::chores::Chore;
 use super::names::WORK_GATE;
+use super::names::{CLUSTER_UID, MEMBER, Names};
 use super::pods::is_member;
+use super::record::state_of;
 use super::{Failure, KubernetesObserver, apply};
+use crate::planner::journal::RecoverySource;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSchedulingGate};
 use kube::ResourceExt;
 use kube::api::{Api, Patch};
@@ -51,6 +54,53 @@ impl KubernetesObserver {
             }
             let was_search = self.note_search_result(pod);
             if was_search || is_gated(pod) || self.is_of_retired_member(pod, claims) {
+                self.chores.push(Chore::DeletePod(Box::new(pod.clone())));
+            }
+        }
+    }
+
+    /// Finds the jobs and the unfinished volume of a recovery that was withdrawn, and inspections that nothing waits for. They hold
+    /// no data that exists nowhere else.
+    pub(super) fn find_abandoned_restores(&mut self, pods: &[Pod], claims: &BTreeMap<String, PersistentVolumeClaim>) {
+        let Some(record) = self.record.as_ref().filter(|record| !record.missing) else {
+            return;
+        };
+        let journal = &record.journal;
+        let is_decided = |name: &String| {
+            matches!(journal.recovery.as_ref().map(|decision| &decision.from), Some(RecoverySource::Replacement(new)) if new.member == *name)
+                || journal
+                    .bootstrap
+                    .as_ref()
+                    .is_some_and(|decision| decision.members.contains(name))
+        };
+        let mut abandoned = Vec::new();
+        for (name, claim) in claims {
+            let is_ours = claim.annotations().get(CLUSTER_UID) == Some(&self.render.wanted.uid);
+            let is_partial = state_of(claim).is_some_and(|state| state.is_partial_restore());
+            if is_ours
+                && is_partial
+                && !is_decided(name)
+                && !record.volumes.contains_key(name)
+                && claim.metadata.deletion_timestamp.is_none()
+            {
+                self.chores.push(Chore::DeleteClaim(Box::new(claim.clone())));
+            }
+            if !record
+                .volumes
+                .get(name)
+                .is_some_and(|volume| volume.state.refused.is_some() && volume.state.salvage.is_none())
+            {
+                abandoned.push(Names::work_pod(name, "salvage"));
+            }
+        }
+        for pod in pods
+            .iter()
+            .filter(|pod| self.is_ours(*pod) && pod.metadata.deletion_timestamp.is_none())
+            .collect::<Vec<_>>()
+        {
+            let is_restore =
+                |member: &String| pod.name_any() == Names::work_pod(member, "restore") && !is_decided(member);
+            if abandoned.contains(&pod.name_any()) || pod.labels().get(MEMBER).is_some_and(is_restore) {
                 self.chores.push(Chore::DeletePod(Box::new(pod.clone())));
             }
         }

@@ -9,14 +9,17 @@
 
 use super::manifests::Manifests;
 use super::{Layout, log_event, now, random_uid};
-use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, PRUNE};
+use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
 use crate::api::{EtcdBackup, convert};
+use crate::backup::location::{KEY_FIELD, Secrets};
 use crate::backup::run::{self, BackupTools, Outcome, Source};
+use crate::backup::seal::Key;
 use crate::backup::{store, trial};
 use crate::etcd_client::Connections;
 use crate::files;
 use crate::planner::Timestamp;
 use crate::planner::backup::{Request, Run};
+use crate::planner::resources::short_hash;
 use crate::process::Programs;
 use crate::reconciler::backups::{self, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, lifecycle};
 use crate::reconciler::runtime::{Error, Event};
@@ -36,8 +39,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// No cluster can have this name.
 const STANDALONE: &str = ".standalone";
 
-/// How to reach the healthy voters of each cluster, as of its last observation.
-pub(super) type Sources = Arc<Mutex<BTreeMap<String, Source>>>;
+/// How to reach the healthy voters of each cluster, as of its last observation, and when it was created.
+pub(super) type Sources = Arc<Mutex<BTreeMap<String, (Source, Option<Timestamp>)>>>;
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -224,12 +227,13 @@ impl LocalBackups {
             return Ok(Source {
                 cluster: policy.unwrap_or_else(|| object.name_any()),
                 cluster_id: None,
+                cluster_uid: None,
                 endpoints: object.spec.endpoints.clone().unwrap_or_default(),
                 connections,
             });
         };
         match lock(&self.sources).get(cluster) {
-            Some(source) if !source.endpoints.is_empty() => Ok(source.clone()),
+            Some((source, _)) if !source.endpoints.is_empty() => Ok(source.clone()),
             None if !self.manifests().clusters.contains_key(cluster) => Err(Obstacle::NoCluster(format!(
                 "spec.clusterRef: the manifest has no EtcdCluster {cluster:?}: correct the name, or add the cluster"
             ))),
@@ -251,6 +255,19 @@ impl BackupRuntime for LocalBackups {
             .filter_map(convert::run)
             .filter(|run| run.policy == policy.metadata.name)
             .collect()
+    }
+
+    fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp> {
+        lock(&self.sources).get(&policy.spec.cluster_ref.as_ref()?.name)?.1
+    }
+
+    async fn key_version(&self, object: &EtcdBackup) -> Result<String, Error> {
+        let Some(secret) = &object.spec.destination.encryption_secret_ref else {
+            return Ok(String::new());
+        };
+        let entries = self.manifests().secret(&secret.name).unwrap_or_default();
+        let keys = Key::from_secret(&entries).into_iter().chain(Key::previous(&entries));
+        Ok(short_hash(&keys.map(|key| key.id().to_owned()).collect::<String>()))
     }
 
     async fn create(&self, policy: &EtcdBackup, request: &Request) -> Result<(), Error> {
@@ -286,8 +303,7 @@ impl BackupRuntime for LocalBackups {
             return;
         }
         // The log is that of the cluster, and has one reason for the end of a backup.
-        let is_end = object.phase() != BackupPhase::Completed
-            && ["BackupCompleted", "BackupFailed"].contains(&event.reason.as_str());
+        let is_end = ["BackupCompleted", "BackupFailed"].contains(&event.reason.as_str());
         let event = Event {
             normal: event.normal,
             reason: if is_end { "Backup" } else { &event.reason }.to_owned(),
@@ -306,6 +322,9 @@ impl BackupRuntime for LocalBackups {
 
     async fn obstacle(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Obstacle>, Error> {
         Ok(match self.manifests().location(&object.spec.destination) {
+            Err(error @ store::Error::Secret { field: KEY_FIELD, .. }) => {
+                Some(Obstacle::KeyMissing(format!("spec.{error}")))
+            }
             Err(error @ store::Error::Secret { .. }) => Some(Obstacle::SecretMissing(format!("spec.{error}"))),
             _ => self.source(object).err().filter(|_| purpose == Purpose::Take),
         })
@@ -335,6 +354,7 @@ impl BackupRuntime for LocalBackups {
                 match (purpose, source) {
                     (Purpose::Take, Ok(source)) => run::take(&object, &source, location, tools, &on_verify).await,
                     (Purpose::Take, Err(_)) => Outcome::failure("no member is healthy", true),
+                    (Purpose::Check, _) => run::check(&object, location).await,
                     (Purpose::Remove, _) => run::remove(&object, location).await,
                 }
             };

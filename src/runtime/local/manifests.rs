@@ -1,5 +1,6 @@
 //! The manifest file of the local runtime.
 
+use super::records::ClusterRecord;
 use super::{Layout, journal};
 use crate::api::parts::Store;
 use crate::api::{self, Document, EtcdBackup, EtcdCluster, convert};
@@ -165,9 +166,16 @@ impl Manifests {
     pub fn forbidden_changes(&self, old: &Manifests, directory: &Path) -> Vec<String> {
         let mut problems = Vec::new();
         for (name, cluster) in &self.clusters {
-            if let Some(before) = old.clusters.get(name) {
-                let journal = journal::load(&Layout::new(directory, name)).unwrap_or_default();
-                let found = convert::check_change(&before.spec, &cluster.spec, journal.cluster_id.is_some());
+            let layout = Layout::new(directory, name);
+            if let Some(before) = old.clusters.get(name).filter(|before| before.spec != cluster.spec) {
+                // The previous file may itself have been rejected.
+                let accepted = ClusterRecord::load(&layout)
+                    .ok()
+                    .flatten()
+                    .and_then(|record| record.accepted());
+                let before = accepted.as_ref().map_or(&before.spec, |accepted| &accepted.spec);
+                let journal = journal::load(&layout).unwrap_or_default();
+                let found = convert::check_change(before, &cluster.spec, journal.cluster_id.is_some());
                 problems.extend(found.into_iter().map(|error| format!("  EtcdCluster {name}: {error}")));
             }
         }

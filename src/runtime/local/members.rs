@@ -7,16 +7,19 @@
 use super::presence::{self, Presence};
 use super::records::{ProcessRecord, RetiredRecord, VolumeRecord};
 use super::{LocalRuntime, arguments, now, ports::Ports, random_uid};
-use crate::backup::source;
 use crate::clock;
 use crate::files;
+use crate::planner::backup::Fingerprint;
 use crate::planner::resources::template;
+use crate::planner::spec::BackupSource;
 use crate::planner::step::{CreateMode, StartMode};
 use crate::process::{self, RunningProcess};
+use crate::reconciler::data_dir;
 use crate::reconciler::data_dir::{DataDir, NewMember, PrivatePorts, RevisionFloor};
 use crate::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::reconciler::volume::{Refusal, VolumeState};
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +42,17 @@ impl LocalRuntime {
         if self.observer.record.retired.contains_key(member) || place.exists() {
             return Err(Error::refused(format!("a volume named {member} exists")));
         }
-        let ports = Ports::find(self.observer.layout.root(), &self.ports_in_use()).map_err(Error::runtime)?;
+        let mut ports = Ports::find(self.observer.layout.root(), &self.ports_in_use()).map_err(Error::runtime)?;
+        // One machine has no Service. A member that replaces all others takes over an address that clients know.
+        let previous = self
+            .observer
+            .record
+            .volumes
+            .values()
+            .min_by_key(|volume| volume.created);
+        if let Some(previous) = previous.filter(|_| create.recovery().is_some()) {
+            ports.client = previous.ports.client;
+        }
         let mut volume = VolumeRecord {
             uid: random_uid(),
             cluster: self.observer.record.uid.clone(),
@@ -47,37 +60,28 @@ impl LocalRuntime {
             ports,
             own_disk: false,
             refused_print: None,
-            state: VolumeState::new(create.into()),
+            state: VolumeState::created(create),
         };
         let stage = self.observer.layout.file("staging").join(member);
         files::remove(&stage)?;
         files::make_directory(&stage)?;
         if let CreateMode::Restored {
             backup,
+            expected,
             token,
             above_revision,
             revision_bump,
             skip_hash_check,
+            ..
         } = create
         {
             let snapshot = stage.join("snapshot.db");
-            let (location, key) = self.observer.locate(backup).await?;
-            let etcdutl = self.observer.programs.etcdutl.as_etcdutl();
-            let manifest = source::download(&location, &key, &snapshot, &etcdutl)
-                .await
-                .map_err(Error::runtime)?;
-            if let Some(manifest) = manifest {
-                let message = format!(
-                    "found {} by its manifest: backup {} of cluster {} (id {}), revision {}, taken {}",
-                    location.store.uri(&key),
-                    manifest.backup,
-                    manifest.cluster,
-                    manifest.cluster_id,
-                    manifest.revision,
-                    manifest.taken_at
-                );
-                self.emit(&Event::normal("BackupFound", message)).await;
+            let fetched = self.fetch(backup, expected.as_ref(), &snapshot).await;
+            if fetched.is_err() {
+                files::remove(&stage)?;
             }
+            self.emit(&Event::normal("BackupFound", format!("found {}", fetched?)))
+                .await;
             let dir = DataDir {
                 root: stage.clone(),
                 programs: self.observer.programs.clone(),
@@ -94,6 +98,18 @@ impl LocalRuntime {
         files::make_directory(&self.observer.layout.file("members"))?;
         files::rename(&stage, &place)?;
         Ok(self.observer.record.put_volume(&self.observer.layout, member, volume)?)
+    }
+
+    /// Writes the data to restore into a snapshot file, and describes it.
+    async fn fetch(&self, source: &BackupSource, expected: Option<&Fingerprint>, into: &Path) -> Result<String, Error> {
+        let BackupSource::Salvage(member) = source else {
+            return self.observer.download(source, expected, into).await;
+        };
+        match self.data_dir(member).salvage(into, expected).await {
+            Ok(record) => Ok(format!("revision {} in the damaged data of {member}", record.revision)),
+            Err(error @ data_dir::Error::Changed(_)) => Err(Error::Unusable(error.to_string())),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Ports of all volumes of all clusters in the same directory.

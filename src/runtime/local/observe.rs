@@ -86,7 +86,7 @@ impl LocalObserver {
         let mut volume = self.record.volumes[name].clone();
         // Refused data that has changed since is tried again.
         if volume.state.refused.is_some() && volume.refused_print != presence::fingerprint(&self.layout, name) {
-            (volume.state.refused, volume.refused_print) = (None, None);
+            (volume.state.refused, volume.state.salvage, volume.refused_print) = (None, None, None);
             self.record.note_volume(name, volume.clone());
         }
         let directory = self.layout.member(name).is_dir();
@@ -128,6 +128,8 @@ impl LocalObserver {
             report: None,
             log: state.log.map(Into::into),
             copied: state.copied.map(Timestamp),
+            salvage: state.salvage.as_ref().map(Into::into),
+            last_crash: None,
             template: found.is_some().then(|| record.template.clone()),
             certificate: secure::certificate_of(&self.layout, name),
             external_url: None,

@@ -1,17 +1,19 @@
 //! The part of the runtime that reads. What an observation learns stays in memory until the runtime stores it, which a preview
 //! never does.
 
+use super::journal;
 use super::manifests::Manifests;
-use super::presence::{self, Presence};
 use super::records::{ClusterRecord, Layout, ProcessRecord};
 use super::{backups, now, random_uid, up, upstream};
+use crate::api::schedule::rfc3339;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::etcd_client::Connections;
 use crate::files;
+use crate::planner::backup::Search;
 use crate::planner::resources::short_hash;
 use crate::planner::spec::Engine;
 use crate::planner::state::Health;
-use crate::planner::{ClusterId, ClusterSpec, ClusterState, Timestamp};
+use crate::planner::{ClusterSpec, ClusterState, Timestamp};
 use crate::process::{self, Programs, RunningProcess};
 use crate::reconciler::external::ExternalMembers;
 use crate::reconciler::member_names::FreshNames;
@@ -42,7 +44,7 @@ pub struct LocalObserver {
     /// The latest tick of the defragmentation schedule.
     pub(super) defrag_tick: Option<Timestamp>,
     /// The result of the last search of the stores, and its time.
-    pub(super) found: Option<(Instant, Vec<FoundBackup>)>,
+    pub(super) found: Option<(Instant, Search, Vec<FoundBackup>)>,
     /// Client URLs by member, of the members that were running when they were last observed.
     pub(super) endpoints: BTreeMap<String, String>,
     pub(super) external: ExternalMembers,
@@ -86,6 +88,26 @@ impl LocalObserver {
         }
         cluster.metadata.uid = Some(self.record.uid.clone());
         cluster.metadata.generation = Some(self.record.generation);
+        cluster.metadata.creation_timestamp = rfc3339(Timestamp(self.record.created)).parse().ok().map(Time);
+        // An API server refuses forbidden changes. Here the file may have been edited while no operator was running.
+        let mut rejected = None;
+        if let Some(accepted) = self.record.accepted() {
+            let errors = convert::check_change(
+                &accepted.spec,
+                &cluster.spec,
+                journal::load(&self.layout)?.cluster_id.is_some(),
+            );
+            if !errors.is_empty() && !self.record.volumes.is_empty() {
+                rejected = Some(
+                    convert::Invalid {
+                        object: format!("EtcdCluster {}", cluster.name_any()),
+                        errors,
+                    }
+                    .to_string(),
+                );
+                cluster = accepted.apply_to(&cluster);
+            }
+        }
         let mut policies = manifests.backups.clone();
         for policy in policies.iter_mut().filter(|backup| backup.spec.schedule.is_some()) {
             let known: Option<EtcdBackup> = files::read_json(&backups::file(&self.layout, &policy.name_any()))?;
@@ -94,6 +116,8 @@ impl LocalObserver {
         }
         self.defrag_tick = convert::defrag_tick(&cluster.spec, now());
         let mut wanted = convert::cluster_spec(&cluster, &policies, now()).map_err(Error::runtime)?;
+        wanted.rejected = rejected;
+        self.record.accepted = serde_json::to_value(convert::Accepted::of(&cluster)).ok();
         // On one machine, the version alone selects the program of upstream etcd.
         if wanted.engine == Engine::Etcd {
             wanted.image = Some(wanted.program().to_string());
@@ -128,13 +152,8 @@ impl Observer for LocalObserver {
         self.observe_cluster().await
     }
 
-    async fn search_backups(&mut self, id: ClusterId) -> Result<Vec<FoundBackup>, Error> {
-        let has_data = |name: &String| presence::of_log(&self.layout, name, false) == Presence::Present;
-        // A store that does not answer would delay the recovery from this data.
-        if self.record.volumes.keys().any(has_data) {
-            return Ok(Vec::new());
-        }
-        Ok(self.search_stores(id).await?)
+    async fn search_backups(&mut self, search: &Search) -> Result<Vec<FoundBackup>, Error> {
+        Ok(self.search_stores(search).await?)
     }
 
     fn connections(&self) -> Arc<Connections> {

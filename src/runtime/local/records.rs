@@ -17,6 +17,7 @@
 //! 2. Member names are not reused: they are random, and cluster.json contains them until the retired directory is deleted.
 
 use super::ports::Ports;
+use crate::api::convert::Accepted;
 use crate::files;
 use crate::reconciler::volume::VolumeState;
 use serde::{Deserialize, Serialize};
@@ -86,6 +87,9 @@ pub struct ClusterRecord {
     /// Volumes of former members by name.
     #[serde(default)]
     pub retired: BTreeMap<String, RetiredRecord>,
+    /// The last accepted spec. It is kept as JSON, so that one that cannot be read does not make the record unreadable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accepted: Option<serde_json::Value>,
     /// Volumes that have changed in memory only.
     #[serde(skip)]
     changed: BTreeSet<String>,
@@ -157,6 +161,7 @@ impl ClusterRecord {
             created,
             volumes: BTreeMap::new(),
             retired: BTreeMap::new(),
+            accepted: None,
             changed: BTreeSet::new(),
         }
     }
@@ -164,6 +169,10 @@ impl ClusterRecord {
     /// The record in `layout`, or a new one under `uid`.
     pub fn load(layout: &Layout) -> Result<Option<ClusterRecord>, files::Error> {
         files::read_json(&layout.file("cluster.json"))
+    }
+
+    pub fn accepted(&self) -> Option<Accepted> {
+        serde_json::from_value(self.accepted.clone()?).ok()
     }
 
     /// Writes it down.

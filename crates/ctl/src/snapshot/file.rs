@@ -20,6 +20,8 @@ pub enum FileError {
     Io { path: PathBuf, source: io::Error },
     #[error("snapshot {} is truncated: {len} bytes are neither a database nor a database with its checksum; take the snapshot again or use another copy", path.display())]
     Truncated { path: PathBuf, len: u64 },
+    #[error("snapshot {} is compressed: unpack it with {tool}, or restore it with quorate restore", path.display())]
+    Compressed { path: PathBuf, tool: &'static str },
     #[error("expected sha256 {expected}, got {actual}: snapshot {} is damaged; use another copy of it", path.display())]
     ChecksumMismatch {
         path: PathBuf,
@@ -46,6 +48,11 @@ pub(crate) fn layout(path: &Path) -> Result<Layout, FileError> {
         source,
     })?;
     let len = metadata.len();
+    if let Some(tool) = unpacker(path) {
+        let path = path.to_owned();
+        return Err(FileError::Compressed { path, tool });
+    }
+
     match len % SECTOR {
         0 if len > 0 => Ok(Layout {
             database_len: len,
@@ -59,6 +66,18 @@ pub(crate) fn layout(path: &Path) -> Result<Layout, FileError> {
             path: path.to_owned(),
             len,
         }),
+    }
+}
+
+/// The command that unpacks the file, if it is compressed. A database starts with the number of its first page, which is 0.
+fn unpacker(path: &Path) -> Option<&'static str> {
+    let mut magic = [0; 4];
+    fs::File::open(path).ok()?.read_exact(&mut magic).ok()?;
+    match magic {
+        [0x28, 0xb5, 0x2f, 0xfd] => Some("zstd -d"),
+        [0x1f, 0x8b, ..] => Some("gzip -d"),
+        [b'P', b'K', 3, 4] => Some("unzip"),
+        _ => None,
     }
 }
 
@@ -123,6 +142,12 @@ mod tests {
         let mut out = Vec::new();
         copy_verified(file.path(), layout(file.path())?, &mut out)?;
         Ok(out)
+    }
+
+    #[test]
+    fn a_compressed_file_is_not_called_truncated() {
+        let error = verify(b"\x1f\x8b\x08\x00 and more").unwrap_err().to_string();
+        assert!(error.contains("unpack it with gzip -d"), "{error}");
     }
 
     /// Truncates the file to every length and flips bits.

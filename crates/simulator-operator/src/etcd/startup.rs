@@ -3,6 +3,7 @@
 use super::data::{DataDir, Entry, EntryKind, Member, hash_id};
 use super::{Etcd, Process};
 use crate::checks::Invariant;
+use crate::checks::Violation;
 
 /// The flags of the `--initial-*` family.
 #[derive(Debug)]
@@ -19,7 +20,20 @@ impl Etcd {
     pub fn start(&mut self, pod: &str, process: Process, initial: &InitialCluster<'_>) -> Result<(), &'static str> {
         let volume = self.volumes.entry(process.volume.clone()).or_default();
         let used = volume.used;
+        // The plan may have been replaced since this member first served.
+        let is_first_start = volume.data.as_ref().is_some_and(|data| data.last_position().0 <= 1);
+        if let (Some(source), Some(plan), true) = (&volume.restored, self.approved.get(&volume.owner), is_first_start)
+            && !plan.contains(source)
+        {
+            let message = format!(
+                "{} starts after \"{source}\", but the approved plan is: {plan}",
+                process.name
+            );
+            self.violations
+                .push(Violation::new(Invariant::RestoredIsApproved, message));
+        }
         match &volume.data {
+            Some(_) if volume.damaged => return Err("walpb: crc mismatch"),
             Some(data) if data.removed => return Err("the member has been permanently removed from the cluster"),
             Some(data) if data.version > process.minor_version() => {
                 let message = format!(

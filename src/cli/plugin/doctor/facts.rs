@@ -28,6 +28,8 @@ pub(crate) struct Facts {
     /// Whether etcd and the Kubernetes API server share a CA. `None` if one of the CAs is unknown.
     pub shares_kubernetes_authority: Option<bool>,
     pub backups: Backups,
+    /// Recent crashes of members, as the operator reports them.
+    pub crashes: Option<String>,
     pub alerting: Alerting,
 }
 
@@ -98,6 +100,8 @@ pub(crate) struct Backups {
     pub visible: bool,
     /// Backup schedules: name, cron expression, suspended, verification.
     pub policies: Vec<(String, String, bool, String)>,
+    /// Why the newest backup is failing, overdue or unusable.
+    pub problem: Option<String>,
     /// The last verified backup and its time.
     pub verified: Option<(String, i64)>,
 }

@@ -7,7 +7,9 @@
 use super::Options;
 use super::facts::{Alerting, AnonymousAccess, Backups, CertificateFacts, Facts, Managed, MemberFacts, Stored};
 use crate::api::EtcdBackup;
+use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::parse_rfc3339;
+use crate::cli::plugin::cause::problems;
 use crate::cli::plugin::exposition::Samples;
 use crate::cli::plugin::fetch::Answer;
 use crate::cli::plugin::status::now;
@@ -41,6 +43,12 @@ pub(super) async fn gather(target: &Target, options: &Options) -> anyhow::Result
             facts.name.clone_from(&known.name);
             facts.managed = (!known.is_external()).then(|| managed(&known));
             facts.backups = backups(&target.backups(&known.name).await?);
+            let problem = |kind: &str| {
+                problems(&known.status)
+                    .find(|found| found.kind == kind)
+                    .map(|found| found.message.clone())
+            };
+            (facts.backups.problem, facts.crashes) = (problem("BackupReady"), problem("MembersCrashed"));
             target.connect(&known).await?
         }
     };
@@ -96,12 +104,16 @@ fn backups(objects: &[EtcdBackup]) -> Backups {
             format!("{:?}", object.spec.verify),
         ))
     });
-    let verified = objects.iter().filter_map(|object| {
-        let at = parse_rfc3339(&object.status.as_ref()?.verified.as_ref()?.time)?;
-        Some((object.name_any(), i64::try_from(at.0 / 1000).ok()?))
-    });
+    let verified = objects
+        .iter()
+        .filter(|object| object.phase() == BackupPhase::Completed)
+        .filter_map(|object| {
+            let at = parse_rfc3339(&object.status.as_ref()?.verified.as_ref()?.time)?;
+            Some((object.name_any(), i64::try_from(at.0 / 1000).ok()?))
+        });
     Backups {
         visible: true,
+        problem: None,
         policies: policies.collect(),
         verified: verified.max_by_key(|(_, at)| *at),
     }

@@ -391,4 +391,5 @@ spec:
   - name: secret-0
     secret:
       defaultMode: 288
+      optional: true
       secretName: s3

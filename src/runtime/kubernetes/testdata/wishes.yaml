@@ -335,4 +335,5 @@ spec:
   - name: secret-0
     secret:
       defaultMode: 288
+      optional: true
       secretName: s3

@@ -24,6 +24,15 @@ pub(super) fn members(facts: &Facts) -> Finding {
     let mut seen = vec![format!("{voters} voters, {} may fail", voters.saturating_sub(1) / 2)];
     seen.extend(errors.iter().cloned());
     let good = voters >= 3 && voters % 2 == 1 && errors.is_empty();
+    if let Some(crashes) = facts.crashes.clone().filter(|_| good) {
+        return finding(
+            Section::Health,
+            check,
+            Verdict::Warn,
+            crashes,
+            "see kubectl logs --previous of the member; after an OOM kill, raise spec.resources",
+        );
+    }
     let fix = match (voters, errors.is_empty()) {
         (_, false) => {
             "restart or replace the member: kubectl quorate explain shows what the operator does; without the operator, run etcdctl member remove, then member add --learner"

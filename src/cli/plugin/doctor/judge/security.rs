@@ -239,6 +239,15 @@ pub(super) fn backups(facts: &Facts) -> Finding {
             (pass_if(hours <= 25), seen)
         }
     };
+    if let Some(problem) = &facts.backups.problem {
+        return finding(
+            section,
+            check,
+            Verdict::Fail,
+            problem.clone(),
+            "kubectl quorate status shows the state of each backup",
+        );
+    }
     finding(section, check, verdict, seen, fix)
 }
 

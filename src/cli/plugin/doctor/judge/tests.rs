@@ -89,7 +89,9 @@ fn healthy() -> Facts {
         config_maps: Stored::Absent,
         compacted_by_api_server: false,
         shares_kubernetes_authority: Some(false),
+        crashes: None,
         backups: Backups {
+            problem: None,
             visible: true,
             policies: vec![("daily".to_owned(), "0 3 * * *".to_owned(), false, "Hash".to_owned())],
             verified: Some(("daily-1".to_owned(), NOW - 3600)),

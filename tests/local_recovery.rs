@@ -1,0 +1,207 @@
+//! Backups and recoveries on the local platform when one more thing is wrong, with a member of our own server.
+
+#![cfg(feature = "local")]
+
+mod local_cluster;
+
+use etcd_client::{Client, GetOptions};
+use local_cluster::LocalCluster;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// Detects a hang, not a slow machine.
+const TIMEOUT: Duration = Duration::from_secs(300);
+const DESTINATION: &str = "destination: {directory: {path: backups}}";
+
+fn object(kind: &str, name: &str, spec: &str) -> String {
+    format!("apiVersion: quorate.dev/v1alpha1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\n---\n")
+}
+
+/// A cluster of one member with a backup policy. `fields` are further fields of its spec.
+fn manifest(fields: &str) -> String {
+    let cluster = format!("replicas: 1, tls: {{insecure: true}}, {fields}");
+    let policy = format!("clusterRef: {{name: db}}, schedule: '0 3 29 2 *', {DESTINATION}");
+    object("EtcdCluster", "db", &cluster) + &object("EtcdBackup", "policy", &policy)
+}
+
+impl LocalCluster {
+    fn start(manifest: &str) -> LocalCluster {
+        let mut cluster = LocalCluster::new();
+        cluster.write_manifest(manifest);
+        cluster.start_operator();
+        cluster
+    }
+
+    async fn eventually<T>(&self, what: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
+        let end = Instant::now() + TIMEOUT;
+        loop {
+            if let Ok(Some(result)) = tokio::time::timeout(Duration::from_secs(10), attempt()).await {
+                return result;
+            }
+            let explain = || self.quorate(&["kubectl", "explain", "db", "--dir"]).1;
+            assert!(Instant::now() < end, "timed out: {what}\n{}\n{}", explain(), self.log());
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        }
+    }
+
+    /// Runs `quorate kubectl`, which must succeed.
+    fn kubectl(&self, arguments: &[&str]) -> String {
+        let (succeeded, output) = self.quorate(&[&["kubectl"], arguments, &["--dir"]].concat());
+        assert!(succeeded, "{arguments:?}: {output}\n{}", self.log());
+        output
+    }
+
+    /// Runs `quorate kubectl` until it prints the text.
+    async fn wait_for(&self, arguments: &[&str], text: &str) -> String {
+        let attempt = async || {
+            let (_, output) = self.quorate(&[&["kubectl"], arguments, &["--dir"]].concat());
+            Some(output).filter(|output| output.contains(text))
+        };
+        self.eventually(text, attempt).await
+    }
+
+    fn endpoint(&self) -> Option<String> {
+        let env = std::fs::read_to_string(self.cluster().join("client.env")).ok()?;
+        let mut lines = env.lines();
+        lines.find_map(|line| Some(line.strip_prefix("export ETCDCTL_ENDPOINTS=")?.to_owned()))
+    }
+
+    async fn client(&self) -> Option<Client> {
+        Client::connect([self.endpoint()?], None).await.ok()
+    }
+
+    /// Returns the revision of the write.
+    async fn put(&self, key: &str) -> i64 {
+        let attempt = async || Some(self.client().await?.put(key, "", None).await.ok()?.header()?.revision());
+        self.eventually(key, attempt).await
+    }
+
+    async fn wait_for_keys(&self, expected: &[&str]) {
+        let attempt = async || {
+            let all = GetOptions::new().with_all_keys();
+            let response = self.client().await?.get("", Some(all)).await.ok()?;
+            let keys = response.kvs().iter().map(etcd_client::KeyValue::key);
+            keys.eq(expected.iter().map(|key| key.as_bytes())).then_some(())
+        };
+        self.eventually(&format!("the keys are {expected:?}"), attempt).await;
+    }
+
+    /// Returns the artifact.
+    async fn back_up(&self, name: &str) -> PathBuf {
+        self.wait_for(&["status"], "policy").await;
+        self.kubectl(&["backup", "db", "--name", name]);
+        self.directory.path().join(format!("backups/db/{name}.db.zst"))
+    }
+
+    /// Stops the operator and the member, and returns the member's data directory.
+    fn stop(&mut self) -> PathBuf {
+        let mut operator = self.operator.take().expect("runs");
+        operator.kill().expect("kills");
+        operator.wait().expect("ends");
+        assert!(self.quorate(&["local", "down", "--dir"]).0);
+        let mut members = std::fs::read_dir(self.cluster().join("members")).expect("lists");
+        members.next().expect("a member").expect("reads").path().join("data")
+    }
+
+    /// Approves the plan that contains the text.
+    async fn approve(&self, text: &str) {
+        let attempt = async || {
+            let output = self.kubectl(&["explain", "db"]);
+            let current = output.split("last events").next()?;
+            let hash = current.split_once("--approve ")?.1.split_whitespace().next()?;
+            current.contains(text).then(|| hash.to_owned())
+        };
+        let hash = self.eventually(text, attempt).await;
+        // The command fails if the recovery does.
+        self.quorate(&["kubectl", "recover", "db", "--approve", &hash, "--dir"]);
+    }
+}
+
+fn overwrite(path: &std::path::Path, offset: u64, bytes: &[u8]) {
+    let file = std::fs::OpenOptions::new().write(true).open(path).expect("opens");
+    file.write_all_at(bytes, offset).expect("writes");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_in_place_keeps_the_endpoint_and_can_be_undone() {
+    let cluster = LocalCluster::start(&manifest("options: {quotaBackendBytes: 1Gi}"));
+    cluster.put("old").await;
+    let artifact = cluster.back_up("first").await;
+    assert_eq!(artifact.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    let (revision, endpoint) = (cluster.put("new").await, cluster.endpoint());
+
+    let plan = cluster.kubectl(&["restore", "--plan", "db", "--into", "copy"]);
+    for kept in ["insecure: true", "quotaBackendBytes: 1Gi", "0 3 29 2 *"] {
+        assert!(plan.contains(kept), "{kept} is missing: {plan}");
+    }
+    let (succeeded, output) = cluster.quorate(&["kubectl", "restore", "--plan", "db", "--into", "db", "--dir"]);
+    assert!(!succeeded && output.contains("--in-place"), "{output}");
+
+    cluster.kubectl(&["restore", "db", "--backup", "first", "--in-place", "--yes"]);
+    cluster.wait_for_keys(&["old"]).await;
+    assert_eq!(cluster.endpoint(), endpoint);
+    assert!(cluster.put("later").await > revision);
+
+    let status = cluster.wait_for(&["status"], "db-before-").await;
+    let before = status.split_whitespace().find(|word| word.starts_with("db-before-"));
+    cluster.kubectl(&["restore", "db", "--backup", before.unwrap(), "--in-place", "--yes"]);
+    cluster.wait_for_keys(&["new", "old"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_backup_leads_to_the_next_older_one() {
+    let mut cluster = LocalCluster::start(&manifest(""));
+    cluster.put("old").await;
+    cluster.back_up("older").await;
+    cluster.put("new").await;
+    // Backups are ordered by seconds.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let newer = cluster.back_up("newer").await;
+    std::fs::remove_dir_all(cluster.stop()).unwrap();
+    overwrite(&newer, 100, b"XXXX");
+    cluster.start_operator();
+    cluster.approve("restore backup newer").await;
+    cluster.approve("restore backup older").await;
+    cluster.wait_for_keys(&["old"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn salvage_returns_the_writes_after_the_last_backup() {
+    let mut cluster = LocalCluster::start(&manifest(""));
+    cluster.put("old").await;
+    cluster.back_up("older").await;
+    cluster.put("new").await;
+    overwrite(&cluster.stop().join("member/snap/db"), 0, &[0; 8192]);
+    cluster.start_operator();
+    cluster.approve("salvage").await;
+    cluster.wait_for_keys(&["new", "old"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_without_a_managed_cluster_run_or_say_why_not() {
+    let cluster = LocalCluster::start(&manifest(""));
+    cluster.put("key").await;
+    let direct = format!("endpoints: ['{}'], {DESTINATION}", cluster.endpoint().unwrap());
+    let typo = format!("clusterRef: {{name: bd}}, {DESTINATION}");
+    let backups = object("EtcdBackup", "direct", &direct) + &object("EtcdBackup", "typo", &typo);
+    cluster.write_manifest(&(manifest("") + &backups));
+    cluster.wait_for(&["status"], "Completed").await;
+    cluster.wait_for(&["status"], "no EtcdCluster \"bd\"").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_existing_cluster_rejects_a_bootstrap_after_a_restart_and_can_be_deleted() {
+    let mut cluster = LocalCluster::start(&manifest(""));
+    cluster.put("old").await;
+    cluster.back_up("first").await;
+    cluster.stop();
+    cluster.write_manifest(&manifest("bootstrap: {restore: {backupRef: {name: first}}}"));
+    cluster.start_operator();
+    cluster.wait_for(&["status"], "spec.bootstrap").await;
+    cluster.wait_for_keys(&["old"]).await;
+
+    assert!(cluster.quorate(&["local", "delete", "db", "--dir"]).0);
+    let is_gone = async || (!cluster.cluster().join("status.yaml").exists()).then_some(());
+    cluster.eventually("the status is deleted", is_gone).await;
+}
