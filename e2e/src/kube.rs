@@ -35,6 +35,7 @@ mod repair;
 mod rollout;
 mod s3;
 mod scale;
+mod second_failure;
 mod stateful_set;
 mod tenants;
 
@@ -195,6 +196,12 @@ enum Case {
     LargeBackup,
     /// A kube-apiserver on an `EtcdCluster` that is restored from a backup
     ApiserverRestore,
+    /// A kube-apiserver on an `EtcdCluster` that is rolled back with `kubectl quorate restore --in-place`
+    ApiserverRollback,
+    /// Two clusters with the same name use one bucket
+    BackupNamesakes,
+    /// The data is lost, and the newest backup is damaged
+    DamagedBackup,
     /// The operator's role was sufficient so far, and equals the documented one
     Rbac,
     /// A settled cluster causes no writes
@@ -310,7 +317,10 @@ impl Suite {
             Case::Certificates => self.repeat_on_main(certificates::renewal).await,
 
             Case::AllVolumesDeleted => backup::all_volumes_deleted(k8s).await,
-            Case::ApiserverRestore => apiserver::restore(k8s).await,
+            Case::ApiserverRestore => apiserver::restore(k8s, apiserver::Cause::VolumesDeleted).await,
+            Case::ApiserverRollback => apiserver::restore(k8s, apiserver::Cause::Request).await,
+            Case::BackupNamesakes => second_failure::namesakes(k8s).await,
+            Case::DamagedBackup => second_failure::damaged_backup(k8s).await,
             Case::BadSpecs => invalid_specs::bad_specs(k8s).await,
             Case::UnhealthyNeighbors => invalid_specs::unhealthy_neighbors(k8s).await,
             Case::VolumesGrow => invalid_specs::volumes_grow(k8s).await,

@@ -3,6 +3,7 @@
 use super::backup::{RESTORED_AUTOMATICALLY, delete_all_members};
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
+use super::plugin::Plugin;
 use super::s3::{BUCKET, S3Server, backup, create_secrets, wait_verified};
 use crate::process::BackgroundProcess;
 use anyhow::{Context, bail};
@@ -150,9 +151,16 @@ fn name_and_data(map: &ConfigMap) -> (String, Option<BTreeMap<String, String>>) 
     (map.name_any(), map.data.clone())
 }
 
-/// All volumes of the store are deleted, and it is restored from a backup. An informer that was started before ends up with
-/// exactly the objects in the backup, and no revision is reused.
-pub async fn restore(k8s: &Kubernetes) -> anyhow::Result<String> {
+/// Why a cluster is restored.
+pub enum Cause {
+    VolumesDeleted,
+    /// The user rolls the running cluster back.
+    Request,
+}
+
+/// The store is restored from a backup. An informer that was started before ends up with exactly the objects in the backup, and no
+/// revision is reused.
+pub async fn restore(k8s: &Kubernetes, cause: Cause) -> anyhow::Result<String> {
     let s3 = S3Server::start(k8s).await?;
     let cluster = Cluster::create(k8s, "e2e-apiserver", "db", RESTORED_AUTOMATICALLY, 3).await?;
     let namespace = cluster.namespace.as_str();
@@ -190,7 +198,13 @@ pub async fn restore(k8s: &Kubernetes) -> anyhow::Result<String> {
     }
 
     let start = Instant::now();
-    delete_all_members(&cluster).await?;
+    match cause {
+        Cause::VolumesDeleted => delete_all_members(&cluster).await?,
+        Cause::Request => {
+            let arguments = ["restore", "db", "--backup", "last", "--in-place", "--yes"];
+            Plugin::new(&cluster)?.run(&arguments).await?.success()?;
+        }
+    }
     let description = "the API server and the informer have the objects of the backup";
     k8s.wait_until(Duration::from_secs(420), description, || async {
         let current = server.list_with_informer(&informer).await?;

@@ -109,7 +109,7 @@ fn is_next_minute(before: i64, after: i64) -> bool {
 }
 
 /// Creates a cluster from a backup's artifact, with an encryption key. Returns the time until it is Available.
-async fn restore(
+pub async fn restore(
     cluster: &Cluster,
     name: &str,
     backup: &str,
@@ -186,7 +186,7 @@ pub async fn faults(cluster: &Cluster) -> anyhow::Result<String> {
 }
 
 /// Flips a bit in the middle of a stored artifact.
-fn flip_bit(s3: &S3Server, uri: &str) -> anyhow::Result<()> {
+pub fn flip_bit(s3: &S3Server, uri: &str) -> anyhow::Result<()> {
     let path = s3.root.join(uri.trim_start_matches("s3://"));
     let mut bytes = std::fs::read(&path).with_context(|| path.display().to_string())?;
     let middle = bytes.len() / 2;

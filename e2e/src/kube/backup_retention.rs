@@ -175,7 +175,7 @@ impl BackupTest<'_> {
         std::fs::write(&path, &foreign)?;
         self.apply("foreign", ", key: shared/one", "").await?;
         let (k8s, namespace) = (&self.cluster.k8s, &self.cluster.namespace);
-        let message = wait_failed(k8s, namespace, "foreign", "holds a backup of cluster other").await?;
+        let message = wait_failed(k8s, namespace, "foreign", "never overwritten").await?;
         if std::fs::read_to_string(&path)? != foreign {
             bail!("the manifest of the other cluster was overwritten");
         }
