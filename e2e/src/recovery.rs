@@ -411,8 +411,8 @@ async fn from_backup(programs: &Programs) -> anyhow::Result<String> {
     ensure!(
         plan.plan.contains("backup kept")
             && plan.loss_bound.contains(&format!("revision {backup_revision}"))
-            && plan.loss_bound.contains(" ago"),
-        "the plan lacks the backup's name, revision {backup_revision} or age: {plan:?}"
+            && plan.loss_bound.contains(" UTC"),
+        "the plan lacks the backup's name, revision {backup_revision} or time: {plan:?}"
     );
     check_waits(&local, &plan, Duration::from_secs(5)).await?;
     local.write_spec("replicas: 3\nrecovery:\n  acknowledge: \"0123456789abcdef\"")?;
@@ -462,9 +462,12 @@ async fn restore_from_store(programs: &Programs) -> anyhow::Result<String> {
     let (mut local, _) = create_with_backup(programs, "replicas: 3").await?;
     let last_revision = revision(&local).await?;
     let mut results = Vec::new();
+    // By then the store has backups of two clusters.
+    let original = local.status().context("no status")?.cluster_id;
+    let by_location = format!("clusterID: {original:?}\n    source:\n      directory:\n        path: backups");
     for (source, restore) in [
         ("backupRef", "backupRef:\n      name: kept"),
-        ("source", "source:\n      directory:\n        path: backups"),
+        ("source", by_location.as_str()),
     ] {
         local.kill_operator().await?;
         delete_all_members(&local)?;
@@ -478,10 +481,8 @@ async fn restore_from_store(programs: &Programs) -> anyhow::Result<String> {
             "{source}: {:.1} s, revision {last_revision} -> {revision}",
             start.elapsed().as_secs_f64()
         ));
-        // The new cluster must not overwrite the only backup.
-        local
-            .wait_for_log("holds a backup of cluster db", Duration::from_secs(30))
-            .await?;
+        // The new cluster must not overwrite the only backup, so its own gets another key.
+        local.wait_for_log("/backups/db/kept-", TIMEOUT).await?;
     }
     Ok(results.join("; "))
 }

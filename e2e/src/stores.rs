@@ -52,7 +52,7 @@ async fn check(programs: &Programs, store: impl Future<Output = anyhow::Result<S
     ensure!(first.contains("read back and verified"), "{first}");
     for mistake in &store.mistakes {
         let line = local
-            .wait_for_log(&format!("backup {} ", mistake.name), TIMEOUT)
+            .wait_for_log(&format!("backup {}: ", mistake.name), TIMEOUT)
             .await?;
         ensure!(line.contains(mistake.error), "{:?} is missing: {line}", mistake.error);
     }

@@ -84,20 +84,24 @@ pub async fn check_stores(programs: &Programs, report: &mut Report) -> anyhow::R
         (
             "wrong credentials",
             "wrong-credentials",
-            &["failed", "destination.s3.credentialsSecretRef"],
+            &["Warning", "destination.s3.credentialsSecretRef"],
         ),
-        ("missing bucket", "no-bucket", &["failed", "destination.s3.bucket"]),
-        ("missing Secret", "no-secret", &["waits", "\"absent\"", "create it"]),
+        ("missing bucket", "no-bucket", &["Warning", "destination.s3.bucket"]),
+        (
+            "missing Secret",
+            "no-secret",
+            &["SecretMissing", "\"absent\"", "create it"],
+        ),
     ];
     for (description, name, expected) in backups {
-        let line = local.wait_for_log(&format!("backup {name} "), TIMEOUT).await?;
+        let line = local.wait_for_log(&format!("backup {name}: "), TIMEOUT).await?;
         report.check(&format!("S3: {description}"), check_contains(&line, expected));
     }
     local.extra_documents += &store
         .secret
         .replace("name: object-store\nstring", "name: absent\nstring");
     local.write_spec("replicas: 1")?;
-    let line = local.wait_for_log("backup no-secret is ", TIMEOUT).await?;
+    let line = local.wait_for_log("backup no-secret: stored", TIMEOUT).await?;
     report.check("S3: Secret that is created later", check_contains(&line, &["verified"]));
     let manifests = files(&store.root)?
         .into_iter()
@@ -126,7 +130,7 @@ pub async fn check_artifacts(programs: &Programs, report: &mut Report) -> anyhow
     local.write_spec("replicas: 1")?;
     for compression in ["zstd", "none"] {
         let line = local
-            .wait_for_log(&format!("backup as-{compression} "), TIMEOUT)
+            .wait_for_log(&format!("backup as-{compression}: "), TIMEOUT)
             .await?;
         ensure!(line.contains("verified"), "{line}");
     }
