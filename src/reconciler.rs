@@ -211,6 +211,13 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
             }
             let mut journal = plan.journal.clone();
             let now = runtime.observer().now();
+            // A recovery offers the next backup by itself.
+            let result = result.map_err(|error| match error {
+                Error::Unusable(why) if journal.recovery.is_none() => {
+                    Error::Unusable(format!("correct this, or choose another backup: {why}"))
+                }
+                other => other,
+            });
             match &result {
                 Ok(()) => journal.note_done(step, now),
                 Err(Error::Unusable(why)) if journal.recovery.is_some() => journal.note_unusable(why, now),
