@@ -208,7 +208,7 @@ impl<'a> QuorumLoss<'a> {
         loss
     }
 
-    /// Whether the data has to come from a backup or from salvage: the user says so, or no member can come back by itself.
+    /// Whether the data has to come from a backup or from salvage: the user requested it, or no member can restart on its own data.
     fn needs_replacement(&self, view: &ClusterView<'_>) -> bool {
         let is_refused = |listed: &&ListedMember| {
             view.member_for(listed)

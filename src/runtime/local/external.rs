@@ -41,7 +41,7 @@ impl LocalRuntime {
         Ok(())
     }
 
-    /// Stores the first authorities, before any other is created.
+    /// Stores the initial CAs, before any other CA is created.
     pub(super) fn store_first_authorities(&self, tls: &Tls) -> Result<(), Error> {
         for (name, side) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
             let file = secure::authority_file(&self.observer.layout, name);
