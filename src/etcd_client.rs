@@ -381,6 +381,13 @@ impl Member {
         self.call("snapshot", WRITE_TIMEOUT, self.calls.snapshot()).await
     }
 
+    /// The gRPC channel, for calls that `etcd_client` lacks. The caller sets deadlines.
+    pub fn channel(&self) -> Result<etcd_client::Channel, Error> {
+        self.calls
+            .channel()
+            .ok_or_else(|| Error::unreachable(&self.endpoint, "it has no key space".to_owned()))
+    }
+
     /// Calls the service for users and roles.
     pub async fn auth<T, F>(&self, what: &'static str, call: impl FnOnce(AuthClient) -> F + Send) -> Result<T, Error>
     where

@@ -5,7 +5,7 @@
 use super::range::{Entry, Page};
 use super::{Access, Alarm, Error, HashKv, Listed, STATUS_TIMEOUT, Status, tls};
 use etcd_client::{
-    AlarmAction, AlarmOptions, AlarmType, AuthClient, Certificate, Client, CompactionOptions, ConnectOptions,
+    AlarmAction, AlarmOptions, AlarmType, AuthClient, Certificate, Channel, Client, CompactionOptions, ConnectOptions,
     DowngradeOptions, GetOptions, Identity, MemberAddOptions, SnapshotStreaming, TlsOptions,
 };
 use std::fmt::Debug;
@@ -55,13 +55,7 @@ pub struct TcpDialer;
 
 impl Dialer for TcpDialer {
     fn dial<'a>(&'a self, endpoint: &'a str, name: Option<&'a str>, access: Option<&'a Access>) -> Dialing<'a> {
-        Box::pin(async move {
-            let client = match access.filter(|_| endpoint.starts_with("https://")) {
-                Some(access) => dial_tls(endpoint, name, access).await?,
-                None => dial(&[endpoint], access).await?,
-            };
-            Ok(Arc::new(client) as Arc<dyn EtcdApi>)
-        })
+        Box::pin(async move { Ok(Arc::new(dial_member(endpoint, name, access).await?) as Arc<dyn EtcdApi>) })
     }
 
     fn open<'a>(&'a self, address: &'a str, port: i32) -> Opening<'a> {
@@ -94,15 +88,25 @@ pub trait EtcdApi: Send + Sync {
     fn auth(&self) -> Option<AuthClient> {
         None
     }
+    /// The gRPC channel, for calls that `etcd_client` lacks. Simulated members have none.
+    fn channel(&self) -> Option<Channel> {
+        None
+    }
     /// Keys of `[from, end)` at a revision (0: the latest) from the member's own store. Simulated members have no keys.
     fn range(&self, _from: Vec<u8>, _end: Vec<u8>, _limit: i64, _revision: i64) -> Answer<'_, Page> {
         Box::pin(async { Err(CallError::Missing("keys")) })
     }
 }
 
-impl EtcdApi for Client {
+/// A connection to a real member.
+struct Connection {
+    client: Client,
+    channel: Channel,
+}
+
+impl EtcdApi for Connection {
     fn status(&self) -> Answer<'_, Status> {
-        let mut client = self.maintenance_client();
+        let mut client = self.client.maintenance_client();
         Box::pin(async move {
             let answer = client.status().await?;
             let header = answer.header().ok_or(CallError::Missing("header"))?;
@@ -130,18 +134,18 @@ impl EtcdApi for Client {
     }
 
     fn members(&self) -> Answer<'_, Vec<Listed>> {
-        let mut client = self.cluster_client();
+        let mut client = self.client.cluster_client();
         Box::pin(async move { Ok(client.member_list().await?.members().iter().map(listed).collect()) })
     }
 
     fn linearizable(&self) -> Answer<'_, ()> {
-        let mut client = self.kv_client();
+        let mut client = self.client.kv_client();
         let options = GetOptions::new().with_count_only().with_limit(1);
         Box::pin(async move { Ok(client.get("health", Some(options)).await.map(drop)?) })
     }
 
     fn add(&self, peer_urls: Vec<String>, learner: bool) -> Answer<'_, Listed> {
-        let mut client = self.cluster_client();
+        let mut client = self.client.cluster_client();
         let options = learner.then(|| MemberAddOptions::new().with_is_learner());
         Box::pin(async move {
             let answer = client.member_add(peer_urls, options).await?;
@@ -150,38 +154,38 @@ impl EtcdApi for Client {
     }
 
     fn promote(&self, id: u64) -> Answer<'_, ()> {
-        let mut client = self.cluster_client();
+        let mut client = self.client.cluster_client();
         Box::pin(async move { Ok(client.member_promote(id).await.map(drop)?) })
     }
 
     fn remove(&self, id: u64) -> Answer<'_, ()> {
-        let mut client = self.cluster_client();
+        let mut client = self.client.cluster_client();
         Box::pin(async move { Ok(client.member_remove(id).await.map(drop)?) })
     }
 
     fn update(&self, id: u64, peer_urls: Vec<String>) -> Answer<'_, ()> {
-        let mut client = self.cluster_client();
+        let mut client = self.client.cluster_client();
         Box::pin(async move { Ok(client.member_update(id, peer_urls).await.map(drop)?) })
     }
 
     fn move_leader(&self, target: u64) -> Answer<'_, ()> {
-        let mut client = self.maintenance_client();
+        let mut client = self.client.maintenance_client();
         Box::pin(async move { Ok(client.move_leader(target).await.map(drop)?) })
     }
 
     fn defragment(&self) -> Answer<'_, ()> {
-        let mut client = self.maintenance_client();
+        let mut client = self.client.maintenance_client();
         Box::pin(async move { Ok(client.defragment().await.map(drop)?) })
     }
 
     fn compact(&self, revision: i64, physical: bool) -> Answer<'_, ()> {
-        let mut client = self.kv_client();
+        let mut client = self.client.kv_client();
         let options = physical.then(|| CompactionOptions::new().with_physical());
         Box::pin(async move { Ok(client.compact(revision, options).await.map(drop)?) })
     }
 
     fn alarms(&self) -> Answer<'_, Vec<(u64, Alarm)>> {
-        let mut client = self.maintenance_client();
+        let mut client = self.client.maintenance_client();
         Box::pin(async move {
             let answer = client.alarm(AlarmAction::Get, AlarmType::None, None).await?;
             Ok(answer
@@ -197,7 +201,7 @@ impl EtcdApi for Client {
     }
 
     fn disarm(&self, id: u64, alarm: Alarm) -> Answer<'_, ()> {
-        let mut client = self.maintenance_client();
+        let mut client = self.client.maintenance_client();
         let kind = match alarm {
             Alarm::NoSpace => AlarmType::Nospace,
             Alarm::Corrupt => AlarmType::Corrupt,
@@ -213,13 +217,13 @@ impl EtcdApi for Client {
     }
 
     fn downgrade(&self, to: Option<String>) -> Answer<'_, ()> {
-        let mut client = self.maintenance_client();
+        let mut client = self.client.maintenance_client();
         let options = to.map_or(DowngradeOptions::Cancel, DowngradeOptions::Enable);
         Box::pin(async move { Ok(client.downgrade(options).await.map(drop)?) })
     }
 
     fn hash_kv(&self, revision: i64) -> Answer<'_, HashKv> {
-        let mut client = self.maintenance_client();
+        let mut client = self.client.maintenance_client();
         Box::pin(async move {
             let answer = client.hash_kv(revision).await?;
             let header = answer.header().ok_or(CallError::Missing("header"))?;
@@ -238,7 +242,7 @@ impl EtcdApi for Client {
     }
 
     fn count_keys(&self, revision: i64) -> Answer<'_, u64> {
-        let mut client = self.kv_client();
+        let mut client = self.client.kv_client();
         let options = GetOptions::new()
             .with_all_keys()
             .with_count_only()
@@ -248,16 +252,20 @@ impl EtcdApi for Client {
     }
 
     fn snapshot(&self) -> Answer<'_, SnapshotStreaming> {
-        let mut client = self.maintenance_client();
+        let mut client = self.client.maintenance_client();
         Box::pin(async move { Ok(client.snapshot().await?) })
     }
 
     fn auth(&self) -> Option<AuthClient> {
-        Some(self.auth_client())
+        Some(self.client.auth_client())
+    }
+
+    fn channel(&self) -> Option<Channel> {
+        Some(self.channel.clone())
     }
 
     fn range(&self, from: Vec<u8>, end: Vec<u8>, limit: i64, revision: i64) -> Answer<'_, Page> {
-        let mut client = self.kv_client();
+        let mut client = self.client.kv_client();
         let options = GetOptions::new()
             .with_range(end)
             .with_limit(limit)
@@ -280,17 +288,33 @@ impl EtcdApi for Client {
     }
 }
 
-async fn dial_tls(endpoint: &str, name: Option<&str>, access: &Access) -> Result<Client, Error> {
+async fn dial_member(endpoint: &str, name: Option<&str>, access: Option<&Access>) -> Result<Connection, Error> {
     let failed = |source| Error::Refused {
         endpoint: endpoint.to_owned(),
         what: "connect",
         source: Box::new(source),
     };
-    let invalid = |error: tls::Error| failed(etcd_client::Error::InvalidArgs(error.to_string()));
-    let channel = tls::channel(endpoint, name, access).map_err(invalid)?;
-    Client::from_channel(etcd_client::Channel::Tonic(channel), None)
-        .await
-        .map_err(failed)
+    let channel = match access.filter(|_| endpoint.starts_with("https://")) {
+        Some(access) => tls::channel(endpoint, name, access),
+        None => plain_channel(endpoint),
+    };
+    let channel = channel.map_err(|error| failed(etcd_client::Error::InvalidArgs(error.to_string())))?;
+    let channel = Channel::Tonic(channel);
+    let client = Client::from_channel(channel.clone(), None).await.map_err(failed)?;
+    Ok(Connection { client, channel })
+}
+
+fn plain_channel(endpoint: &str) -> Result<tonic::transport::Channel, tls::Error> {
+    let url = match endpoint.split_once("://") {
+        None => format!("http://{endpoint}"),
+        Some(("https", _)) => return Err("an https endpoint needs a CA bundle".into()),
+        Some(_) => endpoint.to_owned(),
+    };
+    Ok(tonic::transport::Endpoint::from_shared(url)?
+        .connect_timeout(STATUS_TIMEOUT)
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .connect_lazy())
 }
 
 /// A client of all `endpoints`.
