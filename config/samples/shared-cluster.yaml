@@ -17,6 +17,8 @@ spec:
       name: team-a-etcd
   # The external etcd of a Cluster of Cluster API: Secrets team-b-etcd and team-b-apiserver-etcd-client.
   - name: team-b
+    # Machines copy the certificate once, so it must outlast them.
+    certificateValidity: 26280h
     permissions:
     - prefix: /team-b/
     secret:

@@ -250,6 +250,7 @@ apiserver() { # N: sets $server to its command line, without flags for etcd
     --service-cluster-ip-range="$SERVICES.0.0/16" --service-account-issuer=https://kubernetes.default.svc
     --service-account-key-file=pki/sa.pub --service-account-signing-key-file=pki/sa.key --client-ca-file=pki/ca.crt
     --tls-cert-file=pki/apiserver.crt --tls-private-key-file=pki/apiserver.key --authorization-mode=Node,RBAC
+    --feature-gates=MutatingAdmissionPolicy=true --runtime-config=admissionregistration.k8s.io/v1beta1=true
     --enable-admission-plugins=NodeRestriction --allow-privileged=true --advertise-address="$API" --bind-address=0.0.0.0
     --audit-policy-file=audit.yaml --audit-log-path="log/$log.log"
     --kubelet-client-certificate=pki/admin.crt --kubelet-client-key=pki/admin.key --kubelet-preferred-address-types=InternalIP)

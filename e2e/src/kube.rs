@@ -6,6 +6,7 @@
 //!    directly.
 //! 2. Cases run in the order of the list. Each leaves a settled cluster behind, or fails.
 
+mod admission;
 mod adoption;
 mod api_clients;
 mod apiserver;
@@ -26,6 +27,7 @@ pub mod kubernetes;
 mod large_backup;
 mod maintenance;
 mod many_clusters;
+mod monitoring;
 mod names;
 mod node_loss;
 mod operator;
@@ -202,6 +204,12 @@ enum Case {
     BackupNamesakes,
     /// The data is lost, and the newest backup is damaged
     DamagedBackup,
+    /// A first container that never exits is injected: a resource change, a backup, a restore and a quorum recovery finish
+    Sidecars,
+    /// A namespace admits only its own range of users, as on OpenShift
+    AssignedUsers,
+    /// The chart's monitors and rules get the labels that an installed Prometheus selects
+    Monitoring,
     /// The operator's role was sufficient so far, and equals the documented one
     Rbac,
     /// A settled cluster causes no writes
@@ -321,6 +329,9 @@ impl Suite {
             Case::ApiserverRollback => apiserver::restore(k8s, apiserver::Cause::Request).await,
             Case::BackupNamesakes => second_failure::namesakes(k8s).await,
             Case::DamagedBackup => second_failure::damaged_backup(k8s).await,
+            Case::Sidecars => admission::sidecars(k8s).await,
+            Case::AssignedUsers => admission::assigned_users(k8s).await,
+            Case::Monitoring => monitoring::labels(k8s).await,
             Case::BadSpecs => invalid_specs::bad_specs(k8s).await,
             Case::UnhealthyNeighbors => invalid_specs::unhealthy_neighbors(k8s).await,
             Case::VolumesGrow => invalid_specs::volumes_grow(k8s).await,

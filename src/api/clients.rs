@@ -1,5 +1,6 @@
 //! Clients with credentials of their own: their keys in etcd, and the Secrets that other platforms read.
 
+use super::quantity::Duration;
 use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,11 @@ pub struct ClusterClient {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub permissions: Vec<KeyPermission>,
+    /// Lifetime of its certificate, e.g. `26280h`. The certificate is renewed after half of it, and never outlives its CA. Defaults to
+    /// the validity and renewal of `tls.client.rotation`.
+    #[serde(default, rename = "certificateValidity", skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('1m')").message("certificateValidity must be at least 1m: increase it"))]
+    pub certificate_validity: Option<Duration>,
     /// The Secret with its credentials.
     #[serde(default)]
     pub secret: ClientSecret,
@@ -66,6 +72,10 @@ pub struct ClientSecret {
     /// manages users itself.
     #[serde(default)]
     pub format: SecretFormat,
+    /// The client copies the Secret once and does not follow its updates, as kubeadm does. The operator then reports when the oldest
+    /// copy expires, and a CA rotation waits until the copies are replaced. Defaults to true with format `ClusterAPI`, else to false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied: Option<bool>,
 }
 
 /// The platform that reads a Secret.

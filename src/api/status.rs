@@ -71,6 +71,10 @@ pub struct EtcdClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub members: Vec<MemberStatus>,
+    /// The certificates of `spec.clients`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
+    pub clients: Vec<ClientStatus>,
     /// The next action of the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<PlanStatus>,
@@ -93,6 +97,22 @@ pub struct EtcdClusterStatus {
     /// Facts that the operator has to remember between two reconciles.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal: Option<JournalRecord>,
+}
+
+/// The certificate of a client.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ClientStatus {
+    /// Name of the client.
+    pub name: String,
+    /// Expiry of the certificate in its Secret.
+    pub cert_not_after: String,
+    /// When the oldest copy of its Secret that may be in use stops working. Only with `secret.copied`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copies_not_after: Option<String>,
+    /// The Secret has changed, and the copies must be replaced. Only with `secret.copied`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copies_outdated: Option<bool>,
 }
 
 /// Observed state of a member.
@@ -248,6 +268,7 @@ impl From<&Plan> for EtcdClusterStatus {
             selector: None,
             endpoints: Vec::new(),
             external_endpoints: Vec::new(),
+            clients: Vec::new(),
             cluster_id: status.cluster_id.map(|id| id.to_string()),
             leader: status.leader.clone(),
             term: size(status.term),

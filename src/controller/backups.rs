@@ -504,7 +504,8 @@ impl BackupRuntime for KubernetesBackups<'_> {
         };
         let pod = pod::render(object, attempt, &origin, &self.context.runtime.settings.operator_image);
         account::ensure(&Api::namespaced(self.context.client.clone(), self.namespace), &pod).await?;
-        tolerate(self.pods.create(&PostParams::default(), &pod).await, &[409])
+        let created = kubernetes::pod_security::create(&self.context.client, &PostParams::default(), &pod).await;
+        tolerate(created, &[409])
     }
 
     async fn delete_job(&self, object: &EtcdBackup, job: &Job) -> Result<(), Error> {

@@ -211,6 +211,16 @@ impl Objects {
             "cluster_certificate_expiry_timestamp_seconds",
             "When the first certificate of a member expires",
         );
+        let mut clients = Samples::<3> {
+            name: "client_certificate_expiry_timestamp_seconds",
+            help: "When the certificate in the Secret of a client expires",
+            samples: Vec::new(),
+        };
+        let mut copies = Samples::<3> {
+            name: "client_copy_expiry_timestamp_seconds",
+            help: "When the oldest copy of a client's Secret that may be in use stops working",
+            samples: Vec::new(),
+        };
         for cluster in all {
             // The owner of an external cluster decides how many members it has.
             let voters = cluster.status.as_ref().map_or(0, |status| status.replicas);
@@ -231,6 +241,11 @@ impl Objects {
                 conditions
                     .samples
                     .push((named("type", &condition.kind), truth(condition)));
+            }
+            for client in &status.clients {
+                let sample = |time| seconds(time).map(|at| (named("client", &client.name), at));
+                clients.samples.extend(sample(Some(&client.cert_not_after)));
+                copies.samples.extend(sample(client.copies_not_after.as_deref()));
             }
             let plan = status.plan.as_ref();
             if plan.is_some_and(|plan| plan.blocked_by.is_some()) {
@@ -254,8 +269,9 @@ impl Objects {
                 ends.samples.push((labels(cluster.as_ref()), first));
             }
         }
-        conditions.encode(encoder)?;
-        blocked.encode(encoder)?;
+        for gauge in [&conditions, &blocked, &clients, &copies] {
+            gauge.encode(encoder)?;
+        }
         for gauge in [&wanted, &ready, &quota, &revision, &ends] {
             gauge.encode(encoder)?;
         }

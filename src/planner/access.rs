@@ -6,6 +6,7 @@
 //! - Permissions are granted before others are revoked, so that a client never loses a key that it keeps.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The role that may do everything, and the user that must have it.
 pub const ROOT: &str = "root";
@@ -21,6 +22,15 @@ pub struct Client {
     pub name: String,
     pub permissions: Vec<Permission>,
     pub secret: ClientSecret,
+    /// `None`: that of all certificates.
+    pub certificate_validity: Option<Duration>,
+}
+
+impl Client {
+    /// The lifetime of its certificate and the remaining lifetime at which that is renewed, if they differ from the cluster's.
+    pub fn certificate_lifetimes(&self) -> Option<(Duration, Duration)> {
+        self.certificate_validity.map(|validity| (validity, validity / 2))
+    }
 }
 
 /// Access to the keys of `[key, range_end)`, as etcd stores it.
@@ -45,6 +55,8 @@ pub struct ClientSecret {
     /// `None`: the namespace of the cluster.
     pub namespace: Option<String>,
     pub format: SecretFormat,
+    /// The client does not follow updates of the Secret.
+    pub copied: bool,
 }
 
 /// The platform that reads a Secret.
@@ -178,7 +190,9 @@ mod tests {
         Client {
             name: name.into(),
             permissions,
+            certificate_validity: None,
             secret: ClientSecret {
+                copied: false,
                 name: name.into(),
                 namespace: None,
                 format,

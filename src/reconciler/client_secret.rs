@@ -5,8 +5,8 @@
 //! - HyperShift: `EtcdTLSConfig` in api/hypershift/v1beta1/hostedcluster_types.go
 //! - Kamaji: `TLSConfig` in api/v1alpha1/datastore_types.go; it signs a certificate for every tenant
 
-use crate::certificates::Identity;
-use crate::planner::access::SecretFormat;
+use crate::certificates::{self, Identity, Signer, Usage};
+use crate::planner::access::{Client, SecretFormat};
 use std::collections::BTreeMap;
 
 /// Label by which Cluster API finds the Secrets of a cluster.
@@ -38,6 +38,15 @@ pub struct SecretContent {
 
 const TLS: &str = "kubernetes.io/tls";
 const OPAQUE: &str = "Opaque";
+
+/// The certificate of a client: `old` until it is due for renewal.
+pub fn identity(signer: &Signer, client: &Client, old: Option<Identity>) -> Result<Identity, certificates::Error> {
+    let mut signer = signer.clone();
+    if let Some(lifetimes) = client.certificate_lifetimes() {
+        (signer.policy.validity, signer.policy.renew_before) = lifetimes;
+    }
+    Ok(signer.renew(old, &client.name, &[], Usage::Client)?.0)
+}
 
 /// The Secret with the client's certificate, and the keys of certificate and private key in it.
 pub fn identity_keys(format: SecretFormat, name: &str) -> (String, &'static str, &'static str) {
@@ -175,5 +184,33 @@ mod tests {
             text(SecretFormat::Kamaji),
             "prod kubernetes.io/tls ca.crt=CA ca.key=CAKEY endpoints=db.etcd.svc:2379 external-endpoints=etcd.example.org:443 tls.crt=CERT tls.key=KEY"
         );
+    }
+
+    #[test]
+    fn a_client_has_its_own_certificate_validity() {
+        use crate::api::{EtcdCluster, convert};
+        use crate::certificates::{CertificateAuthority, Policy, expiry};
+        use std::time::{Duration, UNIX_EPOCH};
+
+        let spec = "clients: [{name: a}, {name: b, certificateValidity: 24000h}]";
+        let object = EtcdCluster::new("c", serde_yaml::from_str(spec).unwrap());
+        let clients = convert::cluster_spec(&object, &[], Default::default()).unwrap().clients;
+        let day = |number: u64| UNIX_EPOCH + Duration::from_secs((20_000 + number) * 86_400);
+        let authority = CertificateAuthority::create("ca", &Policy::default(), day(0)).unwrap();
+        let issue = |client: &Client, old: Option<&Identity>, at: u64| {
+            let signer = Signer {
+                authority: authority.clone(),
+                policy: Policy::default(),
+                now: day(at),
+            };
+            identity(&signer, client, old.cloned()).unwrap()
+        };
+        let end = |identity: &Identity| expiry(&identity.certificate, "client").unwrap();
+        let default = issue(&clients[0], None, 0);
+        assert_eq!(end(&default), day(365));
+        let long = issue(&clients[1], Some(&default), 0);
+        assert_eq!(end(&long), day(1000));
+        assert_eq!(issue(&clients[1], Some(&long), 499), long);
+        assert_eq!(end(&issue(&clients[1], Some(&long), 501)), day(1501));
     }
 }

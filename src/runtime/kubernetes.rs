@@ -15,7 +15,9 @@
 //! observer  everything that only reads               chores         writes that follow from an observation
 //! reader    a client that cannot write               settings       options of the operator
 //! clients   Secrets for clients in the spec        reach          addresses for clients outside
-//! network_policy  who may connect (pure)
+//! network_policy  who may connect (pure)           copies         copied client credentials (pure)
+//! containers  our container among others (pure)    pod_security   the user of pods; creates pods
+//! eviction  marks for cluster-autoscaler (pure)
 //! ```
 //! Invariants:
 //! 1. An object belongs to a cluster if its owner reference has the cluster's uid. Volumes have no owner reference (no deletion
@@ -32,9 +34,12 @@ mod certificates;
 mod chores;
 mod claims;
 mod clients;
+pub mod containers;
+mod copies;
 pub mod data_command;
 mod data_jobs;
 pub mod events;
+mod eviction;
 mod external;
 mod members;
 pub mod names;
@@ -42,6 +47,7 @@ mod network_policy;
 mod nodes;
 mod observe;
 mod observer;
+pub mod pod_security;
 mod pods;
 mod predecessor;
 mod reach;
@@ -361,7 +367,13 @@ impl Runtime for KubernetesRuntime {
     async fn publish(&mut self, plan: &Plan) -> Result<(), Error> {
         Ok(self
             .published
-            .publish(&self.client, &self.observer.render, &self.observer.reach(), plan)
+            .publish(
+                &self.client,
+                &self.observer.render,
+                &self.observer.reach(),
+                &self.clients,
+                plan,
+            )
             .await?)
     }
 

@@ -5,8 +5,10 @@
 //! request         parsed requests, and their execution     managed_fields  server-side apply, merge patches
 //! watch           watch streams                            rbac            the rules of the chart's roles
 //! store           objects, revisions, history              object          keys, fields and selectors of objects
+//! admission       injected sidecars and assigned users
 //! ```
 
+pub mod admission;
 pub mod managed_fields;
 pub mod object;
 pub mod rbac;

@@ -14,6 +14,7 @@ mod scheduler;
 pub use controllers::delete_dependents;
 pub use kubelet::container_exited;
 
+use crate::api::admission::own_container;
 use crate::api::object::{field, uid};
 use crate::etcd::external::is_external;
 use crate::world::State;
@@ -44,9 +45,14 @@ pub struct Kubernetes {
     pub image_versions: BTreeMap<String, String>,
 }
 
+/// The container of a member or job.
+pub fn container(pod: &Value) -> &Value {
+    own_container(pod, "/spec/containers")
+}
+
 /// The value of a container argument `NAME=value`.
 fn argument<'a>(pod: &'a Value, name: &str) -> Option<&'a str> {
-    let arguments = field(pod, "/spec/containers/0/args")?.as_array()?;
+    let arguments = container(pod)["args"].as_array()?;
     arguments
         .iter()
         .filter_map(Value::as_str)

@@ -24,6 +24,9 @@
 //! namespace delete|create                                    operator restart
 //! cordon NODE ...              no new pods               uncordon NODE ...
 //! delete-foreground NAME       with all objects that it owns operator other       another release, which must do nothing
+//! inject-sidecars              into every new pod          assign-users FIRST/COUNT   the namespace admits only these
+//! until-members TEXT           until the container of every member contains the text
+//! unannotate PLURAL NAME KEY   removes an annotation
 //! preview NAME {spec} STEP ... END     the plan for a changed spec, which must write nothing
 //! ```
 //! Claims of storage class `local` are bound to one node, those of class `none` never.
@@ -141,6 +144,11 @@ pub async fn execute(line: &str, world: &World, operators: &OperatorDeployment) 
             })
             .await;
         }
+        ["until-members", text] => {
+            let contains_text = |(_, pod): &(Key, Arc<Value>)| kubernetes::container(pod).to_string().contains(text);
+            let holds = |state: &State| select_pods(state, &["all"]).iter().all(contains_text);
+            return wait_for(world, &format!("all members contain {text:?}"), holds).await;
+        }
         ["namespace", "create"] => {
             let key = Key::new("namespaces", "", NAMESPACE);
             wait_for(world, "the namespace is deleted", |state| {
@@ -215,9 +223,9 @@ fn edit_spec(state: &mut State, name: &str, spec: Value) -> Result<(), String> {
     edited.map(drop).map_err(|error| error.message)
 }
 
-fn annotate(state: &mut State, plural: &str, name: &str, key: &str, value: &str) -> Result<(), String> {
+fn annotate(state: &mut State, plural: &str, name: &str, key: &str, value: impl Into<Value>) -> Result<(), String> {
     let kind = Kind::from_plural(plural).ok_or("unknown resource")?;
-    let patch = json!({"metadata": {"annotations": {key: value}}});
+    let patch = json!({"metadata": {"annotations": {key: value.into()}}});
     let edited = state
         .store
         .patch(kind, &Key::new(kind.plural, NAMESPACE, name), &patch, "user", None);
@@ -306,7 +314,7 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
                 _ => return Err(format!("unknown defect {defect}")),
             });
         }
-        ["annotate", name, key, value @ ..] => annotate(state, "etcdclusters", name, key, &value.join(" "))?,
+        ["annotate", name, key, value @ ..] => annotate(state, "etcdclusters", name, key, value.join(" "))?,
         ["check", name] => annotate(state, "etcdbackups", name, "quorate.dev/check", "now")?,
         ["hang", members @ ..] => for_each_member(state, members, |state, _, pod| {
             state.etcd.hung.extend(
@@ -327,6 +335,11 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
                 .damaged = true;
             kill(state, key, pod);
         }),
+        ["inject-sidecars"] => state.store.admission.injects_sidecars = true,
+        ["assign-users", range] => state.store.edit(&Key::new("namespaces", "", NAMESPACE), |namespace| {
+            namespace["metadata"]["annotations"]["openshift.io/sa.scc.uid-range"] = json!(range);
+        }),
+        ["unannotate", plural, name, key] => annotate(state, plural, name, key, Value::Null)?,
         ["corrupt-record"] => {
             for (key, _) in state.store.list("configmaps", Some(NAMESPACE)) {
                 if key.name.ends_with("-record") {

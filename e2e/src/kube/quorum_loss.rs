@@ -192,9 +192,16 @@ async fn recover_with_approval(cluster: &Cluster) -> anyhow::Result<(String, Str
 /// Two of three data directories are emptied while their pods are deleted. The members must not vote without their data, so
 /// the first response after that has all keys.
 pub async fn empty_volumes(k8s: &Kubernetes) -> anyhow::Result<String> {
-    let namespace = "e2e-empty";
-    let cluster = Cluster::quick_start(k8s, namespace).await?;
-    let summary = write(&cluster).await?;
+    let cluster = Cluster::quick_start(k8s, "e2e-empty").await?;
+    let recovery = recover_from_empty_volumes(&cluster).await?;
+    k8s.delete_namespace(&cluster.namespace).await?;
+    Ok(recovery)
+}
+
+/// Empties two of three data directories, and checks the recovery from the third.
+pub async fn recover_from_empty_volumes(cluster: &Cluster) -> anyhow::Result<String> {
+    let (k8s, namespace) = (&cluster.k8s, cluster.namespace.as_str());
+    let summary = write(cluster).await?;
     let count_keys = async || {
         let mut client = cluster.access().await?.client().await?;
         anyhow::Ok(client.get("lost/", Some(count_prefix())).await?.count())
@@ -229,11 +236,10 @@ pub async fn empty_volumes(k8s: &Kubernetes) -> anyhow::Result<String> {
     if found != keys {
         bail!("the first response has {found} of {keys} keys");
     }
-    wait_serving(&cluster).await?;
+    wait_serving(cluster).await?;
     cluster.wait_settled(3, Duration::from_secs(240)).await?;
     let kept = summary.check_latest_values(&cluster.access().await?).await?;
     let hash = cluster.member_access().await?.check_equal_hashes().await?;
-    k8s.delete_namespace(namespace).await?;
     Ok(format!(
         "serving after {serving:.1} s with all {keys} keys, three members after {:.1} s; {kept} keys have their acknowledged \
          values; hash {hash}",

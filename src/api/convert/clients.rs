@@ -51,7 +51,14 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
             &format!("{path}.secret"),
             "is the Secret of another client: choose another name or namespace",
         );
+        let certificate_validity = client.certificate_validity.as_ref().map(|validity| {
+            let path = format!("{path}.certificateValidity");
+            let validity = check.duration(&path, validity);
+            check.require(validity.as_secs() >= 60, &path, "must be at least 1m: increase it");
+            validity
+        });
         converted.push(access::Client {
+            certificate_validity,
             name: client.name.clone(),
             permissions: client.permissions.iter().map(permission).collect(),
             secret,
@@ -88,6 +95,7 @@ fn secret(client: &ClusterClient) -> access::ClientSecret {
     access::ClientSecret {
         name: secret.name.clone().unwrap_or_else(|| client.name.clone()),
         namespace: secret.namespace.clone(),
+        copied: secret.copied.unwrap_or(secret.format == SecretFormat::ClusterAPI),
         format: match secret.format {
             SecretFormat::Plain => access::SecretFormat::Plain,
             SecretFormat::KubeAPIServer => access::SecretFormat::KubeApiServer,

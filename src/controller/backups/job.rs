@@ -1,9 +1,10 @@
 //! What the pod of a backup shows about its job. Pure.
 
-use super::pod::{ATTEMPT, BASIS};
+use super::pod::{ATTEMPT, BASIS, CONTAINER};
 use crate::api::schedule::parse_rfc3339;
 use crate::backup::run::Outcome;
 use crate::reconciler::backups::{Attempt, Job, JobState, Purpose};
+use crate::runtime::kubernetes::containers;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
@@ -12,7 +13,6 @@ pub fn job(pod: &Pod, purpose: Purpose) -> Job {
     let created = pod
         .creation_timestamp()
         .and_then(|time| parse_rfc3339(&time.0.to_string()));
-    let is_running = pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
     Job {
         attempt: Attempt {
             purpose,
@@ -22,22 +22,18 @@ pub fn job(pod: &Pod, purpose: Purpose) -> Job {
         created: created.unwrap_or_default(),
         state: match outcome(pod) {
             Some(outcome) => JobState::Ended(Box::new(outcome)),
-            None if is_running => JobState::Running,
+            None if containers::is_running(pod, CONTAINER) => JobState::Running,
             None => JobState::Starting(pending_reason(pod)),
         },
         terminating: pod.metadata.deletion_timestamp.is_some(),
     }
 }
 
-/// The result of a pod that has ended.
+/// The result of a job that has ended. Injected containers may still be running.
 fn outcome(pod: &Pod) -> Option<Outcome> {
     let status = pod.status.as_ref()?;
-    let ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-    let container = status.container_statuses.iter().flatten().next();
-    let terminated = container
-        .and_then(|container| container.state.as_ref())
-        .and_then(|state| state.terminated.as_ref());
-    if !ended && terminated.is_none() {
+    let terminated = containers::termination(pod, CONTAINER);
+    if terminated.is_none() && !containers::have_all_ended(pod) {
         return None;
     }
     if let Some(outcome) = terminated
@@ -60,16 +56,20 @@ fn outcome(pod: &Pod) -> Option<Outcome> {
             let log = log.lines().last().unwrap_or_default();
             format!("its pod exited with code {} and no result: {log}", end.exit_code)
         }
-        (None, None) => "its pod ended without a result".to_owned(),
+        (None, None) => {
+            containers::blocking_init_container(pod).unwrap_or_else(|| "its pod ended without a result".to_owned())
+        }
     };
     Some(Outcome::failure(&why, true))
 }
 
 /// Why a pod has not started.
 fn pending_reason(pod: &Pod) -> String {
+    if let Some(blocking) = containers::blocking_init_container(pod) {
+        return blocking;
+    }
     let status = pod.status.as_ref();
-    let container = status.and_then(|status| status.container_statuses.iter().flatten().next());
-    let state = container.and_then(|container| container.state.as_ref());
+    let state = containers::status(pod, CONTAINER).and_then(|container| container.state.as_ref());
     if let Some(waiting) = state.and_then(|state| state.waiting.as_ref()) {
         let reason = waiting.reason.as_deref().unwrap_or_default();
         return format!("{reason} {}", waiting.message.as_deref().unwrap_or_default());
@@ -89,7 +89,7 @@ mod tests {
 
     fn state(phase: &str, container: &str) -> JobState {
         let status = format!(
-            "{{phase: {phase}, containerStatuses: [{{name: backup, image: i, imageID: i, ready: false, restartCount: 0, state: {container}}}]}}"
+            "{{phase: {phase}, containerStatuses: [{{name: proxy, state: {{running: {{}}}}}}, {{name: backup, image: i, imageID: i, ready: false, restartCount: 0, state: {container}}}]}}"
         );
         let pod = Pod {
             status: serde_yaml::from_str(&status).unwrap(),
@@ -105,7 +105,8 @@ mod tests {
             "{waiting: {reason: ImagePullBackOff, message: no such image}}",
         );
         assert_eq!(waiting, JobState::Starting("ImagePullBackOff no such image".into()));
-        let done = state("Succeeded", r#"{terminated: {exitCode: 0, message: '{"status":{}}'}}"#);
+        assert_eq!(state("Pending", "{running: {}}"), JobState::Running);
+        let done = state("Running", r#"{terminated: {exitCode: 0, message: '{"status":{}}'}}"#);
         assert_eq!(done, JobState::Ended(Box::default()));
         let killed = state("Failed", "{terminated: {exitCode: 137, reason: OOMKilled}}");
         assert!(

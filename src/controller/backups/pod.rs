@@ -12,9 +12,9 @@ use crate::backup::pod::TLS;
 use crate::planner::resources::short_hash;
 use crate::reconciler::backups::{Attempt, Purpose};
 use crate::runtime::kubernetes::account;
+use crate::runtime::kubernetes::{containers, pod_security};
 use k8s_openapi::api::core::v1::{
-    Capabilities, Container, LocalObjectReference, Pod, PodSecurityContext, PodSpec, ResourceRequirements,
-    SeccompProfile, SecurityContext, VolumeMount,
+    Capabilities, Container, LocalObjectReference, Pod, PodSpec, ResourceRequirements, SecurityContext, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -29,8 +29,6 @@ pub const ATTEMPT: &str = "quorate.dev/attempt";
 /// Annotation: [`Attempt::basis`].
 pub const BASIS: &str = "quorate.dev/basis";
 pub const CONTAINER: &str = "backup";
-/// An unprivileged user, as in distroless images.
-const USER: i64 = 65532;
 /// The kubelet terminates the pod this long after its timeout.
 const DEADLINE_GRACE: Duration = Duration::from_secs(60);
 
@@ -143,6 +141,9 @@ fn metadata(object: &EtcdBackup, own: &PodTemplate, attempt: &Attempt) -> Object
         labels.insert(BACKUP_LABEL.into(), backup.clone());
     }
     let mut annotations = given.annotations;
+    annotations
+        .entry(containers::DEFAULT_CONTAINER.into())
+        .or_insert_with(|| CONTAINER.into());
     annotations.insert(ATTEMPT.into(), attempt.number.to_string());
     if !attempt.basis.is_empty() {
         annotations.insert(BASIS.into(), attempt.basis.clone());
@@ -199,20 +200,7 @@ fn template(own: &PodTemplate) -> PodSpec {
         priority_class_name: own.priority_class_name,
         service_account_name: own.service_account_name.or_else(|| Some(account::NAME.into())),
         runtime_class_name: own.runtime_class_name,
-        security_context: own.security_context.or_else(|| {
-            Some(PodSecurityContext {
-                run_as_non_root: Some(true),
-                run_as_user: Some(USER),
-                run_as_group: Some(USER),
-                fs_group: Some(USER),
-                fs_group_change_policy: Some("OnRootMismatch".into()),
-                seccomp_profile: Some(SeccompProfile {
-                    type_: "RuntimeDefault".into(),
-                    ..SeccompProfile::default()
-                }),
-                ..PodSecurityContext::default()
-            })
-        }),
+        security_context: Some(own.security_context.unwrap_or_else(pod_security::default_context)),
         ..PodSpec::default()
     }
 }

@@ -288,7 +288,7 @@ fn trust_all(provided: &mut BTreeMap<String, Access>) {
 }
 
 /// The certificates in a PEM text, with their line ends.
-fn pem_blocks(text: &str) -> Vec<&str> {
+pub(super) fn pem_blocks(text: &str) -> Vec<&str> {
     const END: &str = "-----END CERTIFICATE-----";
     let mut blocks = Vec::new();
     let mut rest = text;

@@ -16,6 +16,8 @@ pub(super) enum Chore {
     DeletePod(Box<Pod>),
     DeleteClaim(Box<PersistentVolumeClaim>),
     CreateJob(Box<Pod>),
+    /// Applies a merge patch to the annotations of a pod.
+    Annotate(Box<Pod>, serde_json::Value),
     /// From its next start on, the container of this pod resumes from its data or exits.
     ResumeOnly(Box<Pod>),
     SaveVolume {
@@ -48,6 +50,9 @@ impl KubernetesRuntime {
                     report("delete the unfinished volume", claim.name_any(), deleted);
                 }
                 Chore::CreateJob(pod) => report("create pod", pod.name_any(), self.create_job(&pod).await.map(drop)),
+                Chore::Annotate(pod, annotations) => {
+                    report("annotate pod", pod.name_any(), self.annotate(&pod, annotations).await);
+                }
                 Chore::ResumeOnly(pod) => self.resume_only(&pod).await?,
                 Chore::SaveVolume { member, uid, state } => self.write_state(&member, &uid, *state).await?,
                 Chore::RemoveInstanceLabel(claim) => {
@@ -77,13 +82,14 @@ impl KubernetesRuntime {
     }
 
     async fn resume_only(&self, pod: &Pod) -> Result<(), Failure> {
-        let member = pod.name_any();
-        let body = json!({ "metadata": {
-            "uid": pod.uid(),
-            "annotations": self.observer.render.initial(&member, &StartMode::Resume),
-        }});
+        let annotations = self.observer.render.initial(&pod.name_any(), &StartMode::Resume);
+        self.annotate(pod, json!(annotations)).await
+    }
+
+    async fn annotate(&self, pod: &Pod, annotations: serde_json::Value) -> Result<(), Failure> {
+        let body = json!({ "metadata": { "uid": pod.uid(), "annotations": annotations } });
         self.api::<Pod>()
-            .patch(&member, &apply::merge(), &Patch::Merge(&body))
+            .patch(&pod.name_any(), &apply::merge(), &Patch::Merge(&body))
             .await?;
         Ok(())
     }

@@ -7,24 +7,36 @@
 //! 3. Nothing is published in another namespace unless the operator's settings allow it.
 
 use super::certificates::{self, Source};
+use super::copies::{self, Copies, Previous};
 use super::names::FIELD_MANAGER;
+use super::render::Render;
 use super::{Failure, KubernetesRuntime, apply};
-use crate::certificates::{Identity, Usage};
+use crate::api::schedule::rfc3339;
+use crate::api::status::ClientStatus;
+use crate::certificates::Identity;
+use crate::certificates::Signer;
 use crate::clock::{self, Instant};
 use crate::etcd_client::Access;
+use crate::planner::Timestamp;
 use crate::planner::access::Client;
 use crate::reconciler::certificates::CLIENT;
 use crate::reconciler::client_secret::{self, Credentials, SecretContent};
+use crate::reconciler::runtime::Event;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use kube::ResourceExt;
 use kube::api::{Api, ListParams};
+use kube::{Resource, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Label: uid of the cluster that a Secret was published for.
 const CLIENT_OF: &str = "quorate.dev/client-of";
 /// Annotation: name of the client.
 const CLIENT_NAME: &str = "quorate.dev/client";
+
+/// An event warns of outdated copies this long before they expire, as the alert does.
+const WARNING_PERIOD: Duration = Duration::from_secs(30 * 86_400);
+const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Namespace and name.
 type SecretKey = (String, String);
@@ -36,6 +48,37 @@ pub struct PublishedClients {
     elsewhere: BTreeMap<SecretKey, (Secret, Instant)>,
     /// The Secrets that were wanted when others were last deleted.
     cleaned: Option<(BTreeSet<SecretKey>, Instant)>,
+    /// By client.
+    certificates: BTreeMap<String, PublishedCertificate>,
+    /// When an event last reported the outdated copies of a client.
+    warned: BTreeMap<String, Instant>,
+}
+
+#[derive(Debug)]
+struct PublishedCertificate {
+    expiry: Timestamp,
+    /// The CAs that were published with it.
+    bundle: String,
+    copies: Option<Copies>,
+}
+
+impl PublishedClients {
+    /// The status of the clients. For one that this process has not published yet, the previous status still holds.
+    pub fn status(&self, render: &Render) -> Vec<ClientStatus> {
+        let of_client = |client: &Client| {
+            let Some(published) = self.certificates.get(&client.name) else {
+                let mut known = render.object.status.as_ref()?.clients.iter();
+                return known.find(|known| known.name == client.name).cloned();
+            };
+            Some(ClientStatus {
+                name: client.name.clone(),
+                cert_not_after: rfc3339(published.expiry),
+                copies_not_after: published.copies.as_ref().map(|copies| rfc3339(copies.expiry)),
+                copies_outdated: published.copies.as_ref().map(|copies| copies.outdated),
+            })
+        };
+        render.wanted.clients.iter().filter_map(of_client).collect()
+    }
 }
 
 impl KubernetesRuntime {
@@ -43,6 +86,9 @@ impl KubernetesRuntime {
     pub(super) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), Failure> {
         let mut problems = Vec::new();
         let mut wanted = BTreeSet::new();
+        let is_in_spec = |name: &String| clients.iter().any(|client| client.name == *name);
+        self.clients.certificates.retain(|name, _| is_in_spec(name));
+        self.clients.warned.retain(|name, _| is_in_spec(name));
         let tls = self.observer.render.wanted.tls.client.clone();
         if let Some(settings) = tls.filter(|_| !clients.is_empty()) {
             let members = self.observer.secrets.members.clone();
@@ -77,9 +123,17 @@ impl KubernetesRuntime {
         }
         let (name, certificate, key) = client_secret::identity_keys(client.secret.format, &client.secret.name);
         let old = self.published(&namespace, &name).await?;
-        let old = old.filter(|secret| self.is_published(secret));
-        let old = old.and_then(|secret| certificates::identity(&secret.data?, certificate, key));
-        let issued = source.client(&client.name, old)?;
+        let old = old.filter(|secret| self.is_published(secret)).unwrap_or_default();
+        let old_identity = old
+            .data
+            .as_ref()
+            .and_then(|data| certificates::identity(data, certificate, key));
+        let issued = source.client(client, old_identity.clone())?;
+        let previous = old_identity.as_ref().map(|identity| Previous {
+            certificate: &identity.certificate,
+            annotations: old.annotations(),
+        });
+        let certificate = source.describe(client, &issued, previous, self.shared.environment.timestamp())?;
         let credentials = Credentials {
             identity: issued.identity,
             authorities: issued.authorities,
@@ -94,9 +148,59 @@ impl KubernetesRuntime {
         let mut published = Vec::new();
         for content in client_secret::secrets(client.secret.format, &client.secret.name, &credentials) {
             published.push((namespace.clone(), content.name.clone()));
-            self.put_client_secret(&client.name, &namespace, content).await?;
+            let copies = certificate.copies.as_ref().filter(|_| content.name == name);
+            let annotations = copies.map(|copies| copies.annotations.clone()).unwrap_or_default();
+            self.put_client_secret(&client.name, &namespace, content, annotations)
+                .await?;
         }
+        self.report_copies(client, (&namespace, &name), certificate.copies.as_ref())
+            .await;
+        self.clients.certificates.insert(client.name.clone(), certificate);
         Ok(published)
+    }
+
+    /// Reports outdated copies once, and at an interval when they are about to expire.
+    async fn report_copies(&mut self, client: &Client, (namespace, name): (&str, &str), copies: Option<&Copies>) {
+        let Some(copies) = copies.filter(|copies| copies.outdated) else {
+            self.clients.warned.remove(&client.name);
+            return;
+        };
+        let is_urgent = copies.expiry.since(self.shared.environment.timestamp()) < WARNING_PERIOD;
+        let warned = self.clients.warned.get(&client.name);
+        if warned.is_some_and(|at| !is_urgent || clock::since(*at) < WARNING_INTERVAL) {
+            return;
+        }
+        self.clients.warned.insert(client.name.clone(), clock::now());
+        let message = format!(
+            "the credentials of client {} have changed, and older copies stop working at {}: replace the copies, then run \
+             kubectl -n {namespace} annotate secret {name} {}-",
+            client.name,
+            copies.expiry,
+            copies::OUTDATED_UNTIL
+        );
+        let object = self.observer.render.object.object_ref(&());
+        self.shared
+            .events
+            .emit(&object, &Event::warning("CopiesOutdated", message))
+            .await;
+    }
+
+    /// Whether the rotation of the client CA must stay in its stage, because a client may use a copy from an earlier one.
+    pub(super) fn waits_for_copies(&self, signer: &Signer) -> bool {
+        let authority = &signer.authority;
+        let is_current = |client: &Client| {
+            self.clients.certificates.get(&client.name).is_some_and(|published| {
+                published.bundle == authority.bundle()
+                    && published.copies.as_ref().is_some_and(|copies| !copies.outdated)
+            })
+        };
+        let mut clients = self.observer.render.wanted.clients.iter();
+        if !clients.any(|client| client.secret.copied && !is_current(client)) {
+            return false;
+        }
+        let outgoing = authority.previous.as_ref().unwrap_or(&authority.current.certificate);
+        let deadline = copies::rotation_deadline(outgoing, Some(&signer.policy));
+        deadline.is_ok_and(|deadline| Timestamp::from(signer.now) < deadline)
     }
 
     fn is_published(&self, secret: &Secret) -> bool {
@@ -130,9 +234,11 @@ impl KubernetesRuntime {
         client: &str,
         namespace: &str,
         content: SecretContent,
+        annotations: BTreeMap<String, String>,
     ) -> Result<(), Failure> {
         let name = content.name.clone();
-        let secret = self.render_client_secret(client, namespace, content);
+        let mut secret = self.render_client_secret(client, namespace, content);
+        secret.annotations_mut().extend(annotations);
         let mut live = self.published(namespace, &name).await?;
         if let Some(found) = &live {
             if !self.is_published(found) {
@@ -140,11 +246,12 @@ impl KubernetesRuntime {
                     "Secret {namespace}/{name} exists and was not published for this cluster: delete it, or set secret.name"
                 )));
             }
-            let has_labels = secret
-                .labels()
-                .iter()
-                .all(|(key, value)| found.labels().get(key) == Some(value));
-            if found.data == secret.data && found.type_ == secret.type_ && has_labels {
+            let contains = |all: &BTreeMap<String, String>, some: &BTreeMap<String, String>| {
+                some.iter().all(|(key, value)| all.get(key) == Some(value))
+            };
+            let has_metadata =
+                contains(found.labels(), secret.labels()) && contains(found.annotations(), secret.annotations());
+            if found.data == secret.data && found.type_ == secret.type_ && has_metadata {
                 return Ok(());
             }
             // The type of a Secret cannot be changed.
@@ -246,14 +353,41 @@ impl KubernetesRuntime {
 
 impl Source {
     /// The certificate of a client with a user of its own.
-    fn client(&self, name: &str, old: Option<Identity>) -> Result<Access, Failure> {
+    fn client(&self, client: &Client, old: Option<Identity>) -> Result<Access, Failure> {
         match self {
-            Source::Own(_) => self.leaf(name, name, &[], Usage::Client, old),
+            Source::Own(signer) => Ok(Access {
+                identity: client_secret::identity(signer, client, old)?,
+                authorities: signer.authority.bundle(),
+            }),
             // Never the members' certificate.
             Source::Provided(provided) => provided
-                .get(&Source::client_key(name))
+                .get(&Source::client_key(&client.name))
                 .cloned()
                 .ok_or_else(|| Failure::Other("there is no certificate for it".to_owned())),
         }
+    }
+
+    /// When the certificate of a client expires, and its copies.
+    fn describe(
+        &self,
+        client: &Client,
+        issued: &Access,
+        previous: Option<Previous<'_>>,
+        now: Timestamp,
+    ) -> Result<PublishedCertificate, Failure> {
+        let policy = match self {
+            Source::Own(signer) => Some(&signer.policy),
+            Source::Provided(_) => None,
+        };
+        let (certificate, bundle) = (&issued.identity.certificate, &issued.authorities);
+        let copies = client
+            .secret
+            .copied
+            .then(|| copies::track(previous, certificate, bundle, policy, now));
+        Ok(PublishedCertificate {
+            expiry: crate::certificates::expiry(certificate, &client.name)?.into(),
+            bundle: bundle.clone(),
+            copies: copies.transpose()?,
+        })
     }
 }

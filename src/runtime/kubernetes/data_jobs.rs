@@ -7,6 +7,7 @@ use super::backup_search::selection_arguments;
 use super::data_command::{DAMAGED, Restored};
 use super::names::Names;
 use super::{Failure, KubernetesRuntime, account, apply, pods, stale_pods};
+use super::{containers, pod_security};
 use crate::api::parts::Store;
 use crate::backup::{mounts, source};
 use crate::clock;
@@ -153,7 +154,7 @@ impl KubernetesRuntime {
 
     pub(super) async fn create_job(&self, pod: &Pod) -> Result<Pod, Failure> {
         account::ensure(&self.api(), pod).await?;
-        Ok(self.api().create(&apply::post(), pod).await?)
+        Ok(pod_security::create(&self.client, &apply::post(), pod).await?)
     }
 
     fn job_pod(&self, member: &str, work: &str, arguments: Vec<String>, store: Option<&Store>) -> Pod {
@@ -177,7 +178,7 @@ impl KubernetesRuntime {
             .wait_for_job(&self.job_pod(member, work, arguments, None), timeout)
             .await?;
         ended.map_err(|live| {
-            let (name, why) = (live.name_any(), pods::pending_reason(&live, "work"));
+            let (name, why) = (live.name_any(), pods::pending_reason(&live, containers::JOB));
             Failure::Other(format!(
                 "pod {name} has not finished after {} s: {why}",
                 timeout.as_secs()
@@ -188,11 +189,8 @@ impl KubernetesRuntime {
     /// As [`Self::run_job`], but returns [`Error::InProgress`] instead of waiting for long.
     async fn poll_job(&self, pod: &Pod) -> Result<String, Error> {
         self.wait_for_job(pod, POLL_TIME).await?.map_err(|live| {
-            let (name, why) = (live.name_any(), pods::pending_reason(&live, "work"));
-            let is_pending = live
-                .status
-                .as_ref()
-                .is_none_or(|status| status.phase.as_deref() != Some("Running"));
+            let (name, why) = (live.name_any(), pods::pending_reason(&live, containers::JOB));
+            let is_pending = !containers::is_running(&live, containers::JOB);
             match is_pending && self.observer.now().since(pods::creation_time(&*live)) > START_TIMEOUT {
                 true => Error::runtime(format!("pod {name} does not start: {why}")),
                 false => Error::InProgress(format!("pod {name} is running")),
@@ -226,8 +224,18 @@ impl KubernetesRuntime {
         let end = clock::now() + timeout;
         loop {
             let live = pods.get(&name).await?;
+            if live.uid() != job.uid() {
+                return Err(Failure::Other(format!("pod {name} was replaced while it was running")));
+            }
             if let Some(result) = pods::job_result(&live) {
-                apply::delete(&pods, &live, Some(0)).await?;
+                // The job has exited, so injected containers need no grace period.
+                match apply::delete(&pods, &live, Some(0)).await {
+                    // A kubelet wrote the status of such a container in between: read the pod again.
+                    Err(Failure::Api(kube::Error::Api(status))) if status.code == 409 && clock::now() <= end => {
+                        continue;
+                    }
+                    deleted => deleted?,
+                }
                 return result
                     .map(Ok)
                     .map_err(|why| Failure::Other(format!("pod {name} failed: {why}")));

@@ -8,6 +8,7 @@
 use super::names::{CLUSTER_UID, Names, SHAPE, TEMPLATE};
 use super::record::VolumeRecord;
 use super::{Failure, KubernetesRuntime, apply, pods, resources};
+use super::{containers, pod_security};
 use crate::clock;
 use crate::planner::resources::template;
 use crate::planner::step::{CreateMode, StartMode};
@@ -64,8 +65,7 @@ impl KubernetesRuntime {
         let pods: Api<Pod> = self.api();
         let present = pods.list(&pods::of_member(member)).await?;
         for pod in present.items.into_iter().filter(|pod| self.observer.is_ours(pod)) {
-            let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-            let ended = matches!(phase, Some("Failed" | "Succeeded"));
+            let ended = containers::have_all_ended(&pod) || pods::job_result(&pod).is_some();
             // The job of an abandoned recovery is deleted; a member's pod is in use.
             if !ended && !pods::is_data_job(&pod) {
                 return Err(Error::refused(format!(
@@ -78,7 +78,7 @@ impl KubernetesRuntime {
         }
         self.save_volume(member, state).await?;
         let pod = self.observer.render.pod(member, start);
-        match pods.create(&apply::post(), &pod).await {
+        match pod_security::create(&self.client, &apply::post(), &pod).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 409 => {
                 let live = pods.get(member).await?;
@@ -188,7 +188,7 @@ impl KubernetesRuntime {
     /// False if the API server or the kubelet does not change the resources of a running pod.
     async fn resize_pod(&self, member: &str, resources: &ResourceRequirements) -> Result<bool, Failure> {
         let pods: Api<Pod> = self.api();
-        let body = json!({ "spec": { "containers": [{ "name": "etcd", "resources": resources }] } });
+        let body = json!({ "spec": { "containers": [{ "name": containers::MEMBER, "resources": resources }] } });
         // Older API servers lack this subresource, and all refuse some changes (of the QoS class).
         if let Err(error) = pods
             .patch_resize(member, &apply::merge(), &Patch::Strategic(&body))

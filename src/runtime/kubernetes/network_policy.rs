@@ -2,10 +2,11 @@
 
 use super::names::{CLIENT_PORT, METRICS_PORT, PEER_PORT};
 use super::render::Render;
+use crate::planner::access::SecretFormat;
 use k8s_openapi::api::networking::v1::{
     NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,6 +52,12 @@ impl Render {
             .filter_map(|client| client.secret.namespace.as_ref());
         clients.extend(with_secret.collect::<BTreeSet<_>>().into_iter().map(namespace));
         let others = self.spec().network_policy.client_selectors.iter();
+        if others.len() == 0 {
+            let is_used =
+                |format: &SecretFormat| self.wanted.clients.iter().any(|client| client.secret.format == *format);
+            let formats = [SecretFormat::HyperShift, SecretFormat::Kamaji];
+            clients.extend(formats.into_iter().filter(is_used).filter_map(api_servers));
+        }
         clients.extend(others.map(|client| NetworkPolicyPeer {
             namespace_selector: Some(client.namespace_selector.clone()),
             pod_selector: client.pod_selector.clone(),
@@ -70,6 +77,30 @@ impl Render {
             }),
         }
     }
+}
+
+/// Selects the API servers of a platform that runs them outside of the namespace of its Secret.
+fn api_servers(format: SecretFormat) -> Option<NetworkPolicyPeer> {
+    let with_label = |key: &str| LabelSelector {
+        match_expressions: Some(vec![LabelSelectorRequirement {
+            key: key.to_owned(),
+            operator: "Exists".into(),
+            values: None,
+        }]),
+        match_labels: None,
+    };
+    let (namespaces, pods) = match format {
+        // Each HostedCluster has a namespace for its control plane. The spec does not name the HostedCluster.
+        SecretFormat::HyperShift => (with_label("hypershift.openshift.io/hosted-control-plane"), None),
+        // A TenantControlPlane can be in any namespace.
+        SecretFormat::Kamaji => (LabelSelector::default(), Some(with_label("kamaji.clastix.io/name"))),
+        SecretFormat::Plain | SecretFormat::KubeApiServer | SecretFormat::ClusterApi => return None,
+    };
+    Some(NetworkPolicyPeer {
+        namespace_selector: Some(namespaces),
+        pod_selector: pods,
+        ip_block: None,
+    })
 }
 
 #[cfg(test)]
@@ -112,5 +143,24 @@ mod tests {
         let named = clients(&format!("{{clients: {tenants}}}")).unwrap();
         assert_eq!(named.len(), 2, "pods of the namespace, and those with the Secrets");
         assert_eq!(labels(&named[1])["kubernetes.io/metadata.name"], "tenant");
+    }
+
+    #[test]
+    fn network_policy_admits_the_api_servers_of_platforms() {
+        let key = |selector: &Option<LabelSelector>| Some(selector.clone()?.match_expressions?.remove(0).key);
+        let platforms = "clients: [{name: a, secret: {format: Kamaji}}, {name: b, secret: {format: HyperShift}}]";
+        let [_, hypershift, kamaji] = &clients(&format!("{{{platforms}}}")).unwrap()[..] else {
+            panic!("not one peer for each platform");
+        };
+        assert_eq!(
+            key(&hypershift.namespace_selector).unwrap(),
+            "hypershift.openshift.io/hosted-control-plane"
+        );
+        assert_eq!(kamaji.namespace_selector, Some(LabelSelector::default()));
+        assert_eq!(key(&kamaji.pod_selector).unwrap(), "kamaji.clastix.io/name");
+
+        let selectors = "networkPolicy: {clientSelectors: [{namespaceSelector: {matchLabels: {a: b}}}]}";
+        let narrowed = clients(&format!("{{{platforms}, {selectors}}}")).unwrap();
+        assert_eq!(narrowed.len(), 2, "selectors replace the defaults");
     }
 }

@@ -67,6 +67,11 @@ impl KubernetesObserver {
             .filter(|pod| self.is_ours(pod) && pods::is_member(pod))
             .map(|pod| (pod.name_any(), pod))
             .collect();
+        for pod in pods.values().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
+            let patch = render.eviction_patch(pod);
+            self.chores
+                .extend(patch.map(|patch| Chore::Annotate(Box::new(pod.clone()), patch)));
+        }
         // Labels are for people. A volume without them is not lost.
         let known = self.record.iter().flat_map(|record| record.volumes.keys().cloned());
         let unlabelled: Vec<String> = known.filter(|name| !blind && !claims.contains_key(name)).collect();

@@ -1,5 +1,6 @@
 //! What a pod shows about the member or job that runs in it. Pure.
 
+use super::containers;
 use super::names::{MEMBER, ROLE, WORK};
 use crate::planner::Timestamp;
 use crate::planner::state::Crash;
@@ -52,18 +53,12 @@ pub fn address(pod: &Pod) -> Option<String> {
 }
 
 fn container_of(pod: &Pod) -> Option<&ContainerStatus> {
-    named(pod, "etcd")
-}
-
-fn named<'a>(pod: &'a Pod, container: &str) -> Option<&'a ContainerStatus> {
-    let statuses = pod.status.as_ref()?.container_statuses.as_ref()?;
-    statuses.iter().find(|status| status.name == container)
+    containers::status(pod, containers::MEMBER)
 }
 
 /// The process of a member.
 pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process {
     let Some(pod) = pod else { return Process::Absent };
-    let status = pod.status.clone().unwrap_or_default();
     let created = creation_time(pod);
     let scheduled = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
     match node {
@@ -72,24 +67,15 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
         NodeState::Deleted | NodeState::OutOfService if scheduled => return Process::Unknown { since: at },
         NodeState::Ready | NodeState::NotReady(_) | NodeState::Deleted | NodeState::OutOfService => {}
     }
-    if matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")) {
+    if containers::have_all_ended(pod) {
         let ended = container_of(pod).and_then(|container| container.state.as_ref()?.terminated.clone());
-        let why = [status.reason.clone(), status.message.clone()]
-            .into_iter()
-            .flatten()
-            .collect::<Vec<_>>()
-            .join(": ");
         return Process::Exited {
             at: ended
                 .as_ref()
                 .and_then(|ended| ended.finished_at.as_ref())
                 .map_or(at, timestamp),
             restarts: 0,
-            message: if why.is_empty() {
-                "its pod ended".to_owned()
-            } else {
-                why
-            },
+            message: end_reason(pod),
             restarts_automatically: false,
         };
     }
@@ -102,7 +88,7 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
     let Some(container) = container_of(pod) else {
         return Process::Pending {
             since: created,
-            reason: pending_reason(pod, "etcd"),
+            reason: pending_reason(pod, containers::MEMBER),
         };
     };
     let state = container.state.clone().unwrap_or_default();
@@ -130,7 +116,7 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
     }
     Process::Pending {
         since: created,
-        reason: pending_reason(pod, "etcd"),
+        reason: pending_reason(pod, containers::MEMBER),
     }
 }
 
@@ -172,7 +158,10 @@ pub fn in_service(pod: &Pod) -> bool {
 
 /// Why a pod is not running yet, as Kubernetes reports it.
 pub fn pending_reason(pod: &Pod, container: &str) -> String {
-    let waiting = named(pod, container).and_then(|container| container.state.as_ref()?.waiting.clone());
+    if let Some(blocking) = containers::blocking_init_container(pod) {
+        return blocking;
+    }
+    let waiting = containers::status(pod, container).and_then(|container| container.state.as_ref()?.waiting.clone());
     if let Some(waiting) = waiting {
         let parts = [waiting.reason, waiting.message];
         let text = parts.into_iter().flatten().collect::<Vec<_>>().join(": ");
@@ -197,6 +186,16 @@ pub fn pending_reason(pod: &Pod, container: &str) -> String {
     }
 }
 
+/// Why a whole pod has ended.
+fn end_reason(pod: &Pod) -> String {
+    let parts = pod.status.iter().flat_map(|status| [&status.reason, &status.message]);
+    let parts: Vec<&str> = parts.filter_map(Option::as_deref).collect();
+    match parts.is_empty() {
+        true => containers::blocking_init_container(pod).unwrap_or_else(|| "its pod ended".to_owned()),
+        false => parts.join(": "),
+    }
+}
+
 /// How a container ended, with its last log lines.
 fn exit_message(reason: &str, code: i32, log: &str) -> String {
     let how = match reason {
@@ -213,10 +212,7 @@ pub fn is_resized(pod: &Pod, resources: &ResourceRequirements) -> bool {
     let resizing = status.conditions.iter().flatten().any(|condition| {
         ["PodResizePending", "PodResizeInProgress"].contains(&condition.type_.as_str()) && condition.status == "True"
     });
-    let allocated = status
-        .container_statuses
-        .as_ref()
-        .and_then(|all| all.first()?.resources.as_ref());
+    let allocated = container_of(pod).and_then(|container| container.resources.as_ref());
     !resizing && allocated.is_some_and(|has| super::resources::equal(has, resources))
 }
 
@@ -230,22 +226,21 @@ pub fn is_data_job(pod: &Pod) -> bool {
 }
 
 pub fn job_arguments(pod: &Pod) -> &[String] {
-    let mut containers = pod.spec.iter().flat_map(|spec| &spec.containers);
-    let work = containers.find(|container| container.name == "work");
+    let work = containers::spec(pod, containers::JOB);
     work.and_then(|container| container.args.as_deref()).unwrap_or_default()
 }
 
-/// The termination message of a job's pod once it has ended; an error if it failed.
+/// The termination message of a job once it has ended; an error if it failed. Injected containers may still be running.
 pub fn job_result(pod: &Pod) -> Option<Result<String, String>> {
-    let status = pod.status.as_ref()?;
-    let container = status.container_statuses.as_ref().and_then(|all| all.first());
-    let ended = container.and_then(|container| container.state.as_ref()?.terminated.as_ref());
-    let message = ended.and_then(|ended| ended.message.as_deref()).unwrap_or_default();
-    match status.phase.as_deref()? {
-        "Succeeded" => Some(Ok(message.trim().to_owned())),
-        "Failed" => Some(Err(message.trim().to_owned())),
-        _ => None,
-    }
+    let Some(ended) = containers::termination(pod, containers::JOB) else {
+        return containers::have_all_ended(pod).then(|| Err(end_reason(pod)));
+    };
+    let message = ended.message.as_deref().unwrap_or_default().trim().to_owned();
+    Some(match ended.exit_code {
+        0 => Ok(message),
+        code if message.is_empty() => Err(exit_message(ended.reason.as_deref().unwrap_or_default(), code, "")),
+        _ => Err(message),
+    })
 }
 
 #[cfg(test)]
@@ -367,5 +362,39 @@ status: {phase: Failed, reason: Evicted, message: 'The node was low on resource:
         })
         .unwrap();
         assert_eq!((crash.count, crash.message.as_str()), (5, "OOMKilled (code 137)"));
+    }
+
+    #[test]
+    fn result_of_a_job_does_not_depend_on_sidecars() {
+        let result = |phase: &str, sidecar: &str, job: &str| {
+            let pod = format!(
+                "status: {{phase: {phase}, containerStatuses: [{{name: proxy, state: {sidecar}}}, {{name: work, state: {job}}}]}}"
+            );
+            job_result(&serde_yaml::from_str(&pod).unwrap())
+        };
+        let (running, waiting) = ("{running: {}}", "{waiting: {reason: ErrImagePull}}");
+        let done = "{terminated: {exitCode: 0, message: done}}";
+        let failed = "{terminated: {exitCode: 1, message: failed}}";
+        for (phase, sidecar) in [("Running", running), ("Pending", waiting), ("Failed", failed)] {
+            assert_eq!(result(phase, sidecar, done), Some(Ok("done".into())), "{phase}");
+        }
+        assert_eq!(result("Running", running, failed), Some(Err("failed".into())));
+        assert_eq!(result("Running", done, running), None);
+        assert_eq!(result("Failed", waiting, waiting), Some(Err("its pod ended".into())));
+        let killed = "{terminated: {exitCode: 137, reason: OOMKilled}}";
+        assert_eq!(
+            result("Running", running, killed),
+            Some(Err("OOMKilled (code 137)".into()))
+        );
+    }
+
+    #[test]
+    fn resources_are_those_of_the_member_container() {
+        let all = "[{name: proxy, resources: {requests: {cpu: 10m}}}, {name: etcd, resources: {requests: {cpu: '1'}}}]";
+        let pod = format!("{{spec: {{containers: {all}}}, status: {{containerStatuses: {all}}}}}");
+        let pod: Pod = serde_yaml::from_str(&pod).unwrap();
+        let member: ResourceRequirements = serde_yaml::from_str("requests: {cpu: '1'}").unwrap();
+        assert!(is_resized(&pod, &member));
+        assert_eq!(super::super::resources::of_pod(&pod), Some(member));
     }
 }

@@ -12,6 +12,7 @@ use super::names::{
     CLIENT_PORT, CLUSTER_UID, INITIAL_CLUSTER, INITIAL_STATE, MEMBER, METRICS_PORT, Names, PEER_PORT, ROLE, SHAPE,
     TEMPLATE, WORK,
 };
+use super::{containers, pod_security};
 use crate::api::parts::{PodTemplate, Store};
 use crate::api::{EtcdCluster, EtcdClusterSpec};
 use crate::backup::mounts;
@@ -23,10 +24,9 @@ use crate::reconciler::volume::VolumeState;
 use k8s_openapi::api::core::v1::{
     Affinity, Capabilities, Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction, Lifecycle, LifecycleHandler,
     LocalObjectReference, ObjectFieldSelector, PersistentVolumeClaim, PersistentVolumeClaimSpec,
-    PersistentVolumeClaimVolumeSource, Pod, PodAffinityTerm, PodAntiAffinity, PodSecurityContext, PodSpec, Probe,
-    ResourceRequirements, SeccompProfile, SecretVolumeSource, SecurityContext, Service, ServicePort, ServiceSpec,
-    SleepAction, TCPSocketAction, Toleration, TopologySpreadConstraint, Volume, VolumeMount,
-    VolumeResourceRequirements, WeightedPodAffinityTerm,
+    PersistentVolumeClaimVolumeSource, Pod, PodAffinityTerm, PodAntiAffinity, PodSpec, Probe, ResourceRequirements,
+    SecretVolumeSource, SecurityContext, Service, ServicePort, ServiceSpec, SleepAction, TCPSocketAction, Toleration,
+    TopologySpreadConstraint, Volume, VolumeMount, VolumeResourceRequirements, WeightedPodAffinityTerm,
 };
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -43,8 +43,6 @@ pub const MOUNT: &str = "/var/lib/etcd";
 /// A member's data directory. It is below the mount point, so that it can be renamed and does not contain `lost+found`.
 pub const DATA: &str = "/var/lib/etcd/data";
 const TLS: &str = "/etc/etcd/tls";
-/// An unprivileged user, as in distroless images.
-const USER: i64 = 65532;
 /// Time to transfer the leadership and close all files.
 const TERMINATION_GRACE_SECONDS: i64 = 30;
 /// Nodes may send new connections to a terminating pod for this long. Until then the member keeps serving, so that a client does not
@@ -151,6 +149,10 @@ impl Render {
         let mut annotations = own.metadata.as_ref().map(|m| m.annotations.clone()).unwrap_or_default();
         annotations.insert(TEMPLATE.into(), template(&self.wanted));
         annotations.extend(self.initial(member, start));
+        annotations
+            .entry(containers::DEFAULT_CONTAINER.into())
+            .or_insert_with(|| containers::MEMBER.into());
+        annotations.extend(self.eviction_annotations());
         let mut pod = Pod {
             metadata,
             spec: Some(self.pod_spec(member, start, &own)),
@@ -185,7 +187,7 @@ impl Render {
         ])
     }
 
-    fn pod_template(&self) -> PodTemplate {
+    pub(super) fn pod_template(&self) -> PodTemplate {
         self.spec().pod_template.clone().unwrap_or_default()
     }
 
@@ -226,7 +228,7 @@ impl Render {
             enable_service_links: Some(false),
             service_account_name: template.service_account_name,
             termination_grace_period_seconds: Some(grace),
-            security_context: Some(template.security_context.unwrap_or_else(pod_security)),
+            security_context: Some(template.security_context.unwrap_or_else(pod_security::default_context)),
             affinity: Some(template.affinity.unwrap_or_else(|| apart(others))),
             topology_spread_constraints: Some(spread),
             node_selector: (!template.node_selector.is_empty()).then_some(template.node_selector),
@@ -311,7 +313,7 @@ impl Render {
             });
         }
         Container {
-            name: "etcd".into(),
+            name: containers::MEMBER.into(),
             image: self.wanted.image.clone(),
             image_pull_policy: self.pull_policy(),
             // Upstream's image has no entry point.
@@ -509,7 +511,7 @@ impl Render {
     pub fn work_pod(&self, name: &str, member: Option<&str>, arguments: Vec<String>, store: Option<&Store>) -> Pod {
         let own = self.pod_template();
         let mut metadata = self.meta(name);
-        let (mut labels, annotations) = own.metadata.map(|m| (m.labels, m.annotations)).unwrap_or_default();
+        let (mut labels, mut annotations) = own.metadata.map(|m| (m.labels, m.annotations)).unwrap_or_default();
         labels.extend(self.names.labels());
         labels.insert(ROLE.into(), WORK.into());
         let (mut volumes, mut volume_mounts) = (Vec::new(), Vec::new());
@@ -523,7 +525,10 @@ impl Render {
             });
         }
         metadata.labels = Some(labels);
-        metadata.annotations = (!annotations.is_empty()).then_some(annotations);
+        annotations
+            .entry(containers::DEFAULT_CONTAINER.into())
+            .or_insert_with(|| containers::JOB.into());
+        metadata.annotations = Some(annotations);
         let template = own.spec.unwrap_or_default();
         if let Some(store) = store {
             let (of_store, mounted) = mounts::store_volumes(store, true);
@@ -531,7 +536,7 @@ impl Render {
             volume_mounts.extend(mounted);
         }
         let container = Container {
-            name: "work".into(),
+            name: containers::JOB.into(),
             image: Some(self.settings.operator_image.clone()),
             args: Some(arguments),
             // The resources of a member, so that the quotas and policies of the namespace that admit it also admit this pod.
@@ -550,7 +555,7 @@ impl Render {
                 service_account_name: template
                     .service_account_name
                     .or_else(|| store.map(|_| account::NAME.to_owned())),
-                security_context: Some(template.security_context.unwrap_or_else(pod_security)),
+                security_context: Some(template.security_context.unwrap_or_else(pod_security::default_context)),
                 node_selector: (!template.node_selector.is_empty()).then_some(template.node_selector),
                 tolerations: (!template.tolerations.is_empty()).then_some(template.tolerations),
                 priority_class_name: template.priority_class_name,
@@ -664,21 +669,6 @@ fn pre_stop() -> Lifecycle {
             ..LifecycleHandler::default()
         }),
         ..Lifecycle::default()
-    }
-}
-
-fn pod_security() -> PodSecurityContext {
-    PodSecurityContext {
-        run_as_non_root: Some(true),
-        run_as_user: Some(USER),
-        run_as_group: Some(USER),
-        fs_group: Some(USER),
-        fs_group_change_policy: Some("OnRootMismatch".into()),
-        seccomp_profile: Some(SeccompProfile {
-            type_: "RuntimeDefault".into(),
-            localhost_profile: None,
-        }),
-        ..PodSecurityContext::default()
     }
 }
 

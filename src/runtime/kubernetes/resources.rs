@@ -3,11 +3,11 @@
 //!
 //! Invariant: resources are compared by value, never as text.
 
-use super::{Failure, KubernetesRuntime, apply};
+use super::{Failure, KubernetesRuntime, apply, containers, pod_security};
 use crate::api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use kube::api::{Api, PostParams};
+use kube::api::PostParams;
 use std::collections::BTreeMap;
 
 type Amounts = BTreeMap<String, ApiQuantity>;
@@ -37,8 +37,9 @@ fn with_defaults(mut resources: ResourceRequirements) -> ResourceRequirements {
     resources
 }
 
+/// The resources of a member, without those of injected containers.
 pub fn of_pod(pod: &Pod) -> Option<ResourceRequirements> {
-    pod.spec.as_ref()?.containers.first()?.resources.clone()
+    containers::spec(pod, containers::MEMBER)?.resources.clone()
 }
 
 /// Whether an error of a dry run also applies once the old pod is gone. A quota may only have no room for a second pod.
@@ -57,9 +58,9 @@ impl KubernetesRuntime {
             dry_run: true,
             ..apply::post()
         };
-        let api: Api<Pod> = self.api();
+
         let rendered = with_defaults(of_pod(pod).unwrap_or_default());
-        match api.create(&dry, &probe).await {
+        match pod_security::create(&self.client, &dry, &probe).await {
             Ok(admitted) => Ok(of_pod(&admitted).map_or(rendered, with_defaults)),
             Err(kube::Error::Api(refused)) if refuses_replacement(refused.code, &refused.message) => {
                 Err(Failure::Other(format!(

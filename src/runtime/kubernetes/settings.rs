@@ -1,5 +1,6 @@
 //! Settings of the operator that apply to every cluster.
 
+use super::containers;
 use super::pods::creation_time;
 use crate::api::EtcdCluster;
 use crate::api::etcd_cluster::Engine;
@@ -38,16 +39,8 @@ impl Settings {
     /// The operator's settings, as far as the members of a cluster show them.
     pub fn from_members(cluster: &EtcdCluster, members: &[Pod]) -> Settings {
         let mut settings = Settings::default();
-        let containers = members
-            .iter()
-            .max_by_key(|pod| creation_time(*pod))
-            .and_then(|pod| pod.spec.as_ref())
-            .map(|spec| spec.containers.as_slice());
-        let Some(container) = containers
-            .unwrap_or_default()
-            .iter()
-            .find(|container| container.name == "etcd")
-        else {
+        let newest = members.iter().max_by_key(|pod| creation_time(*pod));
+        let Some(container) = newest.and_then(|pod| containers::spec(pod, containers::MEMBER)) else {
             return settings;
         };
         if let Some(image) = container.image.as_ref().filter(|_| cluster.spec.image.is_none()) {

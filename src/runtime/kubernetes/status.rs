@@ -8,6 +8,7 @@
 //! 4. It is written to the observed object, never to a later one with the same name.
 
 use super::Failure;
+use super::clients::PublishedClients;
 use super::names::FIELD_MANAGER;
 use super::reach::Reach;
 use super::render::Render;
@@ -74,12 +75,14 @@ impl Published {
         client: &Client,
         render: &Render,
         reach: &Reach,
+        clients: &PublishedClients,
         plan: &Plan,
     ) -> Result<(), Failure> {
         let mut status = EtcdClusterStatus::from(plan);
         status.selector = Some(render.names.selector_text());
         status.endpoints = vec![render.client_url(&render.names.client_host())];
         status.external_endpoints.clone_from(&reach.endpoints);
+        status.clients = clients.status(render);
         // The journal is kept in the cluster's record.
         status.journal = None;
         if let Some((last, at)) = &self.last

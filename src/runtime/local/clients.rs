@@ -2,7 +2,7 @@
 
 use super::records::Layout;
 use super::secure::{Error, pair};
-use crate::certificates::{CertificateAuthority, Signer, Usage};
+use crate::certificates::{CertificateAuthority, Signer};
 use crate::files;
 use crate::planner::ClusterSpec;
 use crate::planner::access::Client;
@@ -31,7 +31,7 @@ pub fn publish(layout: &Layout, wanted: &ClusterSpec, clients: &[Client], endpoi
             let own = directory.join(name);
             let old = pair(&own.join(certificate), &own.join(key))?;
             let credentials = Credentials {
-                identity: signer.renew(old, &client.name, &[], Usage::Client)?.0,
+                identity: client_secret::identity(&signer, client, old)?,
                 authorities: signer.authority.bundle(),
                 authority_key: Some(signer.authority.signing().key.clone()),
                 endpoints: endpoints.clone(),

@@ -82,22 +82,32 @@ impl ApiRequest {
                     false => object.as_ref().clone(),
                 });
             }
-            (&Method::POST, _) if self.query.contains_key("dryRun") => {
-                store.check_namespace(kind, namespace, &key.name)?;
-                return Ok(body.clone());
+            (&Method::POST, _) => {
+                let mut object = body.clone();
+                if kind.plural == "pods" {
+                    let of_pod = store.get(&Key::new("namespaces", "", namespace)).unwrap_or_default();
+                    store.admission.admit(&mut object, &of_pod)?;
+                }
+                if self.query.contains_key("dryRun") {
+                    store.check_namespace(kind, namespace, &key.name)?;
+                    return Ok(object);
+                }
+                store.create(kind, namespace, object, manager)?
             }
-            (&Method::POST, _) => store.create(kind, namespace, body.clone(), manager)?,
             (&Method::PUT, Some(_)) => store.replace(kind, &key, body.clone(), manager, subresource)?,
             (&Method::PATCH, Some(_)) if self.is_apply() => {
                 let force = self.parameter("force") == Some("true");
                 store.apply(kind, &key, body, manager, force, subresource)?
             }
             (&Method::PATCH, Some(_)) if subresource == Some("resize") => {
-                let resources = body
-                    .pointer("/spec/containers/0/resources")
-                    .cloned()
-                    .unwrap_or_default();
-                store.edit(&key, |pod| pod["spec"]["containers"][0]["resources"] = resources);
+                // A strategic merge patch identifies containers by name.
+                let resized = &body["spec"]["containers"][0];
+                store.edit(&key, |pod| {
+                    let containers = pod["spec"]["containers"].as_array_mut().into_iter().flatten();
+                    for container in containers.filter(|container| container["name"] == resized["name"]) {
+                        container["resources"] = resized["resources"].clone();
+                    }
+                });
                 store.get(&key).ok_or_else(|| ApiError::not_found(&key))?
             }
             (&Method::PATCH, Some(_)) => store.patch(kind, &key, body, manager, subresource)?,

@@ -5,6 +5,7 @@
 //! 2. A write whose resource version or uid does not match changes nothing.
 //! 3. Deleting an object with finalizers, or a running pod, only sets its deletion timestamp.
 
+use super::admission::Admission;
 use super::managed_fields::{self, Managers};
 use super::object::{Key, has_finalizers, is_deleting, resource_version, text, timestamp, uid};
 use super::resources::Kind;
@@ -101,6 +102,7 @@ pub struct Store {
     pub compacted: u64,
     objects: BTreeMap<Key, (Arc<Value>, Managers)>,
     pub history: Vec<Change>,
+    pub admission: Admission,
 }
 
 fn bump_generation(object: &mut Value) {
@@ -146,6 +148,7 @@ impl Store {
             compacted: 0,
             objects: BTreeMap::new(),
             history: Vec::new(),
+            admission: Admission::default(),
         }
     }
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 /// The termination message of a pod that succeeded or failed; `None` while it waits.
 pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<String, String>> {
-    let arguments = field(pod, "/spec/containers/0/args")?.as_array()?;
+    let arguments = super::container(pod)["args"].as_array()?;
     let arguments: Vec<&str> = arguments.iter().filter_map(Value::as_str).collect();
     match arguments.as_slice() {
         ["backup", ..] if arguments.contains(&"--remove") => Some(backup_jobs::remove(state, pod)),

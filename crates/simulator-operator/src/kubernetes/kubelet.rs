@@ -1,6 +1,7 @@
 //! Kubelets: they run the pods of their node and report their status.
 
-use super::{argument, claim_of, jobs};
+use super::{argument, claim_of, container, jobs};
+use crate::api::admission::{SIDECAR, own_container};
 use crate::api::object::{Key, field, is_deleting, resource_version, secret_data, text, timestamp, uid};
 use crate::checks::Invariant;
 use crate::etcd::Process;
@@ -67,7 +68,8 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
         }
         return;
     }
-    let finished = matches!(text(pod, "/status/phase"), "Failed" | "Succeeded");
+    let finished = matches!(text(pod, "/status/phase"), "Failed" | "Succeeded")
+        || container_status(pod)["state"]["terminated"].is_object();
     if finished || record.next_start > clock::now() {
         return;
     }
@@ -151,14 +153,17 @@ fn start_member(state: &mut State, key: &Key, pod: &Value, record: &PodRecord) {
         let message = "MountVolume.SetUp failed: secret not found";
         let waiting = json!({"waiting": {"reason": "ContainerCreating", "message": message}});
         state.store.edit(key, |pod| {
-            pod["status"]["containerStatuses"] = json!([{"name": "etcd", "restartCount": 0, "state": waiting, "ready": false,
-                "image": "", "imageID": ""}]);
+            set_container_status(
+                pod,
+                json!({"name": "etcd", "restartCount": 0, "state": waiting, "ready": false,
+                "image": "", "imageID": ""}),
+            );
         });
         return;
     };
     let id = uid(pod);
     attach_volume(state, &claim, &key.name);
-    let image = text(pod, "/spec/containers/0/image");
+    let image = text(container(pod), "/image");
     // Images of upstream etcd have their version as a tag.
     let tag = image.rsplit_once(":v").map(|(_, version)| version);
     let version = state.kubernetes.image_versions.get(image).map(String::as_str).or(tag);
@@ -199,9 +204,9 @@ fn report_running(state: &mut State, key: &Key, pod: &Value, record: &PodRecord,
     let started = timestamp(state.store.now() - clock::since(started));
     let condition = if ready { "True" } else { "False" };
     state.store.edit(key, |pod| {
-        let image = pod["spec"]["containers"][0]["image"].clone();
-        let resources = pod["spec"]["containers"][0]["resources"].clone();
-        let before = &pod["status"]["containerStatuses"][0];
+        let image = container(pod)["image"].clone();
+        let resources = container(pod)["resources"].clone();
+        let before = container_status(pod);
         // The start time is kept, because rounding might change it.
         let started = match before["state"]["running"]["startedAt"].as_str() {
             Some(before) if pod["status"]["restarts"] == json!(restarts) => before.to_owned(),
@@ -216,8 +221,8 @@ fn report_running(state: &mut State, key: &Key, pod: &Value, record: &PodRecord,
         pod["status"]["restarts"] = json!(restarts);
         pod["status"]["conditions"] =
             json!([{"type": "Ready", "status": condition}, {"type": "PodScheduled", "status": "True"}]);
-        pod["status"]["containerStatuses"] = json!([{"name": "etcd", "restartCount": restarts, "ready": ready, "image": image,
-            "imageID": "", "state": {"running": {"startedAt": started}}, "lastState": last_state, "resources": resources}]);
+        set_container_status(pod, json!({"name": "etcd", "restartCount": restarts, "ready": ready, "image": image,
+            "imageID": "", "state": {"running": {"startedAt": started}}, "lastState": last_state, "resources": resources}));
     });
     let reported = state.store.get(key).map(|pod| status(&pod));
     if let Some(record) = state.kubernetes.pods.get_mut(uid(pod)) {
@@ -237,16 +242,19 @@ pub fn container_exited(state: &mut State, key: &Key, id: &str, error: &str) {
     let (restarts, address) = (record.restarts, record.address.clone());
     let message = json!({"level": "fatal", "msg": "etcd failed", "error": error}).to_string();
     state.store.edit(key, |pod| {
-        let started = &pod["status"]["containerStatuses"][0]["state"]["running"]["startedAt"];
+        let started = &container_status(pod)["state"]["running"]["startedAt"];
         let started = started.as_str().unwrap_or(&now).to_owned();
         pod["status"]["phase"] = json!("Running");
         pod["status"]["podIP"] = json!(address);
         pod["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}]);
-        pod["status"]["containerStatuses"] = json!([{"name": "etcd", "restartCount": restarts, "ready": false, "image": "",
+        set_container_status(
+            pod,
+            json!({"name": "etcd", "restartCount": restarts, "ready": false, "image": "",
             "imageID": "",
             "state": {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off restarting failed container"}},
             "lastState": {"terminated": {"exitCode": 1, "reason": "Error", "message": message, "startedAt": started,
-                "finishedAt": now}}}]);
+                "finishedAt": now}}}),
+        );
     });
 }
 
@@ -258,9 +266,31 @@ fn report_finished(state: &mut State, key: &Key, result: &Result<String, String>
         Err(message) => ("Failed", 1, message),
     };
     state.store.edit(key, |pod| {
-        let name = pod["spec"]["containers"][0]["name"].clone();
-        pod["status"]["phase"] = json!(phase);
-        pod["status"]["containerStatuses"] = json!([{"name": name, "restartCount": 0, "ready": false, "image": "", "imageID": "",
-            "state": {"terminated": {"exitCode": code, "message": message, "startedAt": now, "finishedAt": now}}}]);
+        let name = container(pod)["name"].clone();
+        // A pod ends with its last container.
+        pod["status"]["phase"] = json!(if sidecar(pod).is_some() { "Running" } else { phase });
+        set_container_status(
+            pod,
+            json!({"name": name, "restartCount": 0, "ready": false, "image": "", "imageID": "",
+            "state": {"terminated": {"exitCode": code, "message": message, "startedAt": now, "finishedAt": now}}}),
+        );
     });
+}
+
+fn sidecar(pod: &Value) -> Option<&Value> {
+    let containers = pod["spec"]["containers"].as_array()?;
+    containers.iter().find(|container| container["name"] == SIDECAR)
+}
+
+fn container_status(pod: &Value) -> &Value {
+    own_container(pod, "/status/containerStatuses")
+}
+
+/// Sets the status of the member or job. A sidecar comes first, and is always running.
+fn set_container_status(pod: &mut Value, status: Value) {
+    let sidecar = sidecar(pod).map(|sidecar| {
+        json!({"name": SIDECAR, "restartCount": 0, "ready": true, "image": sidecar["image"], "imageID": "",
+            "state": {"running": {}}, "resources": sidecar["resources"]})
+    });
+    pod["status"]["containerStatuses"] = sidecar.into_iter().chain([status]).collect();
 }

@@ -65,7 +65,8 @@ impl KubernetesRuntime {
             ))
         })?;
         let mut signer = Signer { authority, policy, now };
-        let ready = is_due(&signer, &secret) && self.have_followed(side, &signer).await;
+        let waits_for_copies = side == CLIENT && self.waits_for_copies(&signer);
+        let ready = is_due(&signer, &secret) && !waits_for_copies && self.have_followed(side, &signer).await;
         if signer.authority.advance(&title, &signer.policy, now, ready)? {
             let secret = self.authority_secret(&name, &signer.authority, now, secret.resource_version());
             api.replace(&name, &apply::post(), &secret).await?;

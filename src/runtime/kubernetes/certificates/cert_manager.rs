@@ -54,8 +54,14 @@ impl KubernetesRuntime {
         }
         let labels = names.labels_without_owner();
         let field = format!("spec.tls.{}.certManager", side.name);
-        for (_, name, subject, san) in &requests {
-            let mut spec = request(name, subject, san, settings);
+        for (what, name, subject, san) in &requests {
+            let mut settings = settings.clone();
+            let mut clients = self.observer.render.wanted.clients.iter();
+            let client = clients.find(|client| Source::client_key(&client.name) == *what);
+            if let Some(lifetimes) = client.and_then(|client| client.certificate_lifetimes()) {
+                (settings.validity, settings.renew_before) = lifetimes;
+            }
+            let mut spec = request(name, subject, san, &settings);
             spec["issuerRef"] = issuer.clone();
             // By these labels the operator hears of renewals.
             spec["secretTemplate"] = json!({ "labels": labels });

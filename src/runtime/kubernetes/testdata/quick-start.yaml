@@ -22,6 +22,9 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
+    cluster-autoscaler.kubernetes.io/safe-to-evict: 'true'
+    kubectl.kubernetes.io/default-container: etcd
+    quorate.dev/evictable: 'true'
     quorate.dev/initial-cluster: db-6ncmz-bbbbb=https://db-6ncmz-bbbbb.db-6ncmz-peers.etcd.svc.cluster.local:2380
     quorate.dev/initial-cluster-state: new
     quorate.dev/shape: 57612934ddacb6e7
@@ -332,6 +335,8 @@ spec:
 apiVersion: v1
 kind: Pod
 metadata:
+  annotations:
+    kubectl.kubernetes.io/default-container: work
   labels:
     app.kubernetes.io/instance: db
     app.kubernetes.io/managed-by: quorate

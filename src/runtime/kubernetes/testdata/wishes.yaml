@@ -23,6 +23,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
+    kubectl.kubernetes.io/default-container: etcd
     note: hello
     quorate.dev/initial-cluster: wishes-6ncmz-bbbbb=http://wishes-6ncmz-bbbbb.wishes-6ncmz-peers.etcd.svc.cluster.local:2380
     quorate.dev/initial-cluster-state: new
@@ -262,6 +263,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
+    kubectl.kubernetes.io/default-container: work
     note: hello
   labels:
     app.kubernetes.io/instance: wishes

@@ -1,0 +1,160 @@
+//! Credentials that a client has copied from its Secret, as kubeadm does when it bootstraps a machine. Pure.
+//!
+//! The operator cannot see which copies are in use. When it updates such a Secret, it notes in an annotation when the previous
+//! content stops working. The user removes the annotation after replacing all copies.
+//!
+//! Invariants:
+//! 1. Only the user removes [`OUTDATED_UNTIL`], and the operator never sets it to a later time.
+//! 2. A CA rotation waits for the copies until [`rotation_deadline`], so no copy stops working before its reported expiry.
+
+use super::certificates::pem_blocks;
+use crate::api::schedule::{parse_rfc3339, rfc3339};
+use crate::certificates::{self, Error, Policy, has_issued};
+use crate::planner::Timestamp;
+use crate::planner::resources::short_hash;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Annotation: when the oldest copy that may still be in use stops working.
+pub const OUTDATED_UNTIL: &str = "quorate.dev/outdated-copies-expire";
+/// Annotation: hashes of the CAs that were published with the certificate.
+const AUTHORITIES: &str = "quorate.dev/authorities";
+
+/// What is known about the copies of a Secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Copies {
+    /// When the oldest one stops working.
+    pub expiry: Timestamp,
+    /// Some may differ from the Secret.
+    pub outdated: bool,
+    /// To be stored with the Secret.
+    pub annotations: BTreeMap<String, String>,
+}
+
+/// The Secret before an update.
+#[derive(Debug, Clone, Copy)]
+pub struct Previous<'a> {
+    pub certificate: &'a str,
+    pub annotations: &'a BTreeMap<String, String>,
+}
+
+/// The time from which the rotation of a CA continues without the copies. The rest of its lifetime is left for the members.
+/// Without a policy the CA is not the operator's.
+pub fn rotation_deadline(authority: &str, policy: Option<&Policy>) -> Result<Timestamp, Error> {
+    let end = certificates::expiry(authority, "the client CA")?;
+    let reserve = policy.map_or(Duration::ZERO, |policy| policy.ca_renew_before / 4);
+    Ok(end.checked_sub(reserve).map(Timestamp::from).unwrap_or_default())
+}
+
+/// The copies of a Secret that is published with `certificate` and the CAs in `bundle`.
+pub fn track(
+    previous: Option<Previous<'_>>,
+    certificate: &str,
+    bundle: &str,
+    policy: Option<&Policy>,
+    now: Timestamp,
+) -> Result<Copies, Error> {
+    let authorities = pem_blocks(bundle);
+    let hashes: Vec<String> = authorities.iter().map(|ca| short_hash(ca.trim_end())).collect();
+    // `None` if no certificate of the chain was issued by a trusted CA.
+    let usable_until = |chain: &str| -> Result<Option<Timestamp>, Error> {
+        let end = Timestamp::from(certificates::expiry(chain, "a client")?);
+        let is_issuer = |ca: &&&str| pem_blocks(chain).iter().any(|link| has_issued(ca, link));
+        let deadline = authorities
+            .iter()
+            .find(is_issuer)
+            .map(|ca| rotation_deadline(ca, policy));
+        Ok(deadline.transpose()?.map(|deadline| deadline.min(end)))
+    };
+    let outdated_until = previous.and_then(|previous| {
+        // An unreadable time must not hide the copies.
+        let noted = previous.annotations.get(OUTDATED_UNTIL);
+        let noted = noted.map(|text| parse_rfc3339(text).unwrap_or(now));
+        // A CA that is no longer in the bundle does no harm in a copy.
+        let known = previous.annotations.get(AUTHORITIES);
+        let lacks_authority = known.is_some_and(|known| hashes.iter().any(|hash| !known.contains(hash)));
+        let is_replaced = previous.certificate != certificate || lacks_authority;
+        let replaced = is_replaced.then(|| usable_until(previous.certificate).ok().flatten().unwrap_or(now));
+        noted.into_iter().chain(replaced).min()
+    });
+    let current = match usable_until(certificate)? {
+        Some(end) => end,
+        None => certificates::expiry(certificate, "a client")?.into(),
+    };
+    let mut annotations = BTreeMap::from([(AUTHORITIES.to_owned(), hashes.join(","))]);
+    annotations.extend(outdated_until.map(|end| (OUTDATED_UNTIL.to_owned(), rfc3339(end))));
+    Ok(Copies {
+        expiry: outdated_until.map_or(current, |end| end.min(current)),
+        outdated: outdated_until.is_some(),
+        annotations,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::certificates::{CertificateAuthority, Usage};
+    use std::time::{SystemTime, UNIX_EPOCH};
+
+    fn day(number: u64) -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs((20_000 + number) * 86_400)
+    }
+
+    fn authority(at: u64) -> CertificateAuthority {
+        CertificateAuthority::create("ca", &Policy::default(), day(at)).unwrap()
+    }
+
+    fn issue(authority: &CertificateAuthority, at: u64) -> String {
+        let issued = authority.issue("a", &[], Usage::Client, &Policy::default(), day(at));
+        issued.unwrap().certificate
+    }
+
+    fn publish(previous: Option<(&str, &Copies)>, certificate: &str, bundle: &str, at: u64) -> Copies {
+        let previous = previous.map(|(certificate, copies)| Previous {
+            certificate,
+            annotations: &copies.annotations,
+        });
+        track(previous, certificate, bundle, Some(&Policy::default()), day(at).into()).unwrap()
+    }
+
+    #[test]
+    fn reports_the_oldest_copy_until_the_annotation_is_removed() {
+        let ca = authority(0);
+        let ([first, second, third], bundle) = ([0, 275, 550].map(|at| issue(&ca, at)), ca.bundle());
+        let new = publish(None, &first, &bundle, 0);
+        assert_eq!((new.expiry, new.outdated), (day(365).into(), false));
+        assert_eq!(publish(Some((&first, &new)), &first, &bundle, 1), new);
+
+        let renewed = publish(Some((&first, &new)), &second, &bundle, 275);
+        assert_eq!((renewed.expiry, renewed.outdated), (day(365).into(), true));
+        let mut again = publish(Some((&second, &renewed)), &third, &bundle, 550);
+        assert_eq!(again, renewed);
+
+        again.annotations.remove(OUTDATED_UNTIL);
+        let confirmed = publish(Some((&third, &again)), &third, &bundle, 551);
+        assert_eq!((confirmed.expiry, confirmed.outdated), (day(915).into(), false));
+    }
+
+    #[test]
+    fn a_new_authority_outdates_copies_and_a_removed_one_does_not() {
+        let (old, new) = (authority(0), authority(1460));
+        let (certificate, both) = (issue(&old, 1450), old.bundle() + &new.bundle());
+        let stable = publish(None, &certificate, &old.bundle(), 1450);
+        let deadline = Timestamp::from(day(1825) - Policy::default().ca_renew_before / 4);
+        let distributing = publish(Some((&certificate, &stable)), &certificate, &both, 1460);
+        assert_eq!((distributing.expiry, distributing.outdated), (deadline, true));
+
+        let successor = issue(&new, 1470);
+        let replacing = publish(None, &successor, &both, 1470);
+        assert!(!publish(Some((&successor, &replacing)), &successor, &new.bundle(), 1471).outdated);
+    }
+
+    #[test]
+    fn copies_of_an_untrusted_certificate_have_expired() {
+        let (old, new) = (authority(0), authority(10));
+        let certificate = issue(&old, 0);
+        let before = publish(None, &certificate, &old.bundle(), 0);
+        let after = publish(Some((&certificate, &before)), &issue(&new, 10), &new.bundle(), 10);
+        assert_eq!(after.expiry, day(10).into());
+    }
+}
