@@ -84,10 +84,7 @@ for image in quorate quorate-server; do
     *) "$builder" build "${options[@]}" > /dev/null && "$builder" save -o "$out/$image.tar" "$name" ;;
   esac
   listed=$(sed -n "s#^$image: ##p" images/contents.txt | sort)
-  # Both layouts of archives: a layer is a .tar, or a file that the manifest names.
-  held=$(tar -xOf "$out/$image.tar" manifest.json | grep -oE '"[^"]*"' | tr -d '"' | sort -u |
-    while read -r layer; do tar -tf "$out/$image.tar" "$layer" > /dev/null 2>&1 && tar -xOf "$out/$image.tar" "$layer" 2> /dev/null | tar -tf - 2> /dev/null || true; done |
-    grep -v '/$' | sort -u || true)
+  held=$(images/list-files.sh "$out/$image.tar")
   if [ "$listed" != "$held" ]; then
     echo "images/build.sh: $name does not hold what images/contents.txt lists (<: listed, >: held):" >&2
     diff <(echo "$listed") <(echo "$held") >&2 || true

@@ -32,6 +32,64 @@ fn committed_crds_are_up_to_date() {
     }
 }
 
+/// `helm show crds` of Helm 3 prints the files one after the other.
+#[test]
+fn concatenated_crd_files_contain_all_definitions() {
+    use serde::Deserialize;
+
+    let text: String = crds::files().into_iter().map(|(_, text)| text).collect();
+    let documents = serde_yaml::Deserializer::from_str(&text).take(3);
+    let kinds: Vec<_> = documents
+        .map(|document| serde_yaml::Value::deserialize(document).expect("YAML")["spec"]["names"]["kind"].clone())
+        .collect();
+    assert_eq!(kinds, ["EtcdBackup", "EtcdCluster"]);
+}
+
+/// OpenShift rejects a pod whose ids are not in the range of its namespace. Elsewhere the user of the image applies.
+#[test]
+fn operator_pod_has_no_fixed_ids() {
+    let read = |path: &str| std::fs::read_to_string(root().join(path)).expect("a file of the project");
+    let yaml = |path: &str| serde_yaml::from_str::<serde_yaml::Value>(&read(path)).expect("YAML");
+    let context = &yaml("charts/quorate/values.yaml")["podSecurityContext"];
+    assert_eq!(
+        *context,
+        yaml("config/manager/deployment.yaml")["spec"]["template"]["spec"]["securityContext"]
+    );
+    for field in ["runAsUser", "runAsGroup", "fsGroup"] {
+        assert!(context[field].is_null(), "{field}");
+    }
+    assert!(
+        read("Dockerfile").contains("USER 65532:65532"),
+        "runAsNonRoot needs a numeric user"
+    );
+}
+
+/// Docker's containerd image store saves compressed layers; other builders save plain ones.
+#[test]
+fn lists_the_files_of_plain_and_compressed_image_layers() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let script = r#"set -e
+        mkdir -p etc archive/blobs/sha256
+        touch etc/passwd etc/group
+        tar -czf archive/blobs/sha256/compressed etc/passwd
+        tar -cf archive/plain.tar --no-recursion etc etc/group
+        echo {} > archive/blobs/sha256/config
+        echo '[{"Config":"blobs/sha256/config","Layers":["blobs/sha256/compressed","plain.tar"]}]' > archive/manifest.json
+        tar -cf image.tar -C archive manifest.json plain.tar blobs
+        "$0" image.tar"#;
+    let output = std::process::Command::new("sh")
+        .args(["-c", script])
+        .arg(root().join("images/list-files.sh"))
+        .current_dir(directory.path())
+        .output()
+        .expect("sh runs");
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        "etc/group\netc/passwd\n",
+        "{output:?}"
+    );
+}
+
 #[test]
 fn chart_and_kustomize_have_equal_roles() {
     let read = |path: &str| std::fs::read_to_string(root().join(path)).expect("a file of the project");

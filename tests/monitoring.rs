@@ -141,7 +141,8 @@ fn get(port: u16, path: &str) -> Option<String> {
 fn operator_metrics() -> BTreeSet<String> {
     let cluster: EtcdCluster = serde_yaml::from_str(
         "{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {name: db, namespace: n}, spec: {}, status: \
-         {readyReplicas: 2, quotaPercent: 1, revision: 5, plan: {nextAction: nothing, blockedBy: why}, conditions: \
+         {readyReplicas: 2, quotaPercent: 1, revision: 5, clients: [{name: c, certNotAfter: '2026-01-01T00:00:00Z', \
+         copiesNotAfter: '2026-01-01T00:00:00Z'}], plan: {nextAction: nothing, blockedBy: why}, conditions: \
          [{type: Progressing, status: 'False', reason: x, lastTransitionTime: '2026-01-01T00:00:00Z'}], members: \
          [{name: a, role: Voter, health: Healthy, healthSince: x, observedAt: x, certNotAfter: '2026-01-01T00:00:00Z'}]}}",
     )
@@ -204,6 +205,21 @@ fn rules_and_dashboard_use_exposed_metrics() {
         assert!(used.contains(metric), "no rule or panel uses {metric}");
     }
     println!("{} metrics used, {} exposed", used.len(), exposed.len());
+}
+
+/// Prometheus usually scrapes the etcd of the control plane too.
+#[test]
+fn rules_select_only_members_of_the_operator() {
+    let rules = read("charts/quorate/monitoring/rules.yaml");
+    for expression in rules.lines().filter_map(|line| line.trim().strip_prefix("expr: ")) {
+        for metric in metrics_in(expression)
+            .iter()
+            .filter(|metric| !metric.starts_with("quorate_"))
+        {
+            let selected = expression.matches(&format!("{metric}{{etcd_cluster!=\"\"")).count();
+            assert_eq!(selected, expression.matches(metric).count(), "{metric} in {expression}");
+        }
+    }
 }
 
 #[test]

@@ -64,13 +64,10 @@ rbac:
   # Aggregate EtcdCluster and EtcdBackup permissions into the view, edit and admin roles.
   userRoles: true
 
-# Security context of the operator's pods. If the platform assigns the ids, as OpenShift does, set each of them to null. For members and
-# backups, use spec.podTemplate.spec.securityContext.
+# Security context of the operator's pods. It has no ids, so that OpenShift can assign them; elsewhere the image's user 65532 applies.
+# For members and backups, use spec.podTemplate.spec.securityContext.
 podSecurityContext:
   runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
   seccompProfile:
     type: RuntimeDefault
 
@@ -90,20 +87,21 @@ statusPage:
   enabled: false
   port: 8082
 
-# PodMonitor for the operator's metrics. This and the next two need the CRDs of the Prometheus operator.
+# PodMonitor for the operator's metrics. This and the next two need the CRDs of the Prometheus operator. Without labels, they get
+# those by which the installed Prometheus selects them. `helm template` and Argo CD cannot look these up: set them, for example
+# {release: kube-prometheus-stack}.
 podMonitor:
   enabled: false
   interval: 30s
   labels: {}
 
-# PodMonitor for the metrics of all members. It sets the label etcd_cluster.
+# PodMonitor for the metrics of all members. It sets the labels etcd_cluster and job (etcd/NAMESPACE/CLUSTER).
 memberPodMonitor:
   enabled: false
   interval: 30s
   labels: {}
 
-# Alert rules for leader changes, slow disks and networks, quota, certificates, backups, alarms and quorum. Set the labels by which your
-# Prometheus selects rules, for example {release: prometheus}.
+# Alert rules for leader changes, slow disks and networks, quota, certificates, backups, alarms and quorum.
 prometheusRule:
   enabled: false
   labels: {}

@@ -25,3 +25,8 @@ spec:
     relabelings:
     - sourceLabels: [__meta_kubernetes_pod_label_quorate_dev_cluster]
       targetLabel: etcd_cluster
+    # The etcd alerts and dashboard of kube-prometheus-stack select jobs that contain "etcd", and take each job for one cluster.
+    - sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_pod_label_quorate_dev_cluster]
+      separator: /
+      replacement: etcd/$1
+      targetLabel: job

@@ -43,6 +43,56 @@ tests:
   - {eval_time: 1h, alertname: QuorateScheduleFails}
   - {eval_time: 1h, alertname: QuorateNoOperator}
 
+- name: an etcd without our labels, such as that of the control plane, fires no alert
+  interval: 1m
+  input_series:
+  - {series: 'etcd_server_leader_changes_seen_total{job="kube-etcd", namespace="kube-system"}', values: '1+1x60'}
+  - {series: 'etcd_server_has_leader{job="kube-etcd", namespace="kube-system"}', values: '0x60'}
+  - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="kube-etcd", le="1"}', values: '0+100x60'}
+  - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="kube-etcd", le="+Inf"}', values: '0+100x60'}
+  - {series: 'etcd_mvcc_db_total_size_in_bytes{job="kube-etcd"}', values: '850+2x60'}
+  - {series: 'etcd_server_quota_backend_bytes{job="kube-etcd"}', values: '1000x60'}
+  alert_rule_test:
+  - {eval_time: 1h, alertname: EtcdLeaderChanges}
+  - {eval_time: 1h, alertname: EtcdNoLeader}
+  - {eval_time: 1h, alertname: EtcdMemberWithoutLeader}
+  - {eval_time: 1h, alertname: EtcdWalFsyncSlow}
+  - {eval_time: 1h, alertname: EtcdDatabaseNearQuota}
+  - {eval_time: 1h, alertname: EtcdDatabaseFullSoon}
+
+- name: an external cluster is nearly full, and a scraped one is not reported twice
+  interval: 1m
+  input_series:
+  - {series: 'quorate_cluster_quota_used_ratio{namespace="n", name="external"}', values: '0.85x60'}
+  - {series: 'quorate_cluster_quota_used_ratio{namespace="n", name="empty"}', values: '0.1x60'}
+  - {series: 'quorate_cluster_quota_used_ratio{namespace="n", name="db"}', values: '0.85x60'}
+  - {series: 'etcd_server_quota_backend_bytes{namespace="n", etcd_cluster="db", pod="a"}', values: '1000x60'}
+  alert_rule_test:
+  - eval_time: 30m
+    alertname: QuorateDatabaseNearQuota
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: n, name: external}
+      exp_annotations:
+        summary: 'EtcdCluster n/external uses 85% of its quota'
+        description: 'At 100% writes are rejected. kubectl quorate top shows what fills it.'
+        runbook: docs/runbooks/nospace.md
+
+- name: a copied certificate expires while its Secret is fresh
+  interval: 1m
+  input_series:
+  - {series: 'quorate_client_certificate_expiry_timestamp_seconds{namespace="n", name="db", client="prod"}', values: '31536000x60'}
+  - {series: 'quorate_client_copy_expiry_timestamp_seconds{namespace="n", name="db", client="prod"}', values: '867600x60'}
+  - {series: 'quorate_client_copy_expiry_timestamp_seconds{namespace="n", name="db", client="new"}', values: '31536000x60'}
+  alert_rule_test:
+  - eval_time: 1h
+    alertname: QuorateCopiedCertificateEnds
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: n, name: db, client: prod}
+      exp_annotations:
+        summary: 'copied credentials of client prod of EtcdCluster n/db expire in 10d 0h 0m 0s'
+        description: 'Replace the copies, for example by rolling out the control plane, and confirm that on the Secret.'
+        runbook: docs/runbooks/certificates.md
+
 - name: leader changes, slow disk, slow network
   interval: 1m
   input_series:

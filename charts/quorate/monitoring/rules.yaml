@@ -1,18 +1,18 @@
 # Alert rules, in the format of Prometheus: the chart and config/prometheus wrap them, promtool tests them as they are
-# (e2e/monitoring/rules_test.yaml). Series of members carry namespace, pod and etcd_cluster, which the PodMonitor sets;
-# series of the operator carry namespace and name of the object that they speak of.
+# (e2e/monitoring/rules_test.yaml). Series of members carry namespace, pod and etcd_cluster, which the PodMonitor sets. The
+# rules select that label, so that they ignore any other etcd. Series of the operator carry namespace and name of their object.
 groups:
 - name: etcd
   rules:
   - alert: EtcdLeaderChanges
-    expr: max by (namespace, etcd_cluster) (increase(etcd_server_leader_changes_seen_total[15m])) >= 4
+    expr: max by (namespace, etcd_cluster) (increase(etcd_server_leader_changes_seen_total{etcd_cluster!=""}[15m])) >= 4
     labels: {severity: warning}
     annotations:
       summary: 'etcd {{ $labels.namespace }}/{{ $labels.etcd_cluster }} had {{ $value | humanize }} leader changes in 15 minutes'
       description: 'Frequent elections are caused by a slow disk or network of the leader.'
       runbook: docs/runbooks/slow-disk.md
   - alert: EtcdNoLeader
-    expr: max by (namespace, etcd_cluster) (etcd_server_has_leader) == 0
+    expr: max by (namespace, etcd_cluster) (etcd_server_has_leader{etcd_cluster!=""}) == 0
     for: 1m
     labels: {severity: critical}
     annotations:
@@ -20,7 +20,7 @@ groups:
       description: 'Writes and linearizable reads fail.'
       runbook: docs/runbooks/quorum-lost.md
   - alert: EtcdMemberWithoutLeader
-    expr: etcd_server_has_leader == 0
+    expr: etcd_server_has_leader{etcd_cluster!=""} == 0
     for: 2m
     labels: {severity: warning}
     annotations:
@@ -28,7 +28,7 @@ groups:
       description: 'It is disconnected from the other members, or too slow to keep up.'
       runbook: docs/runbooks/member-lost.md
   - alert: EtcdWalFsyncSlow
-    expr: histogram_quantile(0.99, sum by (namespace, etcd_cluster, pod, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m]))) > 0.010
+    expr: histogram_quantile(0.99, sum by (namespace, etcd_cluster, pod, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket{etcd_cluster!=""}[5m]))) > 0.010
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -36,7 +36,7 @@ groups:
       description: 'Every write waits for it. Above 10 ms the disk is too slow for etcd, or shared.'
       runbook: docs/runbooks/slow-disk.md
   - alert: EtcdBackendCommitSlow
-    expr: histogram_quantile(0.99, sum by (namespace, etcd_cluster, pod, le) (rate(etcd_disk_backend_commit_duration_seconds_bucket[5m]))) > 0.025
+    expr: histogram_quantile(0.99, sum by (namespace, etcd_cluster, pod, le) (rate(etcd_disk_backend_commit_duration_seconds_bucket{etcd_cluster!=""}[5m]))) > 0.025
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -44,7 +44,7 @@ groups:
       description: 'Above 25 ms the disk is too slow for etcd, or shared.'
       runbook: docs/runbooks/slow-disk.md
   - alert: EtcdPeerRoundTripSlow
-    expr: histogram_quantile(0.99, sum by (namespace, etcd_cluster, pod, To, le) (rate(etcd_network_peer_round_trip_time_seconds_bucket[5m]))) > 0.010
+    expr: histogram_quantile(0.99, sum by (namespace, etcd_cluster, pod, To, le) (rate(etcd_network_peer_round_trip_time_seconds_bucket{etcd_cluster!=""}[5m]))) > 0.010
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -52,7 +52,7 @@ groups:
       description: 'Above 10 ms within one data center, the network or the other member is slow.'
       runbook: docs/runbooks/slow-disk.md
   - alert: EtcdDatabaseNearQuota
-    expr: max by (namespace, etcd_cluster) (etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0)) > 0.80
+    expr: max by (namespace, etcd_cluster) (etcd_mvcc_db_total_size_in_bytes{etcd_cluster!=""} / (etcd_server_quota_backend_bytes{etcd_cluster!=""} > 0)) > 0.80
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -60,7 +60,7 @@ groups:
       description: 'At 100% writes are rejected. kubectl quorate top shows what fills it.'
       runbook: docs/runbooks/nospace.md
   - alert: EtcdDatabaseFullSoon
-    expr: max by (namespace, etcd_cluster) (predict_linear(etcd_mvcc_db_total_size_in_bytes[1h], 4 * 3600) / (etcd_server_quota_backend_bytes > 0)) > 1 and max by (namespace, etcd_cluster) (etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0)) > 0.5
+    expr: max by (namespace, etcd_cluster) (predict_linear(etcd_mvcc_db_total_size_in_bytes{etcd_cluster!=""}[1h], 4 * 3600) / (etcd_server_quota_backend_bytes{etcd_cluster!=""} > 0)) > 1 and max by (namespace, etcd_cluster) (etcd_mvcc_db_total_size_in_bytes{etcd_cluster!=""} / (etcd_server_quota_backend_bytes{etcd_cluster!=""} > 0)) > 0.5
     for: 30m
     labels: {severity: warning}
     annotations:
@@ -108,6 +108,15 @@ groups:
       summary: 'a member of EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} has no space left on its disk'
       description: 'It writes nothing. kubectl quorate explain names the member and the remedy.'
       runbook: docs/runbooks/nospace.md
+  # For external clusters, and all others whose members are not scraped.
+  - alert: QuorateDatabaseNearQuota
+    expr: quorate_cluster_quota_used_ratio > 0.80 unless on (namespace, name) label_replace(etcd_server_quota_backend_bytes{etcd_cluster!=""}, "name", "$1", "etcd_cluster", "(.*)")
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: 'EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} uses {{ $value | humanizePercentage }} of its quota'
+      description: 'At 100% writes are rejected. kubectl quorate top shows what fills it.'
+      runbook: docs/runbooks/nospace.md
   - alert: QuorateClusterBlocked
     expr: quorate_cluster_blocked == 1
     for: 15m
@@ -123,6 +132,14 @@ groups:
     annotations:
       summary: 'a certificate of EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} expires in {{ $value | humanizeDuration }}'
       description: 'The operator should have renewed it: kubectl quorate explain shows the cause.'
+      runbook: docs/runbooks/certificates.md
+  - alert: QuorateCopiedCertificateEnds
+    expr: quorate_client_copy_expiry_timestamp_seconds - time() < 30 * 86400
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: 'copied credentials of client {{ $labels.client }} of EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} expire in {{ $value | humanizeDuration }}'
+      description: 'Replace the copies, for example by rolling out the control plane, and confirm that on the Secret.'
       runbook: docs/runbooks/certificates.md
   - alert: QuorateNoVerifiedBackup
     expr: time() - quorate_cluster_backup_verified_timestamp_seconds > 25 * 3600

@@ -5,8 +5,7 @@ metadata:
   name: {{ include "quorate.name" . }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "quorate.labels" . | nindent 4 }}
-    {{- with .Values.podMonitor.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+    {{- include "quorate.monitoringLabels" (dict "root" . "labels" .Values.podMonitor.labels "selector" "podMonitorSelector") | nindent 4 }}
 spec:
   selector:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
@@ -24,8 +23,7 @@ metadata:
   name: {{ include "quorate.name" . }}-members
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "quorate.labels" . | nindent 4 }}
-    {{- with .Values.memberPodMonitor.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+    {{- include "quorate.monitoringLabels" (dict "root" . "labels" .Values.memberPodMonitor.labels "selector" "podMonitorSelector") | nindent 4 }}
 spec:
   namespaceSelector:
     {{- if .Values.watchNamespaces }}
@@ -41,4 +39,9 @@ spec:
     relabelings:
     - sourceLabels: [__meta_kubernetes_pod_label_quorate_dev_cluster]
       targetLabel: etcd_cluster
+    # The etcd alerts and dashboard of kube-prometheus-stack select jobs that contain "etcd", and take each job for one cluster.
+    - sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_pod_label_quorate_dev_cluster]
+      separator: /
+      replacement: etcd/$1
+      targetLabel: job
 {{- end }}

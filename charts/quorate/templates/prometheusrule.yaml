@@ -5,8 +5,7 @@ metadata:
   name: {{ include "quorate.name" . }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "quorate.labels" . | nindent 4 }}
-    {{- with .Values.prometheusRule.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+    {{- include "quorate.monitoringLabels" (dict "root" . "labels" .Values.prometheusRule.labels "selector" "ruleSelector") | nindent 4 }}
 spec:
   {{- .Files.Get "monitoring/rules.yaml" | nindent 2 }}
 {{- end }}
