@@ -31,6 +31,7 @@ mod monitoring;
 mod names;
 mod node_loss;
 mod operator;
+mod platforms;
 mod plugin;
 mod quorum_loss;
 mod repair;
@@ -208,6 +209,8 @@ enum Case {
     Sidecars,
     /// A namespace admits only its own range of users, as on OpenShift
     AssignedUsers,
+    /// The expiry of copied client credentials is reported, and members are marked for cluster-autoscaler without a restart
+    Platforms,
     /// The chart's monitors and rules get the labels that an installed Prometheus selects
     Monitoring,
     /// The operator's role was sufficient so far, and equals the documented one
@@ -331,6 +334,7 @@ impl Suite {
             Case::DamagedBackup => second_failure::damaged_backup(k8s).await,
             Case::Sidecars => admission::sidecars(k8s).await,
             Case::AssignedUsers => admission::assigned_users(k8s).await,
+            Case::Platforms => platforms::platforms(k8s).await,
             Case::Monitoring => monitoring::labels(k8s).await,
             Case::BadSpecs => invalid_specs::bad_specs(k8s).await,
             Case::UnhealthyNeighbors => invalid_specs::unhealthy_neighbors(k8s).await,
