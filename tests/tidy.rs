@@ -22,8 +22,22 @@ const ARROWS: &[(&str, &[&str])] = &[
         "server",
         &["replica", "http2", "disk", "proto", "tls", "user-text", "ctl"],
     ),
+    ("archive", &["bolt", "disk", "proto"]),
+    ("history", &["archive"]),
     ("ctl", &["proto", "tls", "bolt", "wal", "state-machine", "disk"]),
-    ("quorate", &["server", "ctl", "tls", "user-text", "mutant"]),
+    (
+        "quorate",
+        &[
+            "server",
+            "ctl",
+            "archive",
+            "history",
+            "proto",
+            "tls",
+            "user-text",
+            "mutant",
+        ],
+    ),
     ("simulator", &["replica", "disk", "proto", "mutant"]),
     ("simulator-operator", &["quorate", "mutant"]),
     ("e2e", &[]),
@@ -31,6 +45,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 
 /// Code without clocks, threads, sockets and randomness.
 const PURE: &[&str] = &[
+    "crates/archive/src",
     "crates/http2/src",
     "crates/raft/src",
     "crates/state-machine/src",

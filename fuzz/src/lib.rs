@@ -12,6 +12,7 @@ mod http2;
 mod log;
 mod peers;
 mod requests;
+mod segment;
 
 pub use config::{config, token};
 pub use database::{base, database, entries, fill, state};
@@ -19,3 +20,4 @@ pub use http2::http2;
 pub use log::{framed, snap, wal};
 pub use peers::{peer, peer_http};
 pub use requests::{json, messages};
+pub use segment::segment;

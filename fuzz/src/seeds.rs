@@ -452,4 +452,11 @@ fn main() {
     let mut corpus = Corpus::new(&root, "config");
     corpus.add(0, b"name: m\ndata-dir: /d\nlisten-client-urls: http://127.0.0.1:2379\nquota-backend-bytes: 1000\nheartbeat-interval: 100\nauto-compaction-mode: revision\nauto-compaction-retention: \"10\"\nclient-transport-security:\n  cert-file: a\n  key-file: b\n  client-cert-auth: true\nwatch-progress-notify-interval: 600000000000\nlog-outputs: [stderr]\nfeature-gates: InitialCorruptCheck=true\ncipher-suites: [TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256]\n");
     corpus.add(1, b"--name=m\n--listen-client-urls=http://127.0.0.1:2379,unix://x:1\n--advertise-client-urls=http://[::1]:2379\n--initial-cluster=m=http://a:1,b=http://b:2\n--log-rotation-config-json={\"maxsize\":1}\nETCD_HEARTBEAT_INTERVAL=100\nETCD_AUTO_COMPACTION_RETENTION=5m\n--snapshot-count=5\n");
+
+    let mut corpus = Corpus::new(&root, "segment");
+    let change = |revision| archive::Change { key: "k".into(), revision, ..Default::default() }.encode_length_delimited_to_vec();
+    corpus.add(0, &[change(1), change(2)].concat());
+    let name = archive::Segment { last: 2, to: 9, ..Default::default() }.name();
+    corpus.add(3, format!("p.archive/a-1/{name}\np.archive/a-1/000000000001_000000000002.disproved").as_bytes());
+    corpus.add(4, b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod\x12\x05\x0a\x03\x0a\x01a");
 }

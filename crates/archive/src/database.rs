@@ -1,0 +1,215 @@
+//! Reads the changes in a snapshot file, and writes the snapshot of a later revision.
+//!
+//! No server runs, so no lease expires and no request limit applies.
+
+use crate::change::{decode_revision, digest, encode_revision};
+use crate::replay::{Cursor, Survivors};
+use crate::{Change, Error, Sink};
+use bolt::{Db, Options};
+use bytes::Bytes;
+use disk::RealDisk;
+use prost::Message;
+use proto::leasepb::Lease;
+use sha2::{Digest, Sha256};
+use std::collections::HashMap;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+const KEYS: &[u8] = b"key";
+const LEASES: &[u8] = b"lease";
+const META: &[u8] = b"meta";
+const COMPACTIONS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
+/// Size of the records in one transaction.
+const BATCH_BYTES: usize = 8 << 20;
+/// Approximate memory of a pending record besides its key and value.
+const RECORD_OVERHEAD_BYTES: usize = 200;
+/// TTL in seconds of a lease that had ended before the recorder could query it.
+const UNKNOWN_TTL: i64 = 60;
+
+#[derive(Debug)]
+pub struct Snapshot {
+    db: Db<RealDisk>,
+    /// Its revision.
+    pub end: Cursor,
+    /// It has every change after this revision.
+    pub compacted: i64,
+}
+
+impl Snapshot {
+    pub fn open(path: &Path) -> Result<Snapshot, Error> {
+        let db = Db::open(
+            RealDisk,
+            path,
+            Options {
+                read_only: true,
+                ..Options::default()
+            },
+        )?;
+        let read = db.read()?;
+        let missing = || Error::Malformed(format!("{} is not an etcd database", path.display()));
+        let meta = read.bucket(META)?.ok_or_else(missing)?;
+        let mut compacted = 0;
+        for name in COMPACTIONS {
+            if let Some(revision) = meta.get(name)? {
+                compacted = compacted.max(decode_revision(&revision)?.0);
+            }
+        }
+        let last = read.bucket(KEYS)?.ok_or_else(missing)?.cursor().last()?;
+        let last = last
+            .map(|(position, record)| Change::from_record(&position, record))
+            .transpose()?;
+        let revision = last.as_ref().map_or(1, |last| last.revision).max(compacted);
+        // A compaction may have removed the last change.
+        let last = last.filter(|last| last.revision > compacted && !last.is_bump());
+        let anchor = last.map_or(0, |last| last.anchor());
+        Ok(Snapshot {
+            db,
+            end: Cursor { revision, anchor },
+            compacted,
+        })
+    }
+
+    /// Passes all changes up to a revision to the sink.
+    pub fn read(&self, until: i64, sink: &mut dyn Sink) -> Result<(), Error> {
+        self.for_each(KEYS, &mut |position, record| {
+            let change = Change::from_record(&position, record)?;
+            match change.revision <= until {
+                true => sink.add(change),
+                false => Ok(()),
+            }
+        })
+    }
+
+    fn for_each(&self, bucket: &[u8], visit: &mut dyn FnMut(Bytes, Bytes) -> Result<(), Error>) -> Result<(), Error> {
+        let read = self.db.read()?;
+        let Some(bucket) = read.bucket(bucket)? else {
+            return Ok(());
+        };
+        let mut cursor = bucket.cursor();
+        let mut pair = cursor.first()?;
+        while let Some((key, value)) = pair {
+            visit(key, value)?;
+            pair = cursor.next()?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes a snapshot with the changes that it receives, and with the users, roles and leases of an earlier one.
+#[derive(Debug)]
+pub struct SnapshotWriter {
+    db: Db<RealDisk>,
+    path: PathBuf,
+    /// Without the compactions of the cluster, a long chain would exceed every quota.
+    compaction: Option<Survivors>,
+    pending: Vec<(Bytes, Option<Bytes>)>,
+    pending_bytes: usize,
+    /// Lease and TTL of the keys that have one, by the digest of the key.
+    leased: HashMap<u128, (i64, i64)>,
+}
+
+impl SnapshotWriter {
+    /// `path` must be missing or empty.
+    pub fn create(path: &Path, base: &Snapshot, compaction: Option<Survivors>) -> Result<SnapshotWriter, Error> {
+        let db = Db::open(
+            RealDisk,
+            path,
+            Options {
+                growth_bytes: 0,
+                ..Options::default()
+            },
+        )?;
+        let mut write = db.write()?;
+        for name in base.db.read()?.buckets()? {
+            write.create_bucket(&name)?;
+            if name != KEYS {
+                base.for_each(&name, &mut |key, value| Ok(write.put(&name, &key, &value)?))?;
+            }
+        }
+        if let Some(survivors) = &compaction {
+            for name in COMPACTIONS {
+                write.put(META, name, &encode_revision(survivors.revision(), 0))?;
+            }
+        }
+        write.commit()?;
+        Ok(SnapshotWriter {
+            db,
+            path: path.to_owned(),
+            compaction,
+            pending: Vec::new(),
+            pending_bytes: 0,
+            leased: HashMap::new(),
+        })
+    }
+
+    fn commit(&mut self) -> Result<(), Error> {
+        let mut write = self.db.write()?;
+        // Nothing is inserted between revisions later. With full pages, the result meets a quota that the cluster met.
+        write.set_fill_percent(KEYS, 1.0)?;
+        write.write_all(KEYS, self.pending.drain(..))?;
+        self.pending_bytes = 0;
+        Ok(write.commit()?)
+    }
+
+    /// Adds the leases of the remaining keys, and the SHA-256 that `etcdutl snapshot restore` expects.
+    pub fn finish(mut self) -> Result<(), Error> {
+        self.commit()?;
+        let mut ttls: HashMap<i64, i64> = HashMap::new();
+        for (lease, ttl) in self.leased.into_values() {
+            ttls.entry(lease)
+                .and_modify(|known| *known = ttl.max(*known))
+                .or_insert(ttl);
+        }
+        let mut write = self.db.write()?;
+        write.create_bucket(LEASES)?;
+        for (id, ttl) in ttls {
+            let known = write.bucket(LEASES)?.map(|leases| leases.get(&id.to_be_bytes()));
+            if known.transpose()?.flatten().is_none() {
+                let ttl = if ttl > 0 { ttl } else { UNKNOWN_TTL };
+                write.put(
+                    LEASES,
+                    &id.to_be_bytes(),
+                    &Lease {
+                        id,
+                        ttl,
+                        remaining_ttl: 0,
+                    }
+                    .encode_to_vec(),
+                )?;
+            }
+        }
+        write.commit()?;
+        self.db.close()?;
+        drop(self.db);
+        let mut file = std::fs::File::options().read(true).write(true).open(&self.path)?;
+        let mut hash = Sha256::new();
+        std::io::copy(&mut std::io::BufReader::with_capacity(1 << 20, &file), &mut hash)?;
+        file.write_all(&hash.finalize())?;
+        Ok(file.sync_all()?)
+    }
+}
+
+impl Sink for SnapshotWriter {
+    fn add(&mut self, change: Change) -> Result<(), Error> {
+        // Like etcd, it keeps a deletion at the compaction revision.
+        let is_compacted = |survivors: &Survivors| match change.deleted {
+            true => change.revision < survivors.revision(),
+            false => change.revision <= survivors.revision() && !survivors.contains(&change),
+        };
+        if self.compaction.as_ref().is_some_and(is_compacted) {
+            return Ok(());
+        }
+        if change.lease != 0 {
+            self.leased.insert(digest(&change.key), (change.lease, change.ttl));
+        } else if !self.leased.is_empty() {
+            self.leased.remove(&digest(&change.key));
+        }
+        let (position, record) = change.record();
+        self.pending_bytes += record.len() + RECORD_OVERHEAD_BYTES;
+        self.pending.push((position.into(), Some(record.into())));
+        if self.pending_bytes >= BATCH_BYTES {
+            self.commit()?;
+        }
+        Ok(())
+    }
+}
