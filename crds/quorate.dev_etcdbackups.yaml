@@ -86,6 +86,20 @@ spec:
                 enum:
                 - Forbid
                 type: string
+              continuous:
+                description: 'Also archives every write between the snapshots, for a restore to any time within `retention.maxAge` (default: 168h).'
+                properties:
+                  interval:
+                    default: 5s
+                    description: 'How often new writes are uploaded. If the whole cluster is lost, so are the writes of up to one interval and one upload. Default: 5s.'
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                      rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
+                    - message: 'continuous.interval must be from 1s to 5m: write e.g. 5s'
+                      rule: duration(self) >= duration('1s') && duration(self) <= duration('5m')
+                type: object
               deletionPolicy:
                 default: Retain
                 description: 'What happens to the stored backup when this object is deleted. Default: Retain.'
@@ -1310,6 +1324,8 @@ spec:
               rule: '!has(self.schedule) || !has(self.destination.gcs) || !has(self.destination.gcs.key)'
             - message: 'with schedule, set destination.azure.prefix instead of key: every backup is a separate object'
               rule: '!has(self.schedule) || !has(self.destination.azure) || !has(self.destination.azure.key)'
+            - message: 'continuous needs verified snapshots to start from: add schedule, and do not set verify to None'
+              rule: '!has(self.continuous) || (has(self.schedule) && self.verify != ''None'')'
             - message: 'clientTLSSecretRef is valid only with endpoints: remove it, the operator knows the certificates of its clusters'
               rule: '!has(self.clientTLSSecretRef) || has(self.endpoints)'
             - message: 'endpoints are client URLs: start each with https://, or with http:// and no clientTLSSecretRef'
@@ -1319,6 +1335,145 @@ spec:
               observedGeneration: -1
             description: Observed state of a backup or a backup policy.
             properties:
+              archive:
+                description: 'For a policy with `continuous`: what can be restored.'
+                properties:
+                  activity:
+                    description: Writes and deletions over time.
+                    properties:
+                      deletions:
+                        description: Deleted keys in each step.
+                        items:
+                          format: int64
+                          type: integer
+                        type: array
+                      from:
+                        description: Start of the first step.
+                        type: string
+                      stepSeconds:
+                        description: Length of a step.
+                        format: int64
+                        type: integer
+                      writes:
+                        description: Written keys in each step.
+                        items:
+                          format: int64
+                          type: integer
+                        type: array
+                    required:
+                    - deletions
+                    - from
+                    - stepSeconds
+                    - writes
+                    type: object
+                  deletions:
+                    description: The newest deletions of a namespace or of many keys.
+                    items:
+                      description: Keys that were deleted in quick succession.
+                      properties:
+                        keys:
+                          description: Number of keys.
+                          format: int64
+                          type: integer
+                        namespace:
+                          description: Their Kubernetes namespace.
+                          type: string
+                        prefix:
+                          description: Their common prefix.
+                          type: string
+                        revisionBefore:
+                          description: The last revision with all of them. Unset if the namespace itself was deleted, which starts earlier.
+                          format: int64
+                          type: integer
+                        time:
+                          description: Time of the first deletion.
+                          type: string
+                      required:
+                      - keys
+                      - prefix
+                      - time
+                      type: object
+                    type: array
+                  gaps:
+                    description: Times between the windows that cannot be restored.
+                    items:
+                      description: Times that cannot be restored.
+                      properties:
+                        from:
+                          description: The last time before the gap.
+                          type: string
+                        reason:
+                          description: The cause.
+                          type: string
+                        to:
+                          description: The first time after the gap.
+                          type: string
+                      required:
+                      - from
+                      - reason
+                      - to
+                      type: object
+                    type: array
+                  lagSeconds:
+                    description: Seconds between `time` and `observedAt`.
+                    format: int64
+                    type: integer
+                  observedAt:
+                    description: When the operator last queried the recorder.
+                    type: string
+                  provenRevision:
+                    description: The last revision at which a replay was compared with a snapshot and had its hash.
+                    format: int64
+                    type: integer
+                  revision:
+                    description: The last archived revision.
+                    format: int64
+                    type: integer
+                  sizeBytes:
+                    description: Stored size of all segments.
+                    format: int64
+                    type: integer
+                  time:
+                    description: All writes up to this time are archived.
+                    type: string
+                  windows:
+                    description: What can be restored, oldest first; at most the newest 64.
+                    items:
+                      description: Times and revisions that can be restored.
+                      properties:
+                        base:
+                          description: The oldest backup from which this window can be replayed.
+                          type: string
+                        firstRevision:
+                          description: The first revision.
+                          format: int64
+                          type: integer
+                        from:
+                          description: The first time.
+                          type: string
+                        lastRevision:
+                          description: The last revision.
+                          format: int64
+                          type: integer
+                        revisionsOnly:
+                          description: The recorder was behind, so only a revision can be the target, not a time.
+                          type: boolean
+                        timeline:
+                          description: The cluster id, and the start of the recording in milliseconds. Every restore and every break starts a new timeline.
+                          type: string
+                        to:
+                          description: The last time.
+                          type: string
+                      required:
+                      - base
+                      - firstRevision
+                      - from
+                      - lastRevision
+                      - timeline
+                      - to
+                      type: object
+                    type: array
+                type: object
               artifact:
                 description: The stored backup.
                 properties:
@@ -1373,7 +1528,7 @@ spec:
                 description: Completion time of the backup.
                 type: string
               conditions:
-                description: Conditions `Ready`, `Verified`, `Restorable` and `Stalled`.
+                description: Conditions `Ready`, `Verified`, `Restorable`, `Archiving` and `Stalled`.
                 items:
                   description: A condition of the object.
                   properties:

@@ -7,6 +7,7 @@
 
 pub mod clients;
 pub mod cloud_storage;
+pub mod continuous;
 pub mod convert;
 pub mod crds;
 pub mod etcd_backup;

@@ -11,6 +11,7 @@
 
 pub mod address;
 pub mod cloud;
+pub mod continuous;
 mod directory;
 pub mod fetch;
 pub mod identity;

@@ -68,7 +68,10 @@ pub enum Command {
     /// Take one backup (runs in a pod that the operator creates)
     #[command(hide = true)]
     Backup(pod::BackupArgs),
-    /// Download a backup and decrypt it into a snapshot file
+    /// Read the history of keys from a store (runs in a pod that the plugin creates)
+    #[command(hide = true)]
+    ReadHistory(pod::ReadArgs),
+    /// Write a snapshot file from a backup, or from any time of a continuous backup
     Restore(pod::RestoreArgs),
     /// Run an end-to-end demo locally: a cluster with TLS, failures and their repair, backup and restore
     #[cfg(feature = "local")]
@@ -191,6 +194,7 @@ pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
             pod::take(&options, etcdutl(exe), server).await
         }
         Command::Restore(options) => pod::restore(&options, &etcdutl(exe)).await,
+        Command::ReadHistory(options) => pod::read_history(&options, &etcdutl(exe)).await,
         Command::Crds => {
             stdout::print(api::crds::yaml());
             Ok(())

@@ -41,10 +41,9 @@ use kube::{Api, Client};
 use leadership::Leadership;
 use lease::{Election, Gate, LeaseConfig};
 use metrics::{Metrics, Objects};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tower::limit::ConcurrencyLimitLayer;
 use watchdog::Watchdog;
@@ -399,7 +398,7 @@ async fn serve(
         )
     })?;
     let listener = runtime
-        .spawn_task(listen(address))
+        .spawn_task(crate::http_server::listen(address))
         .await?
         .with_context(|| format!("--metrics-address: cannot listen on {address}"))?;
     let objects = Objects {
@@ -416,17 +415,6 @@ async fn serve(
     };
     let task = runtime.spawn_task(http::serve(listener, Arc::new(endpoints)));
     Ok(Some(AbortOnDrop(task.abort_handle())))
-}
-
-/// Falls back to all IPv4 addresses on a machine without IPv6.
-async fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let all = address.is_ipv6() && address.ip().is_unspecified();
-    match TcpListener::bind(address).await {
-        Err(error) if all && error.kind() != std::io::ErrorKind::AddrInUse => {
-            TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
-        }
-        bound => bound,
-    }
 }
 
 struct AbortOnDrop(tokio::task::AbortHandle);

@@ -8,6 +8,7 @@
 //! 2. One writer writes during all steps, and every acknowledged write is read back.
 //! 3. The members are always stopped, and the directory is removed unless `--keep` is set.
 
+mod continuous;
 mod stage;
 mod writer;
 
@@ -208,6 +209,7 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
         .compare_restored(&stage.restored_layout(), backup.revision)
         .await?;
     stage.passed(what);
+    continuous::run_steps(stage, &mut writer).await?;
     writer.pause().await;
     writer
         .check("acknowledged writes found in the first cluster")

@@ -7,6 +7,7 @@
 
 pub mod api;
 pub mod handshake;
+pub mod key_space;
 pub mod range;
 pub mod tls;
 pub mod usage;

@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
 use std::future::Future;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -21,6 +22,17 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECTIONS_MAX: usize = 32;
 
 pub type TextResponse = Response<Full<Bytes>>;
+
+/// Falls back to all IPv4 addresses on a machine without IPv6.
+pub async fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let all = address.is_ipv6() && address.ip().is_unspecified();
+    match TcpListener::bind(address).await {
+        Err(error) if all && error.kind() != std::io::ErrorKind::AddrInUse => {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
+        }
+        bound => bound,
+    }
+}
 
 /// Runs until it is cancelled. `purpose` names the port in the log.
 pub async fn serve<F, R>(listener: TcpListener, purpose: &'static str, respond: F)

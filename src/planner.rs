@@ -20,6 +20,7 @@ pub mod backup;
 mod bootstrap;
 pub mod cause;
 mod conditions;
+pub mod continuous;
 pub mod estimate;
 mod external;
 pub mod forecast;
@@ -64,6 +65,14 @@ pub struct Timestamp(pub u64);
 impl Timestamp {
     pub const fn from_seconds(seconds: u64) -> Self {
         Timestamp(seconds.saturating_mul(1000))
+    }
+
+    /// RFC 3339 in UTC, to the millisecond.
+    pub fn exact(self) -> String {
+        let time = i64::try_from(self.0)
+            .ok()
+            .and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
+        time.map(|time| time.to_string()).unwrap_or_default()
     }
 
     /// Time since `earlier`; zero if the clock was set back.

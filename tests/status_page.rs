@@ -22,7 +22,7 @@ spec: {replicas: 1}
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata: {name: nightly}
-spec: {clusterRef: {name: db}, schedule: '0 3 * * *', destination: {directory: {path: backups}}}
+spec: {clusterRef: {name: db}, schedule: '0 3 * * *', continuous: {interval: 1s}, destination: {directory: {path: backups}}}
 ";
 /// A key prefix that would load an image if it were inserted as HTML.
 const HTML_PREFIX: &str = "/<img src=x>/";
@@ -98,6 +98,17 @@ fn shows_a_cluster_and_requests_nothing_from_elsewhere() {
     let (written, output) = cluster.etcdctl(&["put", &format!("{HTML_PREFIX}a"), "secret-value"]);
     assert!(written, "{output}");
 
+    let end = Instant::now() + TIMEOUT;
+    while !cluster.quorate(&["status", "--dir"]).1.contains("restorable: ") {
+        assert!(Instant::now() < end, "nothing is archived: {}", cluster.log());
+        std::thread::sleep(Duration::from_millis(300));
+    }
+    for number in 0..20 {
+        cluster.etcdctl(&["put", &format!("{HTML_PREFIX}it's/{number}"), ""]);
+    }
+    let (deleted, output) = cluster.etcdctl(&["del", "--prefix", &format!("{HTML_PREFIX}it's/")]);
+    assert!(deleted, "{output}");
+
     let Some(chromium) = chromium() else {
         eprintln!("skipped: there is no chromium in PATH");
         return;
@@ -106,7 +117,10 @@ fn shows_a_cluster_and_requests_nothing_from_elsewhere() {
     let end = Instant::now() + TIMEOUT;
     let (dom, log) = loop {
         let (dom, log) = open_page(&chromium, url, cluster.directory.path());
-        if dom.contains("src=x") {
+        if ["<code>/&lt;img src=x", "To undo it", "1 of 1 voting"]
+            .iter()
+            .all(|text| dom.contains(text))
+        {
             break (dom, log);
         }
         assert!(Instant::now() < end, "no prefixes in\n{dom}");
@@ -119,6 +133,11 @@ fn shows_a_cluster_and_requests_nothing_from_elsewhere() {
         "nightly (0 3 * * *)",
         "/&lt;img src=x&gt;/",
         "the cluster is ready",
+        "Timeline of nightly",
+        "<rect class=\"window\"",
+        "<rect class=\"deletions\"",
+        "<rect class=\"snapshot\"",
+        r"--prefix='/&lt;img src=x&gt;/it'\''s/' --at ",
     ] {
         assert!(dom.contains(text), "{text} is not in\n{dom}");
     }

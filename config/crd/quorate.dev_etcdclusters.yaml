@@ -429,6 +429,22 @@ spec:
                           rule: '!has(self.gcs) || has(self.gcs.key) || has(self.gcs.prefix)'
                         - message: 'restore.source.azure: set key (the object to restore) or prefix (the newest verified backup below it)'
                           rule: '!has(self.azure) || has(self.azure.key) || has(self.azure.prefix)'
+                      target:
+                        description: The time or revision to restore from a continuous backup. Without it, a policy or a prefix yields the last archived revision, and a single backup or a key yields exactly that snapshot.
+                        properties:
+                          revision:
+                            description: The result has the writes up to this revision.
+                            format: int64
+                            minimum: 1.0
+                            type: integer
+                          time:
+                            description: The result has the writes up to this time (RFC 3339, with a time zone).
+                            format: date-time
+                            type: string
+                        type: object
+                        x-kubernetes-validations:
+                        - message: set exactly one of target.time and target.revision
+                          rule: has(self.time) != has(self.revision)
                     type: object
                     x-kubernetes-validations:
                     - message: set exactly one of restore.backupRef (an EtcdBackup of this namespace) and restore.source (the location of the object)
@@ -2672,6 +2688,9 @@ spec:
                         description: The damaged member whose data is salvaged, instead of `backup`.
                         type: string
                       survivor:
+                        type: string
+                      target:
+                        description: How far the archive is replayed on top of `backup`.
                         type: string
                       token:
                         type: string

@@ -185,6 +185,21 @@ spec:
         summary: 'EtcdBackup {{ $labels.namespace }}/{{ $labels.name }} has no verified backup since its last scheduled time'
         description: 'The status of the backups with the label quorate.dev/scheduled-by: {{ $labels.name }} shows the cause.'
         runbook: docs/runbooks/backup-failing.md
+    - alert: QuorateArchiveLagging
+      expr: time() - quorate_archive_newest_timestamp_seconds > 600 or quorate_archive_recording < 1
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: 'The continuous backup {{ $labels.namespace }}/{{ $labels.name }} is not current'
+        description: 'Recent writes may not be restorable. Its condition Archiving shows the cause.'
+        runbook: docs/continuous-backup.md
+    - alert: QuorateArchiveGap
+      expr: time() - quorate_archive_gap_timestamp_seconds < 3600
+      labels: {severity: info}
+      annotations:
+        summary: 'The continuous backup {{ $labels.namespace }}/{{ $labels.name }} has a new gap'
+        description: 'Some times cannot be restored. status.archive.gaps shows the cause.'
+        runbook: docs/continuous-backup.md
     - alert: QuorateNoOperator
       expr: absent(quorate_leader == 1)
       for: 5m

@@ -8,6 +8,7 @@ mod backup;
 mod changes;
 mod clients;
 mod cluster;
+mod continuous;
 mod external;
 mod options;
 mod store;
@@ -29,6 +30,7 @@ pub use cluster::{
     REPLACE_ANNOTATION, RESTART_ANNOTATION, RESTORE_ANNOTATION, check_cluster, cluster_spec, defrag_tick,
     lineage_start, schedule_problem,
 };
+pub use continuous::{continuous, restore_target};
 pub(super) use options::{EXTRA_ARGS_MESSAGE, EXTRA_ARGS_RULE};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

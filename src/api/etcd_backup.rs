@@ -1,5 +1,6 @@
 //! The `EtcdBackup` resource: a single backup or, with `schedule`, a policy that creates them.
 
+use super::continuous::{ArchiveStatus, Continuous};
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
@@ -53,6 +54,8 @@ use super::status::Condition;
         .message("with schedule, set destination.gcs.prefix instead of key: every backup is a separate object"),
     validation = Rule::new("!has(self.schedule) || !has(self.destination.azure) || !has(self.destination.azure.key)")
         .message("with schedule, set destination.azure.prefix instead of key: every backup is a separate object"),
+    validation = Rule::new("!has(self.continuous) || (has(self.schedule) && self.verify != 'None')")
+        .message("continuous needs verified snapshots to start from: add schedule, and do not set verify to None"),
     validation = Rule::new("!has(self.clientTLSSecretRef) || has(self.endpoints)")
         .message("clientTLSSecretRef is valid only with endpoints: remove it, the operator knows the certificates of its clusters"),
     validation = Rule::new("!has(self.endpoints) || self.endpoints.all(e, e.startsWith('https://') || (e.startsWith('http://') && !has(self.clientTLSSecretRef)))")
@@ -91,6 +94,9 @@ pub struct EtcdBackupSpec {
     /// Take the first backup immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub immediate: Option<bool>,
+    /// Also archives every write between the snapshots, for a restore to any time within `retention.maxAge` (default: 168h).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub continuous: Option<Continuous>,
     /// `full`: a snapshot of the whole key space.
     #[serde(default)]
     pub method: Method,
@@ -157,6 +163,14 @@ impl EtcdBackup {
     /// The stored backup, once it is completed.
     pub fn artifact(&self) -> Option<&Artifact> {
         self.status.as_ref()?.artifact.as_ref()
+    }
+
+    pub fn archive(&self) -> Option<&ArchiveStatus> {
+        self.status.as_ref()?.archive.as_ref()
+    }
+
+    pub fn condition(&self, kind: &str) -> Option<&Condition> {
+        self.status.as_ref()?.conditions.iter().find(|known| known.kind == kind)
     }
 
     pub fn artifact_key(&self) -> Option<&str> {
@@ -326,13 +340,16 @@ pub struct EtcdBackupStatus {
     /// For a policy: the next tick.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_schedule_time: Option<String>,
+    /// For a policy with `continuous`: what can be restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveStatus>,
     /// Number of consecutive failed attempts.
     #[serde(default)]
     pub failures: i32,
     /// The last error, with the remedy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// Conditions `Ready`, `Verified`, `Restorable` and `Stalled`.
+    /// Conditions `Ready`, `Verified`, `Restorable`, `Archiving` and `Stalled`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

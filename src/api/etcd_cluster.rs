@@ -599,6 +599,10 @@ pub struct Restore {
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16))]
     pub cluster_id: Option<String>,
+    /// The time or revision to restore from a continuous backup. Without it, a policy or a prefix yields the last archived
+    /// revision, and a single backup or a key yields exactly that snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<super::continuous::RestoreTarget>,
     /// How far revisions are raised above those of the backup, so that clients never see a revision twice with
     /// different content. Defaults to 1000000000, more than a cluster writes between two backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]

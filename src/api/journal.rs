@@ -4,6 +4,7 @@
 //! is harmless, see [`crate::planner::journal`].
 
 use crate::planner::backup::Fingerprint;
+use crate::planner::continuous::Target;
 use crate::planner::journal::{Rejection, Replacement};
 use crate::planner::spec::BackupSource;
 use schemars::JsonSchema;
@@ -147,6 +148,9 @@ pub struct RecoveryRecord {
     pub at: i64,
     pub reason: String,
     pub loss_bound: String,
+    /// How far the archive is replayed on top of `backup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
     /// The damaged member whose data is salvaged, instead of `backup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salvage: Option<String>,
@@ -507,6 +511,7 @@ impl From<&RecoveryDecision> for RecoveryRecord {
             salvage,
             token: new.map(|new| new.token.clone()),
             expected: new.and_then(|new| new.expected.as_ref()).map(Fingerprint::encode),
+            target: new.and_then(|new| new.target).map(Target::encode),
             basis: d.basis.clone(),
             hung: d.hung.clone(),
             request: d.request.clone(),
@@ -524,6 +529,7 @@ impl From<&RecoveryRecord> for RecoveryDecision {
             (Some(source), Some(token)) => RecoverySource::Replacement(Replacement {
                 source,
                 expected: t.expected.as_deref().and_then(Fingerprint::decode),
+                target: t.target.as_deref().and_then(Target::decode),
                 member: t.survivor.clone(),
                 token: token.clone(),
             }),
@@ -643,6 +649,7 @@ mod tests {
         let from = RecoverySource::Replacement(Replacement {
             source: BackupSource::Backup("b".into()),
             expected: Fingerprint::decode("a1/5/c"),
+            target: Some(Target::AtLeast(9)),
             member: "m".into(),
             token: "t".into(),
         });

@@ -168,7 +168,7 @@ pub async fn check(
     }
 }
 
-fn must_have_key(keys: &[seal::Key], id: &str, uri: &str) -> Result<(), Error> {
+pub(super) fn must_have_key(keys: &[seal::Key], id: &str, uri: &str) -> Result<(), Error> {
     let ids: Vec<&str> = keys.iter().map(seal::Key::id).collect();
     let found = match ids.as_slice() {
         _ if ids.contains(&id) => return Ok(()),

@@ -87,6 +87,9 @@ pub struct Manifest {
     /// Applied after compression.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
+    /// When the member started to send the snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Timestamp>,
     pub taken_at: Timestamp,
     /// Time of the verification; unset with `verify: None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -5,9 +5,12 @@
 
 use super::pod::{SECRETS, SPOOL, VOLUME};
 use crate::api::parts::Store;
+use crate::planner::resources::short_hash;
 use k8s_openapi::api::core::v1::{
     EmptyDirVolumeSource, PersistentVolumeClaimVolumeSource, SecretVolumeSource, Volume, VolumeMount,
 };
+use k8s_openapi::api::core::v1::{PodAffinityTerm, PodSpec, WeightedPodAffinityTerm};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use std::collections::BTreeSet;
 
 /// The Secrets of a store with the fields that refer to them.
@@ -86,6 +89,34 @@ pub fn store_volumes(store: &Store, read_only: bool) -> (Vec<Volume>, Vec<Volume
         });
     }
     (volumes, mounts)
+}
+
+/// Label of a recorder that writes to a claim: the hash of the claim's name.
+pub const RECORDS_TO: &str = "quorate.dev/records-to";
+
+/// A recorder keeps its claim mounted, and most volumes can be attached to one node only.
+pub fn prefer_recorder_node(spec: &mut PodSpec, store: &Store) {
+    let Some(pvc) = &store.pvc else { return };
+    let pod_affinity_term = PodAffinityTerm {
+        label_selector: Some(LabelSelector {
+            match_labels: Some([(RECORDS_TO.to_owned(), short_hash(&pvc.claim_name))].into()),
+            match_expressions: None,
+        }),
+        topology_key: "kubernetes.io/hostname".into(),
+        ..PodAffinityTerm::default()
+    };
+    let affinity = spec
+        .affinity
+        .get_or_insert_default()
+        .pod_affinity
+        .get_or_insert_default();
+    let preferred = affinity
+        .preferred_during_scheduling_ignored_during_execution
+        .get_or_insert_default();
+    preferred.push(WeightedPodAffinityTerm {
+        pod_affinity_term,
+        weight: 100,
+    });
 }
 
 /// Mounts a Secret as files that only the pod's group can read.

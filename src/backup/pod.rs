@@ -6,6 +6,8 @@
 //! 2. Credentials are read from mounted files, or come from the cloud identity of the pod.
 //! 3. The termination message always fits, and is written unless the process is killed.
 
+use super::continuous::query::{self, Query};
+use super::continuous::recorder::{self, Recording};
 use super::location::{Secrets, StoreContext, StoreLocation};
 pub use super::run::Outcome;
 use super::run::{self, BackupTools, Source};
@@ -15,11 +17,16 @@ use crate::api::EtcdBackup;
 use crate::api::parts::Store as StoreSpec;
 use crate::certificates::Identity;
 use crate::etcd_client::{Access, Connections};
+use crate::http_server;
 use crate::planner::cause::abridge;
+use crate::planner::continuous::Target;
 use anyhow::{Context, bail};
 use clap::Args;
+use http::StatusCode;
+use http_body_util::{BodyExt, Limited};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Mount path of the Secrets, each in a directory with its name.
 pub const SECRETS: &str = "/run/quorate/secrets";
@@ -29,6 +36,8 @@ pub const TLS: &str = "/run/quorate/tls";
 pub const VOLUME: &str = "/run/quorate/volume";
 /// Mount path of the spool directory.
 pub const SPOOL: &str = "/spool";
+/// The port on which a recorder reports to the operator.
+pub const REPORT_PORT: u16 = 8080;
 /// The termination message file of Kubernetes.
 pub const RESULT: &str = "/dev/termination-log";
 /// Kubernetes truncates longer termination messages.
@@ -77,6 +86,9 @@ pub struct BackupArgs {
     /// Check the stored backup in the status of the object instead of taking a new one
     #[arg(long, conflicts_with = "remove")]
     pub check: bool,
+    /// Archive every write for the policy in the object, until the process is stopped
+    #[arg(long, conflicts_with_all = ["remove", "check"])]
+    pub record: bool,
     /// File for the result
     #[arg(long, default_value = RESULT)]
     pub result: PathBuf,
@@ -96,9 +108,26 @@ pub struct RestoreArgs {
     /// Cluster id in hexadecimal, if the location holds backups of several clusters
     #[arg(long, conflicts_with = "key")]
     pub cluster_id: Option<String>,
+    /// Restore this revision, time (RFC 3339) or time ago (10m) from a continuous backup [default: the last archived revision;
+    /// with --key, that snapshot]
+    #[arg(long, value_name = "WHEN", value_parser = super::continuous::parse_when)]
+    pub at: Option<Target>,
     /// Snapshot file to write
     #[arg(long)]
     pub into: PathBuf,
+    #[command(flatten)]
+    pub mounts: Mounts,
+}
+
+/// Read the history of some keys from a store, for `kubectl quorate`.
+#[derive(Debug, Clone, Args)]
+pub struct ReadArgs {
+    /// Location of the backups as JSON
+    #[arg(long)]
+    pub source: String,
+    /// The query as JSON. Without it, the process only keeps its pod running
+    #[arg(long)]
+    pub query: Option<String>,
     #[command(flatten)]
     pub mounts: Mounts,
 }
@@ -151,6 +180,9 @@ impl Secrets for MountedSecrets {
 /// Takes, checks or deletes a backup and writes the result. Returns an error if that failed.
 pub async fn take(options: &BackupArgs, etcdutl: Etcdutl, server: trial::Server) -> anyhow::Result<()> {
     let object: EtcdBackup = serde_json::from_str(&options.object).context("--object is not an EtcdBackup")?;
+    if options.record {
+        return record(options, object, etcdutl).await;
+    }
     let location = open(&object.spec.destination, &options.mounts);
     let outcome = match source(options) {
         _ if options.remove => run::remove(&object, location).await,
@@ -171,6 +203,83 @@ pub async fn take(options: &BackupArgs, etcdutl: Etcdutl, server: trial::Server)
         Some(error) => bail!("{error}"),
         None => Ok(()),
     }
+}
+
+/// Runs the recorder until the pod is stopped.
+async fn record(options: &BackupArgs, policy: EtcdBackup, etcdutl: Etcdutl) -> anyhow::Result<()> {
+    let path = format!("/report/{}", policy.metadata.uid.as_deref().unwrap_or_default());
+    let (members, mounts, destination) = (options.clone(), options.mounts.clone(), policy.spec.destination.clone());
+    let recording = Arc::new(Recording::new(recorder::Job {
+        policy,
+        cluster: options.cluster.clone(),
+        source: Box::new(move || source(&members)),
+        open: Box::new(move || open(&destination, &mounts)),
+        spool: options.mounts.spool.join("recorder"),
+        etcdutl,
+    }));
+    let listener = http_server::listen((std::net::Ipv6Addr::UNSPECIFIED, REPORT_PORT).into()).await;
+    let listener = listener.with_context(|| format!("cannot listen on port {REPORT_PORT}"))?;
+    let reporter = Arc::clone(&recording);
+    tokio::spawn(http_server::serve(listener, "report", move |request| {
+        let (reporter, is_known) = (Arc::clone(&reporter), request.uri().path() == path);
+        async move {
+            let body = Limited::new(request.into_body(), 1 << 20).collect();
+            let body = tokio::time::timeout(std::time::Duration::from_secs(5), body)
+                .await
+                .ok()
+                .and_then(Result::ok);
+            match body
+                .filter(|_| is_known)
+                .and_then(|body| serde_json::from_slice(&body.to_bytes()).ok())
+            {
+                Some(known) => http_server::text(
+                    StatusCode::OK,
+                    serde_json::to_vec(&reporter.report(known)).unwrap_or_default(),
+                ),
+                None => http_server::text(StatusCode::NOT_FOUND, "not found\n"),
+            }
+        }
+    }));
+    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    Ok(recording
+        .run(async { terminate.recv().await.unwrap_or_default() })
+        .await?)
+}
+
+/// Writes the excerpt of a query to stdout. The plugin runs it with `exec`, so that no value reaches a log.
+pub async fn read_history(options: &ReadArgs, etcdutl: &Etcdutl) -> anyhow::Result<()> {
+    let Some(query) = &options.query else {
+        return std::future::pending().await;
+    };
+    let query: Query =
+        serde_json::from_str(query).context("--query cannot be read: use a plugin with the operator's version")?;
+    let mut excerpt = tempfile::tempfile_in(&options.mounts.spool)?;
+    let store = serde_json::from_str(&options.source).context("--source is not a backup location")?;
+    query::run(
+        &open(&store, &options.mounts)?,
+        &query,
+        &excerpt,
+        &options.mounts.spool,
+        etcdutl,
+    )
+    .await?;
+    std::io::Seek::rewind(&mut excerpt)?;
+    std::io::copy(&mut excerpt, &mut std::io::stdout())?;
+    Ok(std::io::Write::flush(&mut std::io::stdout())?)
+}
+
+/// Opens the value of `--source` for a user, who may name any directory and any address.
+pub fn open_source(source: &str, secrets: &Path, volume: &Path) -> anyhow::Result<StoreLocation> {
+    let store: StoreSpec = serde_json::from_str(source).context("--source is not a backup location")?;
+    let context = match store.pvc {
+        Some(_) => StoreContext::Pod(volume),
+        None => StoreContext::Local(Path::new("")),
+    };
+    Ok(StoreLocation::open(
+        &store,
+        &MountedSecrets(secrets.to_owned()),
+        context,
+    )?)
 }
 
 fn source(options: &BackupArgs) -> Result<Source, String> {
@@ -217,17 +326,10 @@ fn access(directory: &Path) -> Result<Access, String> {
 
 /// Downloads a backup as a snapshot file, which is removed if it differs from the manifest.
 pub async fn restore(options: &RestoreArgs, etcdutl: &Etcdutl) -> anyhow::Result<()> {
-    let store: StoreSpec = serde_json::from_str(&options.source).context("--source is not a backup location")?;
-    let location = match store.directory {
-        Some(_) => StoreLocation::open(
-            &store,
-            &MountedSecrets(options.mounts.secrets.clone()),
-            StoreContext::Local(Path::new("")),
-        ),
-        None => open(&store, &options.mounts),
-    }?;
+    let location = open_source(&options.source, &options.mounts.secrets, &options.mounts.volume)?;
     let selection = Selection {
         key: options.key.clone(),
+        target: options.at,
         cluster_id: options.cluster_id.clone(),
         ..Selection::default()
     };

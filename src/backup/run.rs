@@ -38,7 +38,7 @@ pub struct Source {
 
 impl Source {
     /// The cluster's id, and the members that respond in the order of preference.
-    async fn members(&self, preference: spec::Source) -> Result<(u64, Vec<Member>), String> {
+    pub(super) async fn members(&self, preference: spec::Source) -> Result<(u64, Vec<Member>), String> {
         let (mut members, mut cluster_id, mut problems) = (Vec::new(), self.cluster_id, Vec::new());
         for url in &self.endpoints {
             let call = async {

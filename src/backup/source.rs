@@ -5,12 +5,14 @@
 //! 2. A file with a manifest is checked against it. A file without one, such as a snapshot of `etcdctl snapshot save`,
 //!    is checked by `etcdutl snapshot restore` with the hash at its end.
 
+use super::continuous::replay;
 use super::location::StoreLocation;
 use super::{Error, Etcdutl, Manifest, fetch};
 use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::parts::Store;
 use crate::api::{EtcdBackup, convert};
 use crate::planner::backup::{Fingerprint, Phase, Run, Search};
+use crate::planner::continuous::Target;
 use crate::planner::reason::rounded;
 use crate::planner::spec::BackupSource;
 use crate::planner::{ClusterId, Timestamp};
@@ -45,6 +47,9 @@ pub struct Selection {
     /// Checksums of backups that are known to be unusable.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub except: Vec<String>,
+    /// How far the archive is replayed on top of the backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<Target>,
 }
 
 impl Selection {
@@ -58,10 +63,11 @@ impl Selection {
             cluster_uid: Some(uid.to_owned()),
             backup: search.name.clone(),
             except: search.except.clone(),
+            target: None,
         }
     }
 
-    fn matches(&self, manifest: &Manifest) -> bool {
+    pub(super) fn matches(&self, manifest: &Manifest) -> bool {
         let is_own = self.cluster_uid.is_some() && self.cluster_uid == manifest.cluster_uid;
         manifest.verified.is_some()
             && self
@@ -90,13 +96,17 @@ fn is_named(backup: &str, name: &str) -> bool {
 /// `found_in` names the one in whose destination a search has found the backup.
 pub fn locate(
     source: &BackupSource,
-    expected: Option<&Fingerprint>,
+    (expected, target): (Option<&Fingerprint>, Option<Target>),
     (cluster, spec): (&str, &EtcdClusterSpec),
     objects: &[&EtcdBackup],
     found_in: Option<&str>,
 ) -> Result<Vec<(Store, Selection)>, String> {
     let restore = spec.bootstrap.as_ref().and_then(|bootstrap| bootstrap.restore.as_ref());
+    let requested = restore
+        .and_then(|restore| restore.target.as_ref())
+        .filter(|_| expected.is_none());
     let mut selection = Selection {
+        target: requested.map(convert::restore_target).transpose()?.or(target),
         expected: expected.map(Fingerprint::encode),
         cluster_id: restore
             .and_then(|restore| restore.cluster_id.clone())
@@ -135,6 +145,10 @@ pub fn locate(
         ));
     }
     selection.backup = Some(name.clone());
+    // A single backup whose status is lost stays that snapshot. Only a policy stands for its latest state.
+    if expected.is_none() && named(name).is_some_and(|object| object.spec.schedule.is_some()) {
+        selection.target.get_or_insert(Target::Latest);
+    }
     let search = |object: &EtcdBackup| {
         let cluster = object.spec.cluster_ref.as_ref().map(|of| of.name.clone());
         (
@@ -155,7 +169,18 @@ pub async fn search(location: &StoreLocation, selection: &Selection) -> Result<V
     Ok(found)
 }
 
-/// Downloads the selected backup as a snapshot file, and describes it.
+/// The key of the newest backup that matches, and the one before it.
+pub(super) async fn newest(
+    location: &StoreLocation,
+    selection: &Selection,
+) -> Result<(String, Option<Manifest>), Error> {
+    let mut found = search(location, selection).await?;
+    let newest = choose(&found, &location.store.uri(&location.below()), jiff::Timestamp::now())?;
+    found.pop();
+    Ok((newest, found.pop()))
+}
+
+/// Downloads the selected backup as a snapshot file, and describes it. A search of a whole location also replays the archive.
 pub async fn download(
     location: &StoreLocation,
     selection: &Selection,
@@ -165,13 +190,24 @@ pub async fn download(
     let expected = selection.expected.as_deref().and_then(Fingerprint::decode);
     let (key, older) = match selection.key.clone().or_else(|| location.key.clone()) {
         Some(key) => (key, None),
-        None => {
-            let mut found = search(location, selection).await?;
-            let newest = choose(&found, &location.store.uri(&location.below()), jiff::Timestamp::now())?;
-            found.pop();
-            (newest, found.pop())
-        }
+        None => newest(location, selection).await?,
     };
+    let is_named = selection.key.is_some() || location.key.is_some();
+    let is_open = !is_named && selection.backup.is_none() && expected.is_none();
+    if let Some(target) = selection.target.or(is_open.then_some(Target::Latest)) {
+        let accepts = |manifest: &Manifest| match is_named {
+            true => {
+                manifest.artifact == key
+                    && expected
+                        .as_ref()
+                        .is_none_or(|expected| *expected == manifest.fingerprint())
+            }
+            false => selection.matches(manifest),
+        };
+        if let Some(description) = replay::restore(location, (&key, &accepts), target, into, etcdutl).await? {
+            return Ok(description);
+        }
+    }
     let uri = location.store.uri(&key);
     match (
         fetch::fetch(location, &key, expected.as_ref(), into, etcdutl).await,

@@ -143,7 +143,7 @@ impl BackupJob {
     ) -> Result<(Manifest, PathBuf), Error> {
         let seal = self.location.keys.first();
         let stated = member.status().await?;
-        let snapshot = spool.path("snapshot.db");
+        let (snapshot, started_at) = (spool.path("snapshot.db"), Some(Timestamp::now()));
         let streamed = self.stream(member, &snapshot, progress).await?;
         let status = self.etcdutl.status(&snapshot).await?;
         let hash = self.etcdutl.hash_kv(&snapshot, status.revision).await?;
@@ -184,6 +184,7 @@ impl BackupJob {
                 scheme: SCHEME.into(),
                 key_id: key.id().to_owned(),
             }),
+            started_at,
             taken_at: Timestamp::now(),
             verified: None,
         };

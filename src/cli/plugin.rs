@@ -3,9 +3,11 @@
 //! ```text
 //! target  selects a cluster and connects to it     status explain doctor top report     read only
 //! forward, fetch, exposition, table, events        backup restore request               write objects for the operator
+//! keys    history, get, diff and undelete
 //! ```
 //! Invariants:
-//! 1. Commands never change a cluster directly. They write a request into an object, and the planner executes it when it is safe.
+//! 1. Commands never change members directly. They write a request into an object, and the planner executes it when it is safe.
+//!    Only `undelete` writes keys, as a client.
 //! 2. Only results go to stdout; progress and hints go to stderr.
 //! 3. Colors are used on terminals only, and not with NO_COLOR.
 
@@ -19,6 +21,7 @@ mod fetch;
 mod follow;
 pub mod forward;
 mod handover;
+mod keys;
 mod operator;
 mod report;
 mod request;
@@ -27,6 +30,7 @@ pub mod status;
 pub mod table;
 mod target;
 mod top;
+pub mod windows;
 
 pub use target::{KnownCluster, Target, read_statuses};
 
@@ -117,6 +121,14 @@ pub enum Command {
     Backup(backup::Options),
     /// Roll a cluster back to a backup, or print the manifest that restores one into a new cluster
     Restore(restore::Options),
+    /// Show the versions of a key or of a Kubernetes object
+    History(keys::HistoryOptions),
+    /// Show a key or a Kubernetes object as it was at an earlier time
+    Get(keys::GetOptions),
+    /// Show how the keys of a prefix or of a Kubernetes namespace have changed
+    Diff(keys::DiffOptions),
+    /// Write back the deleted keys of a prefix or of a Kubernetes namespace. All other keys stay as they are
+    Undelete(keys::undelete::Options),
     /// Defragment all members, one at a time, the leader last
     Defrag(request::Request),
     /// Transfer the leadership to another member
@@ -145,6 +157,10 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         Command::Explain { cluster } => explain::run(&selection, cluster.as_deref(), output).await?,
         Command::Backup(options) => backup::run(&selection, &options, output).await?,
         Command::Restore(options) => restore::run(&selection, &options, output).await?,
+        Command::History(options) => keys::history(&selection, &options, output).await?,
+        Command::Get(options) => keys::get(&selection, &options, output).await?,
+        Command::Diff(options) => keys::diff(&selection, &options, output).await?,
+        Command::Undelete(options) => keys::undelete::run(&selection, &options, output).await?,
         Command::Defrag(options) => request::defrag(&selection, &options, output).await?,
         Command::MoveLeader(options) => request::move_leader(&selection, &options, output).await?,
         Command::Replace(options) => request::replace(&selection, &options, output).await?,

@@ -5,6 +5,7 @@
 //! collector   gathers the data, with limits on the load that this causes
 //! view        what the page shows of a cluster: is it healthy, what happens next, what has to be done
 //! history     database sizes over time
+//! timeline    windows, gaps and mass deletions of a continuous backup
 //! page.html, page.css, page.js, icon.svg
 //! ```
 //! Invariants:
@@ -15,6 +16,7 @@
 mod collector;
 mod history;
 mod place;
+mod timeline;
 mod view;
 
 use crate::controller;

@@ -3,12 +3,14 @@
 //! ```text
 //! pod    the manifest of a job's pod (pure)      job   what that pod shows (pure)
 //! last   keeps the policy for a cluster's last backup (pure)
+//! report queries the pod of a recorder
 //! ```
 //! Invariant: a status is written with the resource version that it is based on.
 
 mod job;
 mod last;
 pub mod pod;
+mod report;
 
 pub use pod::BACKUP_LABEL;
 
@@ -17,7 +19,9 @@ use super::watches::Key;
 use super::workers::{Requeue, WakeReason, Work};
 use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
 use crate::api::parts::NameRef;
+use crate::api::schedule::parse_rfc3339;
 use crate::api::{EtcdBackup, convert};
+use crate::backup::continuous::report::{Known, Report};
 use crate::backup::location::KEY_FIELD;
 use crate::backup::{address, mounts};
 use crate::clock::{self, Instant};
@@ -262,7 +266,7 @@ impl<'a> KubernetesBackups<'a> {
         Ok(None)
     }
 
-    /// The members to read the backup from, or the reason why there are none.
+    /// The members to read from, or the reason why there are none. A recorder outlives members, so it uses their Service.
     fn origin(&self, object: &EtcdBackup) -> Result<Origin, Obstacle> {
         if let Some(endpoints) = &object.spec.endpoints {
             for endpoint in endpoints {
@@ -314,14 +318,24 @@ impl<'a> KubernetesBackups<'a> {
             .or(adopted);
         let status = cluster.status.clone().unwrap_or_default();
         let serving = status.members.iter();
+        let is_recorder = object.spec.continuous.is_some();
         let serving = serving.filter(|member| member.role == "Voter" && member.health == "Healthy");
         let (external, own): (Vec<_>, Vec<_>) = serving.partition(|member| member.client_url.is_some());
-        if own.is_empty() && external.is_empty() {
+        let external = match is_recorder {
+            true => status
+                .members
+                .iter()
+                .filter(|member| member.client_url.is_some())
+                .collect(),
+            false => external,
+        };
+        let has_service = is_recorder && spec.external.is_none();
+        if own.is_empty() && external.is_empty() && !has_service {
             return Err(Obstacle::NoMember(format!(
                 "waiting for a healthy member of EtcdCluster {name}"
             )));
         }
-        if let (true, Some(source)) = (own.is_empty(), source) {
+        if let (true, Some(source)) = (own.is_empty() && !external.is_empty(), source) {
             return Ok(Origin {
                 db_bytes: status.db_size,
                 pull_secrets: self.pull_secrets(object),
@@ -341,10 +355,11 @@ impl<'a> KubernetesBackups<'a> {
                 .unwrap_or(&self.context.runtime.settings.cluster_domain),
         );
         let scheme = if spec.tls.insecure { "http" } else { "https" };
-        let endpoints: Vec<String> = own
-            .iter()
-            .map(|member| format!("{scheme}://{}:2379", names.member_host(&member.name)))
-            .collect();
+        let hosts: Vec<String> = match is_recorder {
+            true => vec![names.client_host()],
+            false => own.iter().map(|member| names.member_host(&member.name)).collect(),
+        };
+        let endpoints = hosts.iter().map(|host| format!("{scheme}://{host}:2379")).collect();
         Ok(Origin {
             db_bytes: status.db_size,
             pull_secrets: self.pull_secrets(object),
@@ -378,6 +393,8 @@ impl<'a> KubernetesBackups<'a> {
 }
 
 impl BackupRuntime for KubernetesBackups<'_> {
+    const REPORT_INTERVAL: Duration = Duration::from_secs(12);
+
     fn now(&self) -> Timestamp {
         self.context.runtime.environment.timestamp()
     }
@@ -472,7 +489,11 @@ impl BackupRuntime for KubernetesBackups<'_> {
     }
 
     async fn job(&self, object: &EtcdBackup) -> Result<Option<Job>, Error> {
-        for purpose in [Purpose::Take, Purpose::Check, Purpose::Remove] {
+        let purposes: &[Purpose] = match object.spec.schedule {
+            Some(_) => &[Purpose::Record],
+            None => &[Purpose::Take, Purpose::Check, Purpose::Remove],
+        };
+        for &purpose in purposes {
             if let Some(pod) = self.pod(object, purpose).await? {
                 return Ok(Some(job::job(&pod, purpose)));
             }
@@ -489,12 +510,12 @@ impl BackupRuntime for KubernetesBackups<'_> {
             return Ok(Some(Obstacle::Terminating));
         }
         let missing = self.missing_secret(object).await?;
-        Ok(missing.or_else(|| self.origin(object).err().filter(|_| purpose == Purpose::Take)))
+        Ok(missing.or_else(|| self.origin(object).err().filter(|_| purpose.reads_cluster())))
     }
 
     async fn start_job(&self, object: &EtcdBackup, attempt: &Attempt) -> Result<(), Error> {
         let origin = match attempt.purpose {
-            Purpose::Take => self
+            Purpose::Take | Purpose::Record => self
                 .origin(object)
                 .map_err(|_| Error::refused("the cluster has changed"))?,
             Purpose::Check | Purpose::Remove => Origin {
@@ -508,11 +529,46 @@ impl BackupRuntime for KubernetesBackups<'_> {
         tolerate(created, &[409])
     }
 
+    fn recorder_settings(&self, policy: &EtcdBackup) -> String {
+        // The id and the size of the cluster change while a recorder runs.
+        let origin = self.origin(policy).map(|origin| Origin {
+            cluster_id: None,
+            db_bytes: None,
+            ..origin
+        });
+        format!("{} {:?}", self.context.runtime.settings.operator_image, origin.ok())
+    }
+
+    async fn report(&self, policy: &EtcdBackup, known: Known) -> Result<Report, String> {
+        let pod = self
+            .pod(policy, Purpose::Record)
+            .await
+            .map_err(|error| error.to_string())?;
+        let dialer = self.context.runtime.environment.dialer();
+        report::query(
+            dialer.as_ref(),
+            &pod.ok_or("the recorder has no pod")?,
+            &policy.uid().unwrap_or_default(),
+            &known,
+        )
+        .await
+    }
+
     async fn delete_job(&self, object: &EtcdBackup, job: &Job) -> Result<(), Error> {
         let purpose = job.attempt.purpose;
         match self.pod(object, purpose).await? {
             Some(pod) if job::job(&pod, purpose) == *job => {
-                tolerate(self.pods.delete(&pod.name_any(), &pinned(&pod)).await, &[404, 409])
+                let mut parameters = pinned(&pod);
+                // The pod of a failed node never ends. Two recorders can overlap, so the next one need not wait for it.
+                let end = pod
+                    .metadata
+                    .deletion_timestamp
+                    .as_ref()
+                    .and_then(|end| parse_rfc3339(&end.0.to_string()));
+                if purpose == Purpose::Record && end.is_some_and(|end| end < self.now()) {
+                    parameters.grace_period_seconds = Some(0);
+                }
+                tolerate(self.pods.delete(&pod.name_any(), &parameters).await, &[404, 409])
             }
             _ => Ok(()),
         }

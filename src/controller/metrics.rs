@@ -26,6 +26,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+mod archives;
+
 type Labels<const N: usize> = [(&'static str, String); N];
 
 #[derive(Debug)]
@@ -374,6 +376,7 @@ impl Collector for Objects {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), std::fmt::Error> {
         self.encode_clusters(&mut encoder, &self.clusters.all())?;
         self.encode_backups(&mut encoder, &self.backups.all())?;
+        archives::encode(self, &mut encoder)?;
         let mut memory = Samples::<1> {
             name: "resident_memory_bytes",
             help: "Resident memory of the operator",

@@ -21,6 +21,7 @@ use tokio::task::JoinHandle;
 const CLUSTER: &str = "demo";
 const RESTORED: &str = "demo-restored";
 const BACKUP: &str = "demo-backup";
+const POLICY: &str = "demo-continuous";
 const BUCKET: &str = "etcd-backups";
 
 /// From the status of the EtcdBackup.
@@ -36,6 +37,9 @@ pub struct Stage {
     pub replicas: u32,
     store: Option<ObjectStore>,
     restored: bool,
+    /// The manifest has a continuous backup.
+    pub continuous: bool,
+    exe: PathBuf,
     stop: watch::Sender<bool>,
     options: up::Options,
     operator: Option<JoinHandle<Result<(), up::Error>>>,
@@ -76,6 +80,8 @@ impl Stage {
             replicas: 3,
             store: None,
             restored: false,
+            continuous: false,
+            exe: exe.to_owned(),
             stop,
             options,
             operator: None,
@@ -116,7 +122,7 @@ impl Stage {
     /// Writes the manifest. The first call also starts the operator.
     pub fn write_manifest(&mut self) -> anyhow::Result<()> {
         let mut text = format!(
-            "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata:\n  name: {CLUSTER}\nspec:\n  replicas: {}\n",
+            "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata:\n  name: {CLUSTER}\nspec:\n  replicas: {}\n  recovery:\n    fromBackup: Automatic\n",
             self.replicas
         );
         if let Some(store) = &self.store {
@@ -125,14 +131,20 @@ impl Stage {
             write!(
                 text,
                 "---\napiVersion: v1\nkind: Secret\nmetadata:\n  name: s3\nstringData:\n  accessKeyID: {}\n  \
-                 secretAccessKey: {}\n  ca.crt: |\n    {ca}\n---\napiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\n\
-                 metadata:\n  name: {BACKUP}\nspec:\n  clusterRef:\n    name: {CLUSTER}\n  destination:\n    s3:\n      \
-                 endpoint: {}\n      bucket: {BUCKET}\n      forcePathStyle: true\n      credentialsSecretRef:\n        \
-                 name: s3\n      caSecretRef:\n        name: s3\n",
+                 secretAccessKey: {}\n  ca.crt: |\n    {ca}\n",
                 object_store::ACCESS_KEY,
                 object_store::SECRET_KEY,
-                store.endpoint(),
             )?;
+            let policy = (POLICY, "  schedule: '@daily'\n  continuous:\n    interval: 1s\n");
+            for (name, fields) in [(BACKUP, "")].into_iter().chain(self.continuous.then_some(policy)) {
+                write!(
+                    text,
+                    "---\napiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\nmetadata:\n  name: {name}\nspec:\n{fields}  \
+                     clusterRef:\n    name: {CLUSTER}\n  destination:\n    s3:\n      endpoint: {}\n      bucket: {BUCKET}\n      \
+                     forcePathStyle: true\n      credentialsSecretRef:\n        name: s3\n      caSecretRef:\n        name: s3\n",
+                    store.endpoint(),
+                )?;
+            }
         }
         if self.restored {
             write!(
@@ -269,6 +281,39 @@ impl Stage {
             );
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
+    }
+
+    /// Waits until the continuous backup can restore a revision.
+    pub async fn wait_for_archive(&mut self, revision: i64) -> anyhow::Result<()> {
+        let layout = self.layout();
+        let is_archived = move |_: &EtcdClusterStatus| {
+            let objects = backups::objects(&layout).unwrap_or_default();
+            let mut windows = objects
+                .iter()
+                .filter_map(EtcdBackup::archive)
+                .flat_map(|archive| &archive.windows);
+            windows.any(|window| window.last_revision >= revision)
+        };
+        self.wait("the continuous backup", Duration::from_secs(60), is_archived)
+            .await
+    }
+
+    /// Runs a command of the plugin, and prints its output.
+    pub async fn plugin(&self, arguments: &[&str]) -> anyhow::Result<()> {
+        print_line(format_args!("    $ kubectl quorate {}", arguments.join(" ")));
+        let mut command = tokio::process::Command::new(&self.exe);
+        command
+            .arg("kubectl")
+            .args(arguments)
+            .arg("--dir")
+            .arg(&self.options.directory);
+        let output = command.env("RUST_LOG", "warn").kill_on_drop(true).output().await?;
+        let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
+        for line in text.lines().filter(|line| !line.starts_with("  /")) {
+            print_line(format_args!("    {line}"));
+        }
+        ensure!(output.status.success(), "the command failed");
+        Ok(())
     }
 
     /// Waits until all members have the same revision and hash.

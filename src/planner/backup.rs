@@ -5,6 +5,7 @@
 //! - A policy has at most one backup in progress.
 //! - Retention never deletes the last verified backup, the last one with keys, or a backup of an earlier cluster.
 
+use super::continuous::Continuous;
 use std::time::Duration;
 
 use super::spec::{ClusterSpec, DeletionPolicy};
@@ -27,6 +28,7 @@ pub struct Policy {
     /// Backups are verified.
     pub verifies: bool,
     pub retention: Retention,
+    pub continuous: Option<Continuous>,
 }
 
 impl Policy {
@@ -304,6 +306,10 @@ fn prune(policy: &Policy, runs: &[&Run], now: Timestamp) -> Vec<String> {
     let verified = || runs.iter().filter(|run| run.phase == Phase::Completed && run.verified);
     // The newest one records that its tick was handled.
     let protected = [runs.first(), verified().next(), verified().find(|run| run.keys > 0)];
+    let mut protected: Vec<&Run> = protected.into_iter().flatten().copied().collect();
+    if let Some(continuous) = &policy.continuous {
+        protected.extend(continuous.bases(&verified().copied().collect::<Vec<_>>(), now));
+    }
     let (retention, mut newer, mut oldest_kept, mut gone) = (&policy.retention, 0, None, Vec::new());
     for run in runs
         .iter()
@@ -312,7 +318,7 @@ fn prune(policy: &Policy, runs: &[&Run], now: Timestamp) -> Vec<String> {
         let young = retention
             .max_age
             .is_none_or(|age| now.since(run.completed.unwrap_or(run.scheduled)) <= age);
-        match protected.contains(&Some(run)) || newer < retention.min_keep || (newer < retention.keep_last && young) {
+        match protected.contains(run) || newer < retention.min_keep || (newer < retention.keep_last && young) {
             true => oldest_kept = Some(run.scheduled),
             false => gone.push(run),
         }
@@ -377,6 +383,7 @@ mod tests {
             immediate: false,
             suspended: false,
             verifies: true,
+            continuous: None,
             retention: Retention {
                 keep_last: 2,
                 max_age: None,

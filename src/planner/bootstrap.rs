@@ -175,6 +175,7 @@ pub(super) fn restore_mode(source: &RestoreSource, token: &str, above_revision: 
     CreateMode::Restored {
         backup: source.from.clone(),
         expected: None,
+        target: None,
         recovery: None,
         token: token.to_string(),
         above_revision,

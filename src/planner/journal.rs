@@ -6,6 +6,7 @@
 //! - Once set, `cluster_id` changes only through a recovery that the journal records.
 
 use super::backup::Fingerprint;
+use super::continuous::Target;
 use super::reason::Reason;
 use super::spec::BackupSource;
 use super::spec::{MinorVersion, Program};
@@ -121,9 +122,20 @@ pub struct RecoveryDecision {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rejection {
+    /// See [`Rejection::subject`].
     pub checksum: String,
     pub why: String,
     pub at: Timestamp,
+}
+
+impl Rejection {
+    /// Identifies what was tried. A replay that fails proves nothing about its snapshot.
+    pub fn subject(data: &Fingerprint, target: Option<Target>) -> String {
+        match target {
+            Some(target) => format!("{}@{}", data.checksum, target.encode()),
+            None => data.checksum.clone(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -143,6 +155,8 @@ pub struct Replacement {
     pub source: BackupSource,
     /// `None` in decisions of earlier releases.
     pub expected: Option<Fingerprint>,
+    /// How far the archive is replayed on top of the backup.
+    pub target: Option<Target>,
     /// Name of the new member.
     pub member: String,
     /// `--initial-cluster-token` of the restored cluster.
@@ -237,12 +251,14 @@ impl Journal {
         let Some(decision) = self.recovery.take() else { return };
         if let RecoverySource::Replacement(Replacement {
             expected: Some(expected),
+            target,
             ..
         }) = decision.from
         {
-            self.rejected.retain(|known| known.checksum != expected.checksum);
+            let checksum = Rejection::subject(&expected, target);
+            self.rejected.retain(|known| known.checksum != checksum);
             self.rejected.push(Rejection {
-                checksum: expected.checksum,
+                checksum,
                 why: why.to_owned(),
                 at: now,
             });

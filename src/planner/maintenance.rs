@@ -31,6 +31,11 @@ const NEARLY_FULL_PERCENT: u32 = 95;
 /// Interval between these compactions.
 const NEARLY_FULL_THROTTLE: Duration = Duration::from_secs(3600);
 
+/// A compaction waits this long for the recorder of a continuous backup, ...
+const RECORDER_WAIT: Duration = Duration::from_secs(300);
+/// ... and this long if writes are refused, or are about to be.
+const RECORDER_WAIT_FULL: Duration = Duration::from_secs(30);
+
 pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     if !view.quorate {
         return None;
@@ -112,10 +117,7 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
                 reason,
             });
         }
-        return Some(Next::Take {
-            step: Step::Compact { revision },
-            reason,
-        });
+        return Some(compact(view, revision, reason));
     };
     // Defragment each member once per compaction, and again while it has enough free space to fall below the threshold:
     // compaction runs in the background, and the first defragmentation may have come too early.
@@ -166,13 +168,45 @@ fn nearly_full(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         .max_by_key(|(m, used)| (*used, m.name.clone()))
         .filter(|(_, used)| *used >= NEARLY_FULL_PERCENT)?;
     let revision = reports(view).map(|(_, a)| a.revision).max().unwrap_or(0);
-    Some(Next::Take {
+    let member = member.name.clone();
+    Some(compact(view, revision, Reason::NearlyFull { member, percent }))
+}
+
+/// Compacts, unless that deletes history which a recorder still needs. The wait is bounded: a gap in the archive is better than a
+/// cluster that refuses writes.
+fn compact(view: &ClusterView<'_>, revision: i64, reason: Reason) -> Next {
+    let policies = view.spec.backups.iter().filter(|policy| !policy.suspended);
+    let recorders = policies.filter_map(|policy| Some((policy.continuous.as_ref()?.recorded?, &policy.name)));
+    let take = |revision, reason| Next::Take {
         step: Step::Compact { revision },
-        reason: Reason::NearlyFull {
-            member: member.name.clone(),
-            percent,
+        reason,
+    };
+    let Some(((recorded, at), policy)) = recorders.filter(|((recorded, _), _)| *recorded < revision).min() else {
+        return take(revision, reason);
+    };
+    let limit = match reason {
+        // Under load the recorder never has the latest revision.
+        Reason::NearlyFull { .. } if view.now.since(at) < RECORDER_WAIT_FULL => return take(recorded, reason),
+        Reason::HistoryDue => RECORDER_WAIT,
+        _ => RECORDER_WAIT_FULL,
+    };
+    let wait = Reason::RecorderBehind {
+        policy: policy.clone(),
+        revision,
+    };
+    let since = view
+        .state
+        .journal
+        .next_since
+        .as_ref()
+        .filter(|(key, _)| key == wait.name());
+    match since.is_some_and(|(_, since)| view.now.since(*since) >= limit) {
+        true => take(revision, reason),
+        false => Next::Wait {
+            reason: wait,
+            requeue_after: Duration::from_secs(5),
         },
-    })
+    }
 }
 
 /// Compacts a cluster whose members and clients do not. Between one and two retention periods of history are kept.
@@ -199,10 +233,7 @@ fn compact_regularly(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         }
         return None;
     }
-    (view.now.since(since) >= retention).then_some(Next::Take {
-        step: Step::Compact { revision },
-        reason: Reason::HistoryDue,
-    })
+    (view.now.since(since) >= retention).then(|| compact(view, revision, Reason::HistoryDue))
 }
 
 /// Defragments members by threshold, schedule or request.

@@ -321,6 +321,11 @@ pub enum Reason {
     },
     /// Pause between the defragmentation of two members.
     Settle,
+    /// A compaction waits for the recorder of a continuous backup.
+    RecorderBehind {
+        policy: String,
+        revision: i64,
+    },
     /// The operator compacts this cluster regularly.
     HistoryDue,
 
@@ -487,6 +492,7 @@ impl Reason {
             Reason::Fragmented { .. } => "Fragmented",
             Reason::DefragDue { .. } => "DefragDue",
             Reason::Settle => "Settle",
+            Reason::RecorderBehind { .. } => "RecorderBehind",
             Reason::HistoryDue => "HistoryDue",
             Reason::MigrationBlocked { .. } => "MigrationBlocked",
             Reason::Adopting => "Adopting",
@@ -729,7 +735,8 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             Reason::Fragmented { member, reclaim } => write!(f, "{member} can free {reclaim} bytes by defragmentation"),
             Reason::DefragDue { member } => write!(f, "defragmentation of {member} is due"),
             Reason::Settle => f.write_str("waiting before defragmenting the next member"),
-            Reason::HistoryDue => f.write_str("history older than external.compactionRetention is deleted"),
+            Reason::RecorderBehind { policy, revision } => write!(f, "the compaction waits until EtcdBackup {policy} has archived revision {revision}"),
+ Reason::HistoryDue => f.write_str("history older than external.compactionRetention is deleted"),
             Reason::MigrationBlocked { problems } => write!(f, "the migration waits: {}", problems.join("; ")),
             Reason::Adopting => f.write_str("the operator's members take over the cluster"),
             Reason::HandingOver => f.write_str("the other members take over the cluster"),

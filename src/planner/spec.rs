@@ -2,6 +2,7 @@
 //!
 //! Invariants: `replicas` is 0 or odd; durations and sizes are in range; nothing is looked up or defaulted later.
 
+use super::continuous::Target;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -324,6 +325,12 @@ impl RestoreRequest {
 
     pub fn backup(&self) -> &str {
         self.0.split(' ').next().unwrap_or_default()
+    }
+
+    /// The word `at=TARGET`. The error is a target that cannot be parsed.
+    pub fn target(&self) -> Result<Option<Target>, &str> {
+        let word = self.0.split(' ').skip(1).find_map(|word| word.strip_prefix("at="));
+        word.map(|text| Target::decode(text).ok_or(text)).transpose()
     }
 
     pub fn skips_backup(&self) -> bool {

@@ -41,6 +41,8 @@ pub enum CreateMode {
         backup: super::spec::BackupSource,
         /// What was planned. The runtime refuses anything else.
         expected: Option<super::backup::Fingerprint>,
+        /// How far a recovery replays the archive. A bootstrap has its target in the spec.
+        target: Option<super::continuous::Target>,
         /// Hash of the recovery. The volume records it, so that it is never started if the recovery is withdrawn.
         recovery: Option<String>,
         /// `--initial-cluster-token`.

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! lifecycle   the next action for one backup (pure)      policy   the schedule and the status of a policy
+//! recorder    keeps the recorder of a continuous policy running, and publishes its report
 //! ```
-//! A runtime stores the objects and runs [`Job`]s: as pods, or as tasks. Work that belongs to a policy, such as a backup that
-//! runs continuously, is another [`Purpose`].
+//! A runtime stores the objects and runs [`Job`]s: as pods, or as tasks.
 //!
 //! Invariants:
 //! 1. Schedules are carried out in [`policy`] and nowhere else.
@@ -12,11 +12,13 @@
 
 pub mod lifecycle;
 mod policy;
+mod recorder;
 
 use super::runtime::{Error, Event};
 use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus};
 use crate::api::schedule::rfc3339;
 use crate::api::{EtcdBackup, convert};
+use crate::backup::continuous::report::{Known, Report};
 use crate::backup::run::Outcome;
 use crate::planner::Timestamp;
 use crate::planner::backup::{Request, Run};
@@ -35,9 +37,16 @@ pub enum Purpose {
     Check,
     /// Delete the artifact.
     Remove,
+    /// Archive every write, for a policy with `continuous`. This job does not end.
+    Record,
 }
 
 impl Purpose {
+    /// Whether the job connects to the members.
+    pub fn reads_cluster(self) -> bool {
+        matches!(self, Purpose::Take | Purpose::Record)
+    }
+
     /// The object as a job needs it: a deletion works without the encryption key.
     pub fn view(self, object: &EtcdBackup) -> EtcdBackup {
         let mut object = object.clone();
@@ -95,7 +104,7 @@ pub enum Obstacle {
 
 impl Obstacle {
     /// The reason and the message of the condition `Ready`.
-    fn describe(&self) -> (&'static str, &str) {
+    pub fn describe(&self) -> (&'static str, &str) {
         match self {
             Obstacle::Invalid(why) => ("Invalid", why),
             Obstacle::SecretMissing(why) | Obstacle::KeyMissing(why) => ("SecretMissing", why),
@@ -107,6 +116,9 @@ impl Obstacle {
 
 /// Stores `EtcdBackup`s and runs their jobs.
 pub trait BackupRuntime: Send + Sync {
+    /// How often a recorder that works is queried.
+    const REPORT_INTERVAL: Duration;
+
     fn now(&self) -> Timestamp;
 
     /// The backups that a policy has created.
@@ -154,6 +166,10 @@ pub trait BackupRuntime: Send + Sync {
     fn start_job(&self, object: &EtcdBackup, attempt: &Attempt) -> impl Future<Output = Result<(), Error>> + Send;
 
     fn delete_job(&self, object: &EtcdBackup, job: &Job) -> impl Future<Output = Result<(), Error>> + Send;
+    /// What the recorder of a policy gets from the runtime at its start. It is restarted when this changes.
+    fn recorder_settings(&self, policy: &EtcdBackup) -> String;
+    /// Queries the running recorder of a policy. The error names the remedy.
+    fn report(&self, policy: &EtcdBackup, known: Known) -> impl Future<Output = Result<Report, String>> + Send;
 }
 
 /// Takes one action for a backup or a policy. Returns when to call it again at the latest, or `None` if nothing is left to do.

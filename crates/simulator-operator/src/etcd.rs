@@ -80,6 +80,8 @@ pub struct Etcd {
     pub data_loss_accepted: BTreeSet<String>,
     /// Snapshots by their key in the store.
     pub backups: BTreeMap<String, StoredBackup>,
+    /// What recorders have stored, by cluster id.
+    pub archives: BTreeMap<u64, crate::kubernetes::recorder::Archive>,
     pub store_down: bool,
     /// The last plan that a user approved, by the uid of its EtcdCluster.
     pub approved: BTreeMap<String, String>,
@@ -207,6 +209,21 @@ impl Etcd {
                 self.acknowledged.entry(owner).or_default().push(id);
             }
         }
+    }
+
+    /// The number of acknowledged writes that the data of an EtcdCluster lacks.
+    pub fn lost_writes(&self, owner: &str) -> usize {
+        let kept: BTreeSet<u64> = self
+            .data_of_owner(owner)
+            .into_iter()
+            .flat_map(DataDir::writes)
+            .collect();
+        self.acknowledged
+            .get(owner)
+            .into_iter()
+            .flatten()
+            .filter(|write| !kept.contains(write))
+            .count()
     }
 
     /// Changes the membership; errors are etcd's.

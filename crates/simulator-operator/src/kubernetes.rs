@@ -9,6 +9,7 @@ pub mod backup_jobs;
 mod controllers;
 mod jobs;
 mod kubelet;
+pub mod recorder;
 mod scheduler;
 
 pub use controllers::delete_dependents;

@@ -53,6 +53,9 @@ impl Dialer for SimNetwork {
             let refused = || std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
             let (tls, partitioned) = {
                 let state = self.world.lock();
+                if port == i32::from(quorate::backup::pod::REPORT_PORT) {
+                    return crate::kubernetes::recorder::connect(&state, address).ok_or_else(refused);
+                }
                 let process = process_at(&state, address).ok_or_else(refused)?;
                 let partitioned = state.etcd.is_silent(process);
                 (process.tls.clone(), partitioned)

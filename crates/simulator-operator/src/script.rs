@@ -17,7 +17,8 @@
 //! hang N ...                   processes stop responding     damage N ...         no server starts on their data
 //! spoil BACKUP damaged|sealed|foreign|missing                store down|up        the store of backups
 //! annotate NAME KEY VALUE...   an EtcdCluster                check BACKUP         requests a check of the stored backup
-//! external N                     an etcd of N members without pods, for the next EtcdCluster with spec.external or bootstrap.adopt
+//! spoil-archive                damages the newest segment    no-loss NAME         it has every write that was acknowledged
+//! external N                      an etcd of N members without pods, for the next EtcdCluster with spec.external or bootstrap.adopt
 //! external fill MIB            its databases exceed the quota
 //! external kill N|leader       one of its members exits    external restart     its owner starts it
 //! external isolate             it and members with pods cannot reach each other, until heal
@@ -293,6 +294,18 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
             delete(state, &Key::new(kind.plural, NAMESPACE, name))?;
         }
         ["namespace", "delete"] => delete(state, &Key::new("namespaces", "", NAMESPACE))?,
+        ["spoil-archive"] => state
+            .etcd
+            .archives
+            .values_mut()
+            .for_each(|archive| archive.hole = Some(archive.revision())),
+        ["no-loss", name] => {
+            let cluster = state.store.get(&cluster_key(name)).ok_or("cluster not found")?;
+            let lost = state.etcd.lost_writes(uid(&cluster));
+            if lost > 0 {
+                return Err(format!("{lost} acknowledged writes are lost"));
+            }
+        }
         ["store", how] => state.etcd.store_down = *how == "down",
         ["spoil", name, "missing"] => drop(
             state

@@ -1,5 +1,6 @@
 //! Validation and conversion of `EtcdBackup`.
 
+use crate::api::continuous::INTERVAL_MESSAGE;
 use crate::api::etcd_backup::{BackupPhase, CHECKED_AT, PRUNE};
 use crate::planner::ClusterId;
 use kube::ResourceExt;
@@ -45,6 +46,19 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
         );
     }
     pod_template(&mut check, spec.pod_template.as_ref());
+    if let Some(continuous) = &spec.continuous {
+        check.require(
+            spec.schedule.is_some() && spec.verify != Verify::None,
+            "spec.continuous",
+            "continuous needs verified snapshots to start from: add schedule, and do not set verify to None",
+        );
+        let interval = check.duration("spec.continuous.interval", &continuous.interval);
+        check.require(
+            (1000..=300_000).contains(&interval.as_millis()),
+            "spec.continuous.interval",
+            INTERVAL_MESSAGE,
+        );
+    }
     match &spec.schedule {
         Some(schedule) => {
             check.schedule("spec.schedule", schedule, spec.time_zone.as_deref());
@@ -114,6 +128,7 @@ pub fn policy(object: &EtcdBackup, now: Timestamp) -> Option<backup::Policy> {
         immediate: spec.immediate.unwrap_or(false),
         suspended: spec.suspend.unwrap_or(false),
         verifies: spec.verify != Verify::None,
+        continuous: super::continuous(object),
         retention: backup::Retention {
             keep_last: u32::try_from(retention.keep_last).unwrap_or(1).max(1),
             max_age: retention.max_age.and_then(|age| age.get().ok()),
@@ -180,6 +195,7 @@ pub fn child(policy: &EtcdBackup, name: &str, scheduled: Timestamp) -> EtcdBacku
         concurrency_policy: None,
         immediate: None,
         retention: None,
+        continuous: None,
         backup_owner_reference: None,
         ..policy.spec.clone()
     };

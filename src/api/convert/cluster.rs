@@ -370,6 +370,9 @@ fn bootstrap(check: &mut Checker, bootstrap: Option<&spec::Bootstrap>) -> plan::
                     return plan::Bootstrap::New;
                 }
             };
+            if let Some(Err(why)) = restore.target.as_ref().map(super::restore_target) {
+                check.reject("spec.bootstrap.restore.target", why);
+            }
             plan::Bootstrap::Restore(plan::RestoreSource {
                 from,
                 revision_bump: restore

@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! manifest   `--plan`: a new EtcdCluster, which the user applies      in_place   `--in-place`: rolls the cluster back
+//! point      `--at`: finds the backup from which the archive leads to a time
 //! ```
 //! Invariant: what is not known, such as whether the backup still exists, is reported as unknown.
 
 mod in_place;
 mod manifest;
+mod point;
 
 use super::follow::WaitOptions;
 use super::request::must_be_managed;
@@ -16,7 +18,9 @@ use super::target::{KnownCluster, Target};
 use super::{Format, Selection};
 use crate::api::etcd_backup::{BackupPhase, CHECK};
 use crate::api::{EtcdBackup, convert};
+use crate::backup::continuous::parse_when;
 use crate::planner::backup::{Lineage, Phase, Run};
+use crate::planner::continuous::Target as When;
 use crate::planner::{ClusterId, Timestamp};
 use crate::reconciler::backups::lifecycle::{RESTORABLE, is_checked};
 use crate::runtime::local::backups;
@@ -45,7 +49,7 @@ pub struct Options {
     #[arg(long, required_unless_present = "in_place", conflicts_with = "in_place")]
     pub plan: bool,
     /// Roll the running cluster back. Its name, Service and certificates stay
-    #[arg(long, requires = "backup", conflicts_with = "into")]
+    #[arg(long, requires = "data", conflicts_with = "into")]
     pub in_place: bool,
     /// Do not ask for confirmation
     #[arg(long, requires = "in_place")]
@@ -56,8 +60,11 @@ pub struct Options {
     #[command(flatten)]
     pub wait: WaitOptions,
     /// Name of the backup [default: the newest verified one]
-    #[arg(long)]
+    #[arg(long, group = "data")]
     pub backup: Option<String>,
+    /// Restore this revision, time (RFC 3339) or time ago (10m) from the continuous backup
+    #[arg(long, group = "data", value_name = "WHEN", value_parser = parse_when)]
+    pub at: Option<When>,
     /// Name of the new cluster [default: the old name with `-restored`]
     #[arg(long)]
     pub into: Option<String>,
@@ -67,6 +74,9 @@ pub struct Options {
 #[serde(rename_all = "camelCase")]
 struct Plan {
     backup: String,
+    /// How far the archive is replayed on top of the backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    target: Option<When>,
     artifact: String,
     size_bytes: i64,
     revision: i64,
@@ -122,9 +132,17 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         .filter(|run| run.completed.is_some() && run.phase != Phase::Failed)
         .collect();
     runs.sort_by_key(|run| Reverse((run.completed, run.stored.revision)));
-    let name = match &options.backup {
-        Some(name) => name.clone(),
-        None => newest(&runs, lineage, &known.name)?,
+    let (name, point) = match (&options.backup, options.at) {
+        (Some(name), _) => (name.clone(), None),
+        (None, Some(at)) => point::find(&objects, &runs, at).map(|(name, point)| (name, Some(point)))?,
+        (None, None) => {
+            let name = newest(&runs, lineage, &known.name)?;
+            let point = runs
+                .iter()
+                .find(|run| run.name == name)
+                .and_then(|run| point::latest(&objects, run));
+            (name, point)
+        }
     };
     let backup = objects
         .iter()
@@ -141,6 +159,13 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         alternatives,
     )?;
     plan.warnings.extend(unchecked);
+    if let Some(point) = point {
+        plan.target = Some(point);
+        plan.revisions_lost = match point {
+            When::Revision(revision) => plan.revision_known.map(|highest| (highest - revision).max(0)),
+            _ => None,
+        };
+    }
     if options.in_place {
         return in_place::run(&target, &known, options, &plan, output).await;
     }
@@ -291,6 +316,7 @@ fn plan(
         ));
     }
     Ok(Plan {
+        target: None,
         artifact: artifact.uri,
         size_bytes: artifact.size_bytes,
         revision: artifact.revision,
@@ -326,8 +352,9 @@ fn summary(plan: &Plan) -> Vec<String> {
         plan.verified
             .as_ref()
             .map_or_else(|| "not verified".to_owned(), |at| format!("verified at {at}")),
-        match (plan.age_seconds, plan.revisions_lost) {
-            (Some(age), Some(lost)) => {
+        match (plan.target, plan.age_seconds, plan.revisions_lost) {
+            (Some(target), ..) => format!("the archive is replayed up to {target}; all later writes are missing"),
+            (None, Some(age), Some(lost)) => {
                 let bound = if plan.revision_is_current { "" } else { "at least " };
                 format!("missing: writes of the last {} min, {bound}{lost} revisions", age / 60)
             }

@@ -243,6 +243,10 @@ fn backups_text(backups: &[EtcdBackup], output: Format, colors: bool) -> String 
             colors,
         )));
     }
+    for policy in backups.iter().filter(|policy| policy.spec.continuous.is_some()) {
+        let lines = super::windows::lines(policy, SystemTime::now().into());
+        let _ = writeln!(text, "  {} (continuous): {}", policy.name_any(), lines.join("\n    "));
+    }
     let mut printed = BTreeSet::new();
     for backup in backups.iter().rev() {
         // Backups of a schedule often fail for the same reason.

@@ -76,7 +76,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
 }
 
 /// The named member, else a follower that answers, else the leader.
-async fn select_member(members: &MemberConnections, name: Option<&str>) -> anyhow::Result<(String, Member)> {
+pub(super) async fn select_member(members: &MemberConnections, name: Option<&str>) -> anyhow::Result<(String, Member)> {
     if let Some(name) = name {
         let names: Vec<&str> = members
             .endpoints

@@ -224,6 +224,9 @@ impl Collector {
             .map(|member| view::member(member, source.pid(&member.name), now()));
         let mut others: Vec<String> = related.refused.iter().cloned().collect();
         others.extend(view::failed_backup(&related.backups));
+        let timelines = super::timeline::timelines(&related.backups, &source.command("undelete"), now());
+        let problems = timelines.iter().filter_map(|timeline| timeline.problem.as_ref());
+        others.extend(problems.map(|problem| format!("continuous backup: {problem}")));
         others.extend(related.stale.clone());
         let observed = source.cluster.observed_at().and_then(parse_rfc3339);
         let verdict = match &related.stale {
@@ -246,6 +249,7 @@ impl Collector {
             },
             usage: usage(&known.usage, used, &source),
             backups: view::backups(&related.backups, now()),
+            timelines,
             events: view::events(&related.events),
         }
     }

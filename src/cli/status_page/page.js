@@ -228,6 +228,52 @@ function backups(list) {
       : table(["Backup", "State", "Time", "#Size", "#Revision", "Verified"], rows));
 }
 
+/** Writes rise above the band of restorable times, and deletions hang below it. */
+function timeline({ policy, problem, archived, windows, gaps, snapshots, steps, step, deletions }) {
+  const head = [
+    h("h3", {}, `Timeline of ${policy}`),
+    problem && h("p", { class: "bad" }, problem),
+    archived && h("p", { class: "quiet" }, "The last archived state is from ", moment(archived)),
+  ];
+  if (steps.length === 0) return h("section", { class: "part timeline" }, head, h("p", { class: "quiet" }, "Nothing can be restored yet."));
+  const [width, bars, band] = [600, 56, 16];
+  const [from, to] = [steps[0][0], steps.at(-1)[0] + step];
+  const x = (at) => Math.min(Math.max(((at - from) / (to - from)) * width, 0), width);
+  const chart = shape("svg", { class: "chart", viewBox: `0 0 ${width} ${2 * bars + band}`, preserveAspectRatio: "none", role: "img" });
+  const total = (index) => steps.reduce((sum, counts) => sum + counts[index], 0);
+  chart.setAttribute("aria-label", `${plural(total(1), "write")}, ${plural(total(2), "deletion")} and ${plural(gaps.length, "gap")}`);
+  const time = (at) => new Date(at).toLocaleString();
+  const box = (kind, start, end, y, height, text) => {
+    const rect = shape("rect", { class: kind, x: x(start), width: Math.max(x(end) - x(start), 2), y, height });
+    rect.append(shape("title", {}));
+    rect.firstChild.textContent = text;
+    chart.append(rect);
+  };
+  const highest = Math.max(...steps.flatMap(([, writes, deleted]) => [writes, deleted]), 1);
+  // A square root keeps a deletion visible beside many writes.
+  const length = (count) => Math.max(Math.sqrt(count / highest) * (bars - 4), 1);
+  for (const [at, writes, deleted] of steps) {
+    const end = at + step * 0.85;
+    if (writes > 0) box("writes", at, end, bars - 2 - length(writes), length(writes), `${time(at)}: ${plural(writes, "write")}`);
+    if (deleted > 0) box("deletions", at, end, bars + band + 2, length(deleted), `${time(at)}: ${plural(deleted, "deletion")}`);
+  }
+  for (const span of windows) box("window", span.from, span.to, bars, band, `${time(span.from)} to ${time(span.to)}: ${span.text}`);
+  for (const span of gaps) box("gap", span.from, span.to, bars, band, `${time(span.from)} to ${time(span.to)}: ${span.text}`);
+  for (const [at, name] of snapshots) if (at >= from) box("snapshot", at, at, bars, band, `Snapshot ${name}`);
+  const keys = { writes: "Writes", window: "Restorable", gap: "Gap", snapshot: "Snapshot", deletions: "Deletions" };
+  return h("section", { class: "part timeline" },
+    head,
+    h("p", { class: "legend" }, Object.entries(keys).map(([kind, text]) => h("span", { class: `key ${kind}` }, text))),
+    chart,
+    h("p", { class: "axis" }, moment(from), h("span", {}, "now")),
+    deletions.map(({ at, keys, place, command }) => h("div", { class: "undo" },
+      h("p", {}, `${plural(keys, "key")} of ${place} deleted `, moment(at), ". To undo it:"),
+      h("code", { class: "command", tabindex: 0 }, command))),
+    gaps.length > 0 && h("details", {},
+      h("summary", {}, plural(gaps.length, "gap")),
+      h("ul", {}, gaps.map((span) => h("li", {}, `${time(span.from)} to ${time(span.to)}: ${span.text}`)))));
+}
+
 function events(list) {
   const line = (event) => h("li", {}, moment(event.at),
     h("div", {}, event.warning && h("strong", { class: "warn" }, "Warning: "), event.message));
@@ -271,6 +317,7 @@ class Cluster {
       members: new Part(members),
       sizes: new Part(sizes),
       usage: new Part(prefixes),
+      timelines: new Part((list) => h("div", {}, list.map(timeline))),
       backups: new Part(backups),
       events: new Part(events),
     };
@@ -280,6 +327,7 @@ class Cluster {
       others.answers.element,
       others.members.element,
       h("div", { class: "pair" }, left.element, right.element),
+      others.timelines.element,
       others.backups.element,
       others.events.element);
   }
@@ -292,7 +340,7 @@ class Cluster {
     const { detail, problems, next, todo } = data;
     this.parts.answers.update({ detail, problems, next, todo });
     this.parts.members.update({ members: data.members });
-    for (const part of ["sizes", "usage", "backups", "events"]) this.parts[part].update(data[part]);
+    for (const part of ["sizes", "usage", "timelines", "backups", "events"]) this.parts[part].update(data[part]);
   }
 }
 

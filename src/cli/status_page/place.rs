@@ -4,6 +4,7 @@ use crate::api::{EtcdBackup, EtcdCluster};
 use crate::cli::plan::{open_live, open_local};
 use crate::cli::plugin::events::{self, ClusterEvent};
 use crate::cli::plugin::status::stale;
+use crate::cli::plugin::windows;
 use crate::cli::plugin::{KnownCluster, Target};
 use crate::environment::SystemEnvironment;
 use crate::etcd_client::usage::{self, Usage};
@@ -237,6 +238,21 @@ impl Source {
             &self.cluster.name,
             recovery,
         ))
+    }
+
+    /// The start of a plugin command for this cluster.
+    pub fn command(&self, name: &str) -> String {
+        let cluster = &self.cluster.name;
+        match self.target.as_ref() {
+            Target::Directory(directory) => {
+                format!(
+                    "quorate kubectl {name} {cluster} --dir {}",
+                    windows::quoted(&directory.to_string_lossy())
+                )
+            }
+            Target::Kubernetes { namespace, .. } => format!("kubectl quorate {name} {cluster} -n {namespace}"),
+            Target::Endpoints { .. } => format!("kubectl quorate {name}"),
+        }
     }
 
     /// The process id of a local member.

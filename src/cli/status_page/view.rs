@@ -51,6 +51,7 @@ pub struct ClusterData {
     pub sizes: Sizes,
     pub usage: UsageData,
     pub backups: Vec<BackupData>,
+    pub timelines: Vec<super::timeline::TimelineData>,
     pub events: Vec<EventData>,
 }
 

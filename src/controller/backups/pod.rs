@@ -1,9 +1,9 @@
-//! The pod that takes or deletes one backup. Pure.
+//! The pod that takes, checks or deletes one backup, or records for a policy. Pure.
 //!
 //! Invariants:
 //! 1. It meets the `restricted` Pod Security Standard and has no token for the API server.
 //! 2. Its name is a function of the backup's name, so two operators cannot create two pods.
-//! 3. It always ends: by its own timeout, or by the kubelet's deadline after that.
+//! 3. Unless it is a recorder, it always ends: by its own timeout, or by the kubelet's deadline after that.
 
 use crate::api::EtcdBackup;
 use crate::api::parts::{NameRef, PodTemplate};
@@ -13,6 +13,7 @@ use crate::planner::resources::short_hash;
 use crate::reconciler::backups::{Attempt, Purpose};
 use crate::runtime::kubernetes::account;
 use crate::runtime::kubernetes::{containers, pod_security};
+use k8s_openapi::api::core::v1::Toleration;
 use k8s_openapi::api::core::v1::{
     Capabilities, Container, LocalObjectReference, Pod, PodSpec, ResourceRequirements, SecurityContext, VolumeMount,
 };
@@ -52,6 +53,7 @@ pub fn name(backup: &str, purpose: Purpose) -> String {
         Purpose::Take => "backup",
         Purpose::Check => "check",
         Purpose::Remove => "remove",
+        Purpose::Record => "recorder",
     };
     if backup.len() + suffix.len() < 63 {
         return format!("{backup}-{suffix}");
@@ -106,7 +108,7 @@ pub fn render(object: &EtcdBackup, attempt: &Attempt, origin: &Origin, image: &s
         name: secret.name.clone(),
     };
     let deadline = object.spec.timeout.get().unwrap_or(Duration::from_secs(900)) + DEADLINE_GRACE;
-    let spec = PodSpec {
+    let mut spec = PodSpec {
         restart_policy: Some("Never".into()),
         active_deadline_seconds: i64::try_from(deadline.as_secs()).ok(),
         automount_service_account_token: Some(false),
@@ -118,10 +120,31 @@ pub fn render(object: &EtcdBackup, attempt: &Attempt, origin: &Origin, image: &s
         termination_grace_period_seconds: Some(5),
         ..template(&own)
     };
+    mounts::prefer_recorder_node(&mut spec, &object.spec.destination);
+    if attempt.purpose == Purpose::Record {
+        keep_running(&mut spec);
+    }
     Pod {
         metadata: metadata(object, &own, attempt),
         spec: Some(spec),
         status: None,
+    }
+}
+
+/// The kubelet restarts a recorder without the operator. It leaves a failed node well before kube-apiserver compacts the history.
+fn keep_running(spec: &mut PodSpec) {
+    (spec.restart_policy, spec.active_deadline_seconds) = (Some("Always".into()), None);
+    let tolerations = spec.tolerations.get_or_insert_default();
+    for taint in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
+        if tolerations.iter().all(|own| own.key.as_deref() != Some(taint)) {
+            tolerations.push(Toleration {
+                key: Some(taint.into()),
+                operator: Some("Exists".into()),
+                effect: Some("NoExecute".into()),
+                toleration_seconds: Some(15),
+                value: None,
+            });
+        }
     }
 }
 
@@ -134,6 +157,15 @@ fn metadata(object: &EtcdBackup, own: &PodTemplate, attempt: &Attempt) -> Object
         ("quorate.dev/role", "backup"),
     ] {
         labels.insert(key.into(), value.into());
+    }
+    if let Some(pvc) = object
+        .spec
+        .destination
+        .pvc
+        .as_ref()
+        .filter(|_| attempt.purpose == Purpose::Record)
+    {
+        labels.insert(mounts::RECORDS_TO.into(), short_hash(&pvc.claim_name));
     }
     let backup = object.name_any();
     // A label holds 63 characters; without it, the pod's end is seen at the next look instead of at once.
@@ -167,7 +199,7 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
     passed.metadata.uid = object.uid();
     // The program in the pod does not need it.
     passed.spec.pod_template = None;
-    if purpose != Purpose::Take {
+    if !purpose.reads_cluster() {
         passed.status.clone_from(&object.status);
     }
     let mut arguments = vec![
@@ -178,10 +210,14 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
     match purpose {
         Purpose::Remove => arguments.push("--remove".into()),
         Purpose::Check => arguments.push("--check".into()),
-        Purpose::Take => {
+        Purpose::Take | Purpose::Record => {
             arguments.extend(origin.cluster_uid.iter().map(|uid| format!("--cluster-uid={uid}")));
             arguments.push(format!("--endpoints={}", origin.endpoints.join(",")));
-            arguments.extend(origin.cluster_id.iter().map(|id| format!("--cluster-id={id}")));
+            match purpose {
+                // A restore changes the id, and the recorder then starts a new timeline.
+                Purpose::Record => arguments.push("--record".into()),
+                _ => arguments.extend(origin.cluster_id.iter().map(|id| format!("--cluster-id={id}"))),
+            }
         }
     }
     arguments

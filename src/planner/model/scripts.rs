@@ -17,6 +17,7 @@
 //!   volume), `delete-volume` (while the process runs). `heal` ends the partition of the named members, or of all
 //! - `silence NAME SECONDS`: the member serves, but does not respond to the operator
 //! - `data NAME lost|corrupt|foreign`, `alarm NAME nospace|corrupt`, `db NAME SIZE USED LIVE` (MiB), `leader NAME`
+//! - `recorder REVISION`: the policies are continuous, and their recorders are stuck at that revision
 //! - `delete-keys N` raises the revision by N, which is possible without space too
 //! - Switches, `on` or `off`: `unschedulable` (started members wait for a node), `stall-learners` (new learners never
 //!   catch up), `interrupt-recovery` (recoveries fail while they change data), `no-expansion` (of volumes), `volumes-stay` (they do not grow),
@@ -193,6 +194,16 @@ impl Script {
                 };
                 self.each(&rest[..1], move |w, i| w.members[i].database = database)?;
             }
+            "recorder" => {
+                let revision = rest[0].parse().map_err(|_| "recorder REVISION")?;
+                let recorded = Some((revision, Timestamp(0)));
+                for policy in &mut self.world.spec.backups {
+                    policy.continuous = Some(crate::planner::continuous::Continuous {
+                        recorded,
+                        ..Default::default()
+                    });
+                }
+            }
             "delete-keys" => {
                 let leader = self.world.leader(false).ok_or("there is no leader")?;
                 let disk = self.world.members[leader].disk.as_mut();
@@ -231,6 +242,7 @@ impl Script {
                 immediate: false,
                 suspended: false,
                 verifies: true,
+                continuous: None,
                 retention: backup::Retention {
                     keep_last: 7,
                     max_age: None,

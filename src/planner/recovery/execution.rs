@@ -125,6 +125,7 @@ fn resume_replacement(
         let create = CreateMode::Restored {
             backup: new.source.clone(),
             expected: new.expected.clone(),
+            target: new.target,
             recovery: Some(decision.hash.clone()),
             token: new.token.clone(),
             above_revision: Some(journal.revision_high_water),

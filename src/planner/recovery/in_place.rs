@@ -38,14 +38,26 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     let Some(run) = run else {
         return refused(skipped.join(". "));
     };
+    let target = match request.target() {
+        Ok(target) => target,
+        Err(text) => return refused(format!("at={text} is neither a revision nor a time in RFC 3339")),
+    };
+    if let Some(why) = replacement::rejection(view, journal, &run.stored, target, Some(run)) {
+        return refused(why.to_owned());
+    }
     let hash = short_hash(&format!(
         "in place {} {} {} {}",
         spec.uid,
         journal.cluster_id?,
         request.0,
-        run.stored.encode()
+        replacement::identity(run, target)
     ));
-    let from = match replacement::source(view, BackupSource::Backup(run.name.clone()), &run.stored, &hash) {
+    let from = match replacement::source(
+        view,
+        BackupSource::Backup(run.name.clone()),
+        (&run.stored, target),
+        &hash,
+    ) {
         Ok(from) => from,
         Err(reason) => return Some(Stage::Refused(reason)),
     };
@@ -54,7 +66,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
         name: format!("{}-before-{hash:.8}", spec.name),
         scheduled: view.now,
     };
-    let (plan, loss) = replacement::describe(view, journal, run, &skipped);
+    let (plan, loss) = replacement::describe(view, journal, (run, target), &skipped);
     let plan = match request.skips_backup() {
         true => plan,
         false => format!("take backup {} of the present state, then {plan}", present.name),

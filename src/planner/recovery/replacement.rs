@@ -7,6 +7,8 @@
 use super::QuorumLoss;
 use super::proposal::{Proposal, UNCONFIRMED, hash};
 use crate::planner::backup::{Fingerprint, Phase, Run, Search};
+use crate::planner::continuous::Target;
+use crate::planner::journal::Rejection;
 use crate::planner::journal::{Journal, RecoverySource, Replacement};
 use crate::planner::reason::Reason;
 use crate::planner::spec::{BackupSource, RecoveryPreference};
@@ -29,13 +31,15 @@ pub(super) struct Choice<'a> {
 }
 
 /// Why a recovery could not restore this data, unless a later check has found it intact.
-fn rejection<'a>(
+pub(super) fn rejection<'a>(
     view: &ClusterView<'_>,
     journal: &'a Journal,
     data: &Fingerprint,
+    target: Option<Target>,
     run: Option<&Run>,
 ) -> Option<&'a str> {
-    let rejection = journal.rejected.iter().find(|known| known.checksum == data.checksum)?;
+    let subject = Rejection::subject(data, target);
+    let rejection = journal.rejected.iter().find(|known| known.checksum == subject)?;
     let holds = match run.and_then(|run| run.checked) {
         Some(checked) => checked <= rejection.at,
         None => view.now.since(rejection.at) < REJECTION_TIME,
@@ -56,7 +60,7 @@ pub(super) fn choose<'a>(view: &ClusterView<'a>, journal: &Journal, named: Optio
     let mut skipped = Vec::new();
     for run in runs.into_iter().skip_while(|run| named.is_some() && !is_named(run)) {
         let unusable = run.problem.as_deref().filter(|_| run.phase == Phase::Unusable);
-        match unusable.or_else(|| rejection(view, journal, &run.stored, Some(run))) {
+        match unusable.or_else(|| rejection(view, journal, &run.stored, None, Some(run))) {
             None => {
                 return Choice {
                     run: Some(run),
@@ -128,34 +132,77 @@ pub(super) fn search_decided(view: &ClusterView<'_>, new: &Replacement) -> Optio
 pub(super) fn source(
     view: &ClusterView<'_>,
     source: BackupSource,
-    expected: &Fingerprint,
+    (expected, target): (&Fingerprint, Option<Target>),
     hash: &str,
 ) -> Result<RecoverySource, Reason> {
     Ok(RecoverySource::Replacement(Replacement {
         source,
         expected: Some(expected.clone()),
+        target,
         member: view.state.fresh_names.first().cloned().ok_or(Reason::NoFreshName)?,
         token: format!("{}-{hash}", view.spec.uid),
     }))
 }
 
+/// How far a recovery replays the archive on top of a backup, and why not further. A backup that the user names is restored as it is.
+fn replay(view: &ClusterView<'_>, journal: &Journal, run: &Run, skipped: &mut Vec<String>) -> Option<Target> {
+    let archives = || view.spec.backups.iter().filter_map(|policy| policy.continuous.as_ref());
+    archives().next().filter(|_| named(view).is_none())?;
+    let end = archives()
+        .filter_map(|archive| archive.end_from(run))
+        .map(|window| window.last)
+        .max();
+    let known = end.filter(|end| *end > run.stored.revision).map(Target::AtLeast);
+    // The status may be lost or outdated, so the archive is read even if nothing is known about it.
+    for target in known.into_iter().chain([Target::AtLeast(0)]) {
+        match rejection(view, journal, &run.stored, Some(target), Some(run)) {
+            Some(why) => skipped.push(format!(
+                "The replay up to {target} failed: {}",
+                cause::abridge(why, 300)
+            )),
+            None => return Some(target),
+        }
+    }
+    None
+}
+
+/// What a plan's hash covers of the data.
+pub(super) fn identity(run: &Run, target: Option<Target>) -> String {
+    let target = target.map(|target| format!(" {}", target.encode()));
+    format!("{}{}", run.stored.encode(), target.unwrap_or_default())
+}
+
 /// The plan and the data loss of restoring a backup.
-pub(super) fn describe(view: &ClusterView<'_>, journal: &Journal, run: &Run, skipped: &[String]) -> (String, String) {
+pub(super) fn describe(
+    view: &ClusterView<'_>,
+    journal: &Journal,
+    (run, target): (&Run, Option<Target>),
+    skipped: &[String],
+) -> (String, String) {
     let mut plan = format!("restore backup {} ({} keys)", run.name, run.keys);
+    plan.extend(target.map(|target| format!(" and replay the archive up to {target}")));
     let (revision, high, taken) = (
         run.stored.revision,
         journal.revision_high_water,
         run.completed.unwrap_or(run.scheduled),
     );
-    let loss = match view.lineage().owns(run) {
-        true => {
-            let known = high.saturating_sub(revision).max(0);
-            format!(
-                "all writes after revision {revision} of the backup, taken at {taken}: at least {known} revisions, up to the highest observed ({high})"
-            )
-        }
-        false => {
+    let known = |revision: i64| high.saturating_sub(revision).max(0);
+    let loss = match target {
+        _ if !view.lineage().owns(run) => {
             format!("all data of this cluster: the backup was taken from an earlier cluster with this name, at {taken}")
+        }
+        None => format!(
+            "all writes after revision {revision} of the backup, taken at {taken}: at least {} revisions, up to the highest observed ({high})",
+            known(revision)
+        ),
+        Some(Target::Latest | Target::AtLeast(0)) => format!(
+            "the writes that cannot be read from the archive, at worst all after revision {revision}, taken at {taken} (the highest observed is {high})"
+        ),
+        Some(Target::AtLeast(revision)) => {
+            format!("the writes after revision {revision} that are not in the archive (the highest observed is {high})")
+        }
+        Some(target @ (Target::Revision(_) | Target::Time(_))) => {
+            format!("all writes after {target} (the highest observed revision is {high})")
         }
     };
     plan.extend(skipped.iter().map(|why| format!(". {why}")));
@@ -199,7 +246,7 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
             .content
             .as_ref()
             .filter(is_own)
-            .map(|content| (content, rejection(view, journal, content, None)))
+            .map(|content| (content, rejection(view, journal, content, None, None)))
         {
             Some((content, None)) => salvaged.push((member, salvage, content)),
             found => {
@@ -215,10 +262,15 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
     let best = salvaged
         .into_iter()
         .max_by_key(|(_, salvage, content)| (salvage.consistent, content.revision, salvage.keys));
-    let Choice { run, skipped } = choose(view, journal, named(view));
+    let Choice { run, mut skipped } = choose(view, journal, named(view));
+    let target = run.and_then(|run| replay(view, journal, run, &mut skipped));
+    let reached = |run: &Run| match target {
+        Some(Target::AtLeast(revision)) => revision.max(run.stored.revision),
+        _ => run.stored.revision,
+    };
     let loses_less = |salvage: &Salvage, content: &Fingerprint| {
         run.filter(|run| view.lineage().owns(run))
-            .is_none_or(|run| salvage.consistent && content.revision > run.stored.revision)
+            .is_none_or(|run| salvage.consistent && content.revision > reached(run))
     };
     let blocked = |reason| Box::new(Next::Blocked { reason });
     let evidence = evidence.join("; ");
@@ -227,11 +279,12 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
         && (*preference == RecoveryPreference::Salvage || loses_less(salvage, content))
     {
         let hash = hash(view, loss, &format!("salvage {} {}", member.name, content.encode()));
-        let from = source(view, BackupSource::Salvage(member.name.clone()), content, &hash).map_err(blocked)?;
+        let from = source(view, BackupSource::Salvage(member.name.clone()), (content, None), &hash).map_err(blocked)?;
         let other = run.map_or(String::new(), |run| {
             format!(
                 ". Backup {} has revision {} (recovery.from: backup)",
-                run.name, run.stored.revision
+                run.name,
+                reached(run)
             )
         });
         let plan = format!(
@@ -252,9 +305,15 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
             unusable: [skipped, unusable].concat(),
         }));
     };
-    let hash = hash(view, loss, &format!("backup {} {}", run.name, run.stored.encode()));
-    let from = source(view, BackupSource::Backup(run.name.clone()), &run.stored, &hash).map_err(blocked)?;
-    let (mut plan, loss_bound) = describe(view, journal, run, &skipped);
+    let hash = hash(view, loss, &format!("backup {} {}", run.name, identity(run, target)));
+    let from = source(
+        view,
+        BackupSource::Backup(run.name.clone()),
+        (&run.stored, target),
+        &hash,
+    )
+    .map_err(blocked)?;
+    let (mut plan, loss_bound) = describe(view, journal, (run, target), &skipped);
     if let Some((member, salvage, _)) = best.filter(|(_, salvage, _)| !salvage.consistent) {
         plan += &format!(
             ". {} keys of {} could be salvaged instead, as an incomplete state (recovery.from: salvage)",

@@ -106,7 +106,7 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
             )),
         ),
         Purpose::Remove if object.artifact_key().is_none() => Next::Release,
-        Purpose::Check => Next::Start(attempt),
+        Purpose::Check | Purpose::Record => Next::Start(attempt),
         Purpose::Take | Purpose::Remove => match retry_time(&status).map(|at| at.since(now)) {
             Some(left) if !left.is_zero() => Next::Wait(left),
             _ => Next::Start(attempt),
@@ -282,7 +282,7 @@ pub fn record(
                 format!("attempt {} failed, retrying in {pause} s: {why}", attempt.number),
             )
         }
-        (Purpose::Take | Purpose::Check, _) => {
+        (Purpose::Take | Purpose::Check | Purpose::Record, _) => {
             (status.phase, status.completed_at) = (Some(BackupPhase::Failed), Some(rfc3339(now)));
             Event::warning("BackupFailed", why)
         }

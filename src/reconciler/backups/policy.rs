@@ -3,7 +3,7 @@
 //! Invariant: the name of a backup is a function of policy and tick, so repeating a tick never creates a second backup.
 
 use super::lifecycle::set_condition;
-use super::{BackupRuntime, Obstacle, Purpose, REQUEUE_WAITING, RESYNC, obstacle, publish, report};
+use super::{BackupRuntime, Obstacle, Purpose, REQUEUE_WAITING, RESYNC, obstacle, publish, recorder, report};
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::rfc3339;
 use crate::api::{EtcdBackup, convert};
@@ -38,6 +38,10 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         }
     }
 
+    let (next_report, event) = match is_deleting {
+        true => (None, None),
+        false => recorder::reconcile(runtime, object, (&policy, &runs), &mut status).await?,
+    };
     let newest = runs.iter().max_by_key(|run| run.scheduled);
     let completed = runs.iter().filter(|run| run.phase == Phase::Completed);
     let completed = completed.filter_map(|run| run.completed).max();
@@ -52,7 +56,8 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     // Shortly after the tick rather than shortly before it.
     let pause = policy
         .next_tick
-        .map_or(RESYNC, |tick| tick.since(now) + Duration::from_millis(20));
+        .map_or(RESYNC, |tick| tick.since(now) + Duration::from_millis(20))
+        .min(next_report.unwrap_or(RESYNC));
     if let Some(obstacle) = obstacle.filter(|_| !policy.suspended) {
         report(runtime, object, status, &obstacle).await?;
         return Ok(pause.min(REQUEUE_WAITING));
@@ -73,6 +78,6 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         _ => ("True", "Scheduled", "backups are taken on schedule"),
     };
     set_condition(&mut status, "Ready", ready, reason, message, now);
-    publish(runtime, object, status, None).await?;
+    publish(runtime, object, status, event).await?;
     Ok(pause.min(if is_deleting { REQUEUE_WAITING } else { RESYNC }))
 }

@@ -60,6 +60,7 @@ impl KubernetesRuntime {
         let CreateMode::Restored {
             backup,
             expected,
+            target,
             token,
             above_revision,
             revision_bump,
@@ -89,8 +90,8 @@ impl KubernetesRuntime {
                 (render.wanted.name.as_str(), &render.object.spec),
                 found_in(&self.observer.found, expected.as_ref()),
             );
-            let mut stores =
-                source::locate(backup, expected.as_ref(), cluster, &objects, found).map_err(Error::Unusable)?;
+            let mut stores = source::locate(backup, (expected.as_ref(), *target), cluster, &objects, found)
+                .map_err(Error::Unusable)?;
             // A pod mounts one store. Which of several holds the backup is known once the search has finished.
             let is_searching =
                 expected.is_some() && found.is_none() && stores.len() > 1 && self.observer.searches.is_empty();
@@ -163,6 +164,9 @@ impl KubernetesRuntime {
             .observer
             .render
             .work_pod(&Names::work_pod(member, work), Some(member), arguments, store);
+        if let Some((spec, store)) = pod.spec.as_mut().zip(store) {
+            mounts::prefer_recorder_node(spec, store);
+        }
         stale_pods::add_gate(&mut pod);
         pod
     }

@@ -5,6 +5,7 @@ use super::{Layout, LocalObserver};
 use crate::api::EtcdBackup;
 use crate::backup::source::{self, Selection, run_from_manifest};
 use crate::planner::backup::{Fingerprint, Search};
+use crate::planner::continuous::Target;
 use crate::planner::spec::BackupSource;
 use crate::reconciler::runtime::{Error, FoundBackup, found_in};
 use crate::{backup, files};
@@ -20,7 +21,7 @@ impl LocalObserver {
     pub(super) async fn download(
         &self,
         backup: &BackupSource,
-        expected: Option<&Fingerprint>,
+        (expected, target): (Option<&Fingerprint>, Option<Target>),
         into: &Path,
     ) -> Result<String, Error> {
         let objects = self.backup_objects()?;
@@ -33,7 +34,8 @@ impl LocalObserver {
         let found = self.found.as_ref().and_then(|(_, _, found)| found_in(found, expected));
         let mut failure = None;
         for (store, selection) in
-            source::locate(backup, expected, (&self.wanted.name, &spec), &objects, found).map_err(Error::Unusable)?
+            source::locate(backup, (expected, target), (&self.wanted.name, &spec), &objects, found)
+                .map_err(Error::Unusable)?
         {
             let fetched = async {
                 source::download(

@@ -11,6 +11,8 @@ use super::manifests::Manifests;
 use super::{Layout, log_event, now, random_uid};
 use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
 use crate::api::{EtcdBackup, convert};
+use crate::backup::continuous::recorder::{self, Recording};
+use crate::backup::continuous::report::{Known, Report};
 use crate::backup::location::{KEY_FIELD, Secrets};
 use crate::backup::run::{self, BackupTools, Outcome, Source};
 use crate::backup::seal::Key;
@@ -116,6 +118,7 @@ pub(super) fn create_requested(layout: &Layout, request: &Request) -> Result<(),
 struct Task {
     job: Arc<Mutex<Job>>,
     handle: AbortOnDropHandle<()>,
+    recording: Option<Arc<Recording>>,
 }
 
 /// The backups of all clusters in a directory.
@@ -176,6 +179,9 @@ impl LocalBackups {
                     .iter()
                     .any(|written| written.metadata.name == object.metadata.name);
                 let is_active = is_written || object.spec.schedule.is_none();
+                if !is_active {
+                    lock(&self.tasks).remove(&file(&layout, &object.name_any()));
+                }
                 if is_active
                     && self.home(&object).root() == layout.root()
                     && let Err(error) = backups::reconcile(self, &object).await
@@ -215,36 +221,64 @@ impl LocalBackups {
     }
 
     fn source(&self, object: &EtcdBackup) -> Result<Source, Obstacle> {
-        let Some(cluster) = object.spec.cluster_ref.as_ref().map(|of| &of.name) else {
-            let connections = Connections::new();
-            if let Some(secret) = &object.spec.client_tls_secret_ref {
-                let access = self.manifests().access(&secret.name);
-                connections.trust(Some(access.map_err(|error| {
-                    Obstacle::SecretMissing(format!("spec.clientTLSSecretRef: {error}"))
-                })?));
-            }
-            let policy = object.labels().get(convert::SCHEDULED_BY_LABEL).cloned();
-            return Ok(Source {
-                cluster: policy.unwrap_or_else(|| object.name_any()),
-                cluster_id: None,
-                cluster_uid: None,
-                endpoints: object.spec.endpoints.clone().unwrap_or_default(),
-                connections,
-            });
-        };
-        match lock(&self.sources).get(cluster) {
-            Some((source, _)) if !source.endpoints.is_empty() => Ok(source.clone()),
-            None if !self.manifests().clusters.contains_key(cluster) => Err(Obstacle::NoCluster(format!(
-                "spec.clusterRef: the manifest has no EtcdCluster {cluster:?}: correct the name, or add the cluster"
-            ))),
-            _ => Err(Obstacle::NoMember(format!(
-                "waiting for a healthy member of EtcdCluster {cluster}"
-            ))),
+        source(&self.manifests(), &self.sources, object)
+    }
+
+    fn recording(&self, policy: &EtcdBackup) -> Recording {
+        let (manifests, sources, object) = (self.manifests.clone(), Arc::clone(&self.sources), policy.clone());
+        let (secrets, destination) = (self.manifests.clone(), policy.spec.destination.clone());
+        Recording::new(recorder::Job {
+            policy: policy.clone(),
+            cluster: policy
+                .spec
+                .cluster_ref
+                .as_ref()
+                .map_or_else(|| policy.name_any(), |of| of.name.clone()),
+            source: Box::new(move || {
+                source(&manifests.borrow(), &sources, &object).map_err(|why| why.describe().1.to_owned())
+            }),
+            open: Box::new(move || secrets.borrow().location(&destination)),
+            spool: self
+                .home(policy)
+                .file("spool")
+                .join(format!("recorder-{}", policy.name_any())),
+            etcdutl: self.programs.etcdutl.as_etcdutl(),
+        })
+    }
+}
+
+fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Result<Source, Obstacle> {
+    let Some(cluster) = object.spec.cluster_ref.as_ref().map(|of| &of.name) else {
+        let connections = Connections::new();
+        if let Some(secret) = &object.spec.client_tls_secret_ref {
+            let access = manifests.access(&secret.name);
+            connections.trust(Some(access.map_err(|error| {
+                Obstacle::SecretMissing(format!("spec.clientTLSSecretRef: {error}"))
+            })?));
         }
+        let policy = object.labels().get(convert::SCHEDULED_BY_LABEL).cloned();
+        return Ok(Source {
+            cluster: policy.unwrap_or_else(|| object.name_any()),
+            cluster_id: None,
+            cluster_uid: None,
+            endpoints: object.spec.endpoints.clone().unwrap_or_default(),
+            connections,
+        });
+    };
+    match lock(sources).get(cluster) {
+        Some((source, _)) if !source.endpoints.is_empty() => Ok(source.clone()),
+        None if !manifests.clusters.contains_key(cluster) => Err(Obstacle::NoCluster(format!(
+            "spec.clusterRef: the manifest has no EtcdCluster {cluster:?}: correct the name, or add the cluster"
+        ))),
+        _ => Err(Obstacle::NoMember(format!(
+            "waiting for a healthy member of EtcdCluster {cluster}"
+        ))),
     }
 }
 
 impl BackupRuntime for LocalBackups {
+    const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
     fn now(&self) -> Timestamp {
         now()
     }
@@ -348,12 +382,22 @@ impl BackupRuntime for LocalBackups {
         };
         let (location, source) = (self.manifests().location(&object.spec.destination), self.source(object));
         let (file, object, purpose, shared) = (self.file(object), object.clone(), attempt.purpose, Arc::clone(&job));
+        let recording = (purpose == Purpose::Record).then(|| Arc::new(self.recording(&object)));
+        let recorder = recording.clone();
         let handle = AbortOnDropHandle::new(tokio::spawn(async move {
             let on_verify = || lock(&shared).state = JobState::Verifying;
             let work = async {
+                if let Some(recorder) = recorder {
+                    return recorder
+                        .run(std::future::pending())
+                        .await
+                        .err()
+                        .map(Outcome::from)
+                        .unwrap_or_default();
+                }
                 match (purpose, source) {
                     (Purpose::Take, Ok(source)) => run::take(&object, &source, location, tools, &on_verify).await,
-                    (Purpose::Take, Err(_)) => Outcome::failure("no member is healthy", true),
+                    (Purpose::Take | Purpose::Record, _) => Outcome::failure("no member is healthy", true),
                     (Purpose::Check, _) => run::check(&object, location).await,
                     (Purpose::Remove, _) => run::remove(&object, location).await,
                 }
@@ -362,8 +406,19 @@ impl BackupRuntime for LocalBackups {
             let outcome = outcome.unwrap_or_else(|_| Outcome::failure("its task panicked", true));
             lock(&shared).state = JobState::Ended(Box::new(outcome));
         }));
-        lock(&self.tasks).insert(file, Task { job, handle });
+        lock(&self.tasks).insert(file, Task { job, handle, recording });
         Ok(())
+    }
+
+    fn recorder_settings(&self, _: &EtcdBackup) -> String {
+        String::new()
+    }
+
+    async fn report(&self, policy: &EtcdBackup, known: Known) -> Result<Report, String> {
+        let recording = lock(&self.tasks)
+            .get(&self.file(policy))
+            .and_then(|task| task.recording.clone());
+        Ok(recording.ok_or("the recorder is not running")?.report(known))
     }
 
     async fn delete_job(&self, object: &EtcdBackup, _: &Job) -> Result<(), Error> {

@@ -102,7 +102,7 @@ impl Manifests {
         std::path::absolute(base).unwrap_or_else(|_| base.to_owned())
     }
 
-    pub(super) fn location(&self, store: &Store) -> Result<StoreLocation, store::Error> {
+    pub fn location(&self, store: &Store) -> Result<StoreLocation, store::Error> {
         StoreLocation::open(store, self, StoreContext::Local(&self.base))
     }
 

@@ -10,6 +10,7 @@ use super::{LocalRuntime, arguments, now, ports::Ports, random_uid};
 use crate::clock;
 use crate::files;
 use crate::planner::backup::Fingerprint;
+use crate::planner::continuous::Target;
 use crate::planner::resources::template;
 use crate::planner::spec::BackupSource;
 use crate::planner::step::{CreateMode, StartMode};
@@ -68,6 +69,7 @@ impl LocalRuntime {
         if let CreateMode::Restored {
             backup,
             expected,
+            target,
             token,
             above_revision,
             revision_bump,
@@ -76,7 +78,7 @@ impl LocalRuntime {
         } = create
         {
             let snapshot = stage.join("snapshot.db");
-            let fetched = self.fetch(backup, expected.as_ref(), &snapshot).await;
+            let fetched = self.fetch(backup, (expected.as_ref(), *target), &snapshot).await;
             if fetched.is_err() {
                 files::remove(&stage)?;
             }
@@ -101,9 +103,14 @@ impl LocalRuntime {
     }
 
     /// Writes the data to restore into a snapshot file, and describes it.
-    async fn fetch(&self, source: &BackupSource, expected: Option<&Fingerprint>, into: &Path) -> Result<String, Error> {
+    async fn fetch(
+        &self,
+        source: &BackupSource,
+        (expected, target): (Option<&Fingerprint>, Option<Target>),
+        into: &Path,
+    ) -> Result<String, Error> {
         let BackupSource::Salvage(member) = source else {
-            return self.observer.download(source, expected, into).await;
+            return self.observer.download(source, (expected, target), into).await;
         };
         match self.data_dir(member).salvage(into, expected).await {
             Ok(record) => Ok(format!("revision {} in the damaged data of {member}", record.revision)),

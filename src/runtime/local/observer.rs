@@ -111,7 +111,10 @@ impl LocalObserver {
         let mut policies = manifests.backups.clone();
         for policy in policies.iter_mut().filter(|backup| backup.spec.schedule.is_some()) {
             let known: Option<EtcdBackup> = files::read_json(&backups::file(&self.layout, &policy.name_any()))?;
-            let created = known.and_then(|known| known.metadata.creation_timestamp);
+            let (created, status) = known
+                .map(|known| (known.metadata.creation_timestamp, known.status))
+                .unwrap_or_default();
+            policy.status = status;
             policy.metadata.creation_timestamp = created.or_else(|| Some(Time(jiff::Timestamp::now())));
         }
         self.defrag_tick = convert::defrag_tick(&cluster.spec, now());

@@ -34,6 +34,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const REQUESTS: &str = "requests.json";
 /// The file of a directory with the reason why the manifest is refused, while it is.
 const REFUSAL: &str = "refused.json";
+/// The path of the manifest. Commands that read backups need its Secrets.
+const MANIFEST_PATH: &str = "manifest-path.json";
 /// When the deletion of the cluster was requested, in that file.
 pub(super) const DELETED_AT: &str = "quorate.dev/deleted-at";
 
@@ -63,6 +65,8 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
     let mut good = Manifests::read(&options.file)?;
     let mut last = Ok(good.clone());
     files::remove(&directory.join(REFUSAL))?;
+    let manifest = std::path::absolute(&options.file).unwrap_or_else(|_| options.file.clone());
+    files::write_json(&directory.join(MANIFEST_PATH), &manifest.to_string_lossy())?;
     let mut refused: Option<String> = None;
     let mut running: BTreeMap<String, Running> = BTreeMap::new();
     // Deleted clusters that are still in the file.
@@ -192,6 +196,11 @@ fn apply(
         }
     }
     Ok(())
+}
+
+/// The manifest that was last applied to a directory.
+pub fn manifest_path(directory: &Path) -> Option<PathBuf> {
+    files::read_json(&directory.join(MANIFEST_PATH)).ok().flatten()
 }
 
 /// Why the manifest of a directory is refused.

@@ -16,7 +16,7 @@ const PREFIX: &str = "simulated/";
 #[derive(Debug, Clone)]
 pub struct StoredBackup {
     pub data: DataDir,
-    taken: String,
+    pub taken: String,
     pub defect: Option<Defect>,
 }
 
@@ -192,9 +192,11 @@ pub(super) fn read(etcd: &Etcd, pod: &Value) -> Result<Result<(DataDir, String),
         Some(Defect::Damaged) => Err("it is damaged"),
         Some(Defect::Sealed) => Err("its key is missing"),
         Some(Defect::Foreign) => Ok((backup.data.clone(), "restore the data of another cluster".to_owned())),
-        None => Ok((
-            backup.data.clone(),
-            format!("restore backup {} ", key.trim_start_matches(PREFIX)),
-        )),
+        None => {
+            let selection: Selection =
+                serde_json::from_str(argument(pod, "--selection").unwrap_or_default()).unwrap_or_default();
+            let description = format!("restore backup {} ", key.trim_start_matches(PREFIX));
+            super::recorder::replay(etcd, &backup.data, selection.target).map(|data| (data, description))
+        }
     })
 }

@@ -74,7 +74,9 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
         return;
     }
     let record = record.clone();
-    if pod["metadata"]["labels"]["quorate.dev/role"] != "member" {
+    if super::recorder::is_recorder(pod) {
+        super::recorder::run(state, key, pod, &record.address);
+    } else if pod["metadata"]["labels"]["quorate.dev/role"] != "member" {
         if let Some(result) = jobs::run(state, key, pod) {
             report_finished(state, key, &result);
         }

@@ -104,6 +104,8 @@ pub(crate) struct Backups {
     pub problem: Option<String>,
     /// The last verified backup and its time.
     pub verified: Option<(String, i64)>,
+    /// Continuous policies: whether the archive is current, and its description.
+    pub archives: Vec<(bool, String)>,
 }
 
 /// Alert rules for elections and disk latency.

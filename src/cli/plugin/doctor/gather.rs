@@ -14,6 +14,7 @@ use crate::cli::plugin::exposition::Samples;
 use crate::cli::plugin::fetch::Answer;
 use crate::cli::plugin::status::now;
 use crate::cli::plugin::target::{KnownCluster, MemberConnections, MemberEndpoint, Target};
+use crate::cli::plugin::windows;
 use crate::etcd_client::Member;
 use crate::etcd_client::range::RangeReader;
 use anyhow::{Context, bail};
@@ -111,7 +112,16 @@ fn backups(objects: &[EtcdBackup]) -> Backups {
             let at = parse_rfc3339(&object.status.as_ref()?.verified.as_ref()?.time)?;
             Some((object.name_any(), i64::try_from(at.0 / 1000).ok()?))
         });
+    let now = std::time::SystemTime::now().into();
+    let archives = objects
+        .iter()
+        .filter(|object| object.spec.continuous.is_some())
+        .map(|policy| {
+            let description = format!("{}: {}", policy.name_any(), windows::lines(policy, now).join("; "));
+            (windows::problem(policy, now).is_none(), description)
+        });
     Backups {
+        archives: archives.collect(),
         visible: true,
         problem: None,
         policies: policies.collect(),

@@ -58,8 +58,12 @@ pub(super) async fn run(
     } else {
         ""
     };
+    let at = plan
+        .target
+        .map(|target| format!("at={} ", target.encode()))
+        .unwrap_or_default();
     let request = format!(
-        "{} {} {:.4} {skip}",
+        "{} {} {:.4} {at}{skip}",
         plan.backup,
         token(),
         short_hash(&jiff::Timestamp::now().to_string())
@@ -101,7 +105,14 @@ pub(super) async fn run(
         (outcome.done, outcome.revision) = (true, now.status.revision);
     }
     table::print(&outcome, output, |_| match outcome.done {
-        true => format!("{name}: restored from {}\n", outcome.backup),
+        true => {
+            let replayed = plan.target.map(|target| format!(", replayed up to {target}"));
+            format!(
+                "{name}: restored from {}{}\n",
+                outcome.backup,
+                replayed.unwrap_or_default()
+            )
+        }
         false => format!("{name}: the restore is approved; kubectl quorate explain {name} shows its progress\n"),
     })
 }

@@ -4,6 +4,7 @@ use super::Plan;
 use crate::api::EtcdBackup;
 use crate::api::etcd_cluster::{EtcdClusterSpec, RecoverySource};
 use crate::cli::plugin::target::KnownCluster;
+use crate::planner::continuous::Target;
 use crate::planner::resources::short_hash;
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -42,6 +43,11 @@ pub(super) fn add(
         }
     };
     spec["bootstrap"] = json!({ "restore": { "backupRef": { "name": plan.backup } } });
+    match plan.target {
+        Some(Target::Time(time)) => spec["bootstrap"]["restore"]["target"] = json!({ "time": time.exact() }),
+        Some(Target::Revision(revision)) => spec["bootstrap"]["restore"]["target"] = json!({ "revision": revision }),
+        Some(Target::Latest | Target::AtLeast(_)) | None => {}
+    }
     let object = |kind: &str, name: &str, spec: Value| {
         let mut metadata = json!({ "name": name });
         if let Some(namespace) = known.object.as_ref().and_then(ResourceExt::namespace) {

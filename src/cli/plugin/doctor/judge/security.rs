@@ -239,6 +239,13 @@ pub(super) fn backups(facts: &Facts) -> Finding {
             (pass_if(hours <= 25), seen)
         }
     };
+    if let Some((_, problem)) = facts.backups.archives.iter().find(|(is_current, _)| !is_current) {
+        let fix = "see the condition Archiving of the EtcdBackup, and the log of its recorder";
+        return finding(section, check, Verdict::Fail, problem.clone(), fix);
+    }
+    let seen = facts.backups.archives.iter().fold(seen, |seen, (_, archive)| {
+        format!("{seen}; continuous backup {archive}")
+    });
     if let Some(problem) = &facts.backups.problem {
         return finding(
             section,

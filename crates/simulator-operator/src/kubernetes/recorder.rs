@@ -1,0 +1,143 @@
+//! The pod of a recorder, and its archive. The real recorder logic is simulated by the tests of the crate `archive`.
+
+use super::argument;
+use super::backup_jobs::StoredBackup;
+use crate::api::object::Key;
+use crate::api::object::{text, timestamp};
+use crate::etcd::Etcd;
+use crate::etcd::data::{DataDir, EntryKind};
+use crate::world::State;
+use quorate::etcd_client::api::Stream;
+use quorate::planner::continuous::Target;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// The timeline of one cluster id.
+#[derive(Debug, Clone)]
+pub struct Archive {
+    data: DataDir,
+    time: String,
+    /// The segment with this revision is damaged.
+    pub hole: Option<i64>,
+}
+
+impl Archive {
+    pub fn revision(&self) -> i64 {
+        self.data.revision()
+    }
+
+    fn reach(&self, base: &DataDir) -> i64 {
+        let hole = self.hole.filter(|hole| *hole > base.revision());
+        hole.map_or(self.revision(), |hole| hole - 1).max(base.revision())
+    }
+}
+
+pub(super) fn is_recorder(pod: &Value) -> bool {
+    pod["spec"]["restartPolicy"] == "Always" && argument(pod, "--object").is_some()
+}
+
+/// Reports the pod as running, and archives the writes of every cluster.
+pub(super) fn run(state: &mut State, key: &Key, pod: &Value, address: &str) {
+    if text(pod, "/status/phase") != "Running" {
+        let container = json!({"name": "backup", "restartCount": 0, "ready": true, "image": "", "imageID": "", "state": {"running": {}}});
+        state.store.edit(key, |pod| {
+            pod["status"] = json!({"phase": "Running", "podIP": address, "containerStatuses": [container]})
+        });
+    }
+    let (etcd, time) = (&mut state.etcd, timestamp(state.store.now()));
+    let leaders = etcd
+        .leaders
+        .keys()
+        .filter_map(|cluster| etcd.pod_data(etcd.leader(*cluster)?).cloned());
+    for data in leaders.filter(|_| !etcd.store_down).collect::<Vec<_>>() {
+        let hole = etcd.archives.get(&data.cluster_id).and_then(|archive| archive.hole);
+        etcd.archives.insert(
+            data.cluster_id,
+            Archive {
+                data,
+                time: time.clone(),
+                hole,
+            },
+        );
+    }
+}
+
+fn report(etcd: &Etcd) -> Value {
+    let Some((id, archive)) = etcd.archives.iter().max_by_key(|(_, archive)| &archive.time) else {
+        return json!({ "problem": ["Starting", "nothing is archived"] });
+    };
+    let mut bases: Vec<(&String, &StoredBackup)> = etcd
+        .backups
+        .iter()
+        .filter(|(_, backup)| backup.data.cluster_id == *id)
+        .collect();
+    bases.sort_by_key(|(_, backup)| backup.data.revision());
+    bases.dedup_by_key(|(_, backup)| archive.reach(&backup.data));
+    let window = |(key, base): &(&String, &StoredBackup)| {
+        json!({
+            "from": base.taken, "to": archive.time, "firstRevision": base.data.revision(), "lastRevision": archive.reach(&base.data),
+            "timeline": format!("{id:x}-1"), "base": key.rsplit('/').next(),
+        })
+    };
+    let needs_snapshot = bases
+        .last()
+        .is_none_or(|(_, base)| archive.reach(&base.data) < archive.revision());
+    let problem = if etcd.store_down {
+        Some("StoreUnreachable")
+    } else {
+        needs_snapshot.then_some("SnapshotNeeded")
+    };
+    json!({
+        "archive": { "revision": archive.revision(), "time": archive.time, "windows": bases.iter().map(window).collect::<Vec<_>>() },
+        "problem": problem.map(|reason| [reason, "simulated"]),
+        "needsSnapshot": needs_snapshot && !etcd.store_down,
+    })
+}
+
+/// A connection to the recorder with this address, which responds to one request.
+pub fn connect(state: &State, address: &str) -> Option<Box<dyn Stream>> {
+    let is_reachable = |pod: &Value| {
+        text(pod, "/status/podIP") == address && !state.etcd.partitioned_nodes.contains(text(pod, "/spec/nodeName"))
+    };
+    state
+        .store
+        .list("pods", None)
+        .iter()
+        .find(|(_, pod)| is_recorder(pod) && is_reachable(pod))?;
+    let body = report(&state.etcd).to_string();
+    let (client, mut server) = tokio::io::duplex(1 << 16);
+    tokio::spawn(async move {
+        let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        if server.read_u8().await.is_ok() && server.write_all(response.as_bytes()).await.is_ok() {
+            let _ = server.read_to_end(&mut Vec::new()).await;
+        }
+    });
+    Some(Box::new(client))
+}
+
+/// The data of a snapshot with the archive replayed on top.
+pub(super) fn replay(etcd: &Etcd, base: &DataDir, target: Option<Target>) -> Result<DataDir, &'static str> {
+    let Some((archive, target)) = etcd.archives.get(&base.cluster_id).zip(target) else {
+        return Ok(base.clone());
+    };
+    let reach = archive.reach(base);
+    let revision = match target {
+        Target::AtLeast(least) if least <= reach => reach,
+        Target::Revision(revision) if (base.revision()..=reach).contains(&revision) => revision,
+        Target::Latest if reach >= archive.revision() => reach,
+        _ => return Err("a segment is damaged"),
+    };
+    let mut data = if revision == base.revision() {
+        base
+    } else {
+        &archive.data
+    }
+    .clone();
+    let mut excess = data.revision() - revision;
+    while excess > 0 {
+        let dropped = Arc::make_mut(&mut data.log).pop();
+        excess -= i64::from(dropped.is_none_or(|entry| matches!(entry.kind, EntryKind::Write(_))));
+    }
+    Ok(data)
+}

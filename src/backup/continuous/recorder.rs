@@ -1,0 +1,413 @@
+//! The recorder of a policy: it watches one member, and uploads segments in order. It runs as a pod or as a task.
+//!
+//! Invariants:
+//! - Memory holds one segment. Those that wait for the store are in the spool directory, and the watch stops while that is full.
+//! - It needs no lock. Every segment is true by itself, so two recorders can write to one timeline.
+
+use super::report::{Known, State};
+use super::{Catalog, maintenance, now, read_segment, spool_failure, spool_segment, upload};
+use crate::api::{EtcdBackup, convert};
+use crate::backup::location::StoreLocation;
+use crate::backup::run::Source;
+use crate::backup::{Error, Etcdutl, store};
+use crate::etcd_client::key_space::KeySpace;
+use archive::recorder::{Break, Probe, Recorder};
+use archive::timeline::SUFFIX;
+use archive::{Segment, TimelineId, segment};
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use history::activity::Activity;
+use history::filter::Range;
+use proto::etcdserverpb::WatchResponse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, mpsc};
+
+const ALL_KEYS: Range = Range::Prefix(String::new());
+const TICK: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// etcd serves `AuthStatus` through its log, so only every fifth probe calls it.
+const AUTH_PROBES: u32 = 5;
+/// A watch that is behind and sends nothing for this long is replaced.
+const STALL: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_millis(500);
+const RETRY_MAX: Duration = Duration::from_secs(8);
+const SPOOL_BYTES_MAX: u64 = 1 << 30;
+const LEASES_MAX: usize = 100_000;
+const LEASE_QUERIES: usize = 32;
+/// Time for the last uploads after a request to stop.
+const STOP_GRACE: Duration = Duration::from_secs(4);
+
+/// Credentials and members change while a recorder runs, so it gets them from functions.
+pub struct Job {
+    pub policy: EtcdBackup,
+    /// Name of the cluster in keys.
+    pub cluster: String,
+    pub source: Box<dyn Fn() -> Result<Source, String> + Send + Sync>,
+    pub open: Box<dyn Fn() -> Result<StoreLocation, store::Error> + Send + Sync>,
+    /// A directory of its own, which it empties.
+    pub spool: PathBuf,
+    pub etcdutl: Etcdutl,
+}
+
+pub struct Recording {
+    pub(super) job: Job,
+    state: Mutex<State>,
+    /// Requests a listing.
+    pub(super) wake: Notify,
+}
+
+/// A segment in the spool directory.
+struct Pending {
+    timeline: TimelineId,
+    segment: Segment,
+    file: tempfile::TempPath,
+    activity: Activity,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Interruption {
+    #[error(transparent)]
+    Break(#[from] Break),
+    #[error(transparent)]
+    Member(#[from] crate::etcd_client::Error),
+    #[error(transparent)]
+    Store(#[from] Error),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl Recording {
+    pub fn new(job: Job) -> Recording {
+        Recording {
+            job,
+            state: Mutex::default(),
+            wake: Notify::new(),
+        }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The start of the keys of this policy's timelines.
+    pub(super) fn directory(&self, catalog: &Catalog) -> String {
+        format!(
+            "{}{}{SUFFIX}/",
+            catalog.prefix,
+            self.job.policy.metadata.name.as_deref().unwrap_or_default()
+        )
+    }
+
+    pub(super) fn retention(&self) -> u64 {
+        let retention = convert::continuous(&self.job.policy).unwrap_or_default().retention;
+        u64::try_from(retention.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn interval(&self) -> Duration {
+        let interval = self
+            .job
+            .policy
+            .spec
+            .continuous
+            .as_ref()
+            .and_then(|spec| spec.interval.get().ok());
+        interval.unwrap_or(Duration::from_secs(5))
+    }
+
+    /// Records until `stop` completes.
+    pub async fn run(&self, stop: impl Future<Output = ()>) -> Result<(), Error> {
+        let spool = &self.job.spool;
+        std::fs::remove_dir_all(spool).ok();
+        std::fs::create_dir_all(spool).map_err(spool_failure(spool))?;
+        let (queue, pending) = mpsc::unbounded_channel();
+        let mut watcher = Watcher {
+            recording: self,
+            recorder: None,
+            ended: BTreeMap::new(),
+            leases: HashMap::new(),
+            queue,
+        };
+        let mut uploads = pin!(self.upload_all(pending));
+        tokio::select! {
+            () = stop => {}
+            () = watcher.run() => {}
+            () = &mut uploads => {}
+            () = maintenance::run(self) => {}
+        }
+        watcher.spool(Recorder::flush)?;
+        drop(watcher);
+        tokio::time::timeout(STOP_GRACE, uploads)
+            .await
+            .map_err(|_| Error::Timeout(STOP_GRACE))
+    }
+
+    async fn upload_all(&self, mut queue: mpsc::UnboundedReceiver<Pending>) {
+        while let Some(Pending {
+            timeline,
+            segment,
+            file,
+            activity,
+        }) = queue.recv().await
+        {
+            let mut pause = RETRY;
+            let key = loop {
+                let target = self
+                    .state()
+                    .catalog
+                    .as_ref()
+                    .map(|known| (known.location.clone(), self.directory(known)));
+                if let Some((location, directory)) = target {
+                    let key = format!("{directory}{timeline}/{}", segment.name());
+                    match upload(&location, &key, &file).await {
+                        Ok(()) => break key,
+                        Err(error) => self.state().note_upload_failure(&error),
+                    }
+                }
+                // The listing opens the store again, with new credentials.
+                self.wake.notify_one();
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(RETRY_MAX);
+            };
+            self.state().note_upload(timeline, &segment, key, activity);
+        }
+    }
+}
+
+struct Watcher<'a> {
+    recording: &'a Recording,
+    recorder: Option<Recorder>,
+    /// The revision after which each broken timeline cannot be continued.
+    ended: BTreeMap<TimelineId, i64>,
+    /// Granted TTLs.
+    leases: HashMap<i64, i64>,
+    queue: mpsc::UnboundedSender<Pending>,
+}
+
+impl Watcher<'_> {
+    async fn run(&mut self) {
+        for attempt in 0_usize.. {
+            let Err(interruption) = self.watch(attempt).await;
+            let spooled = self.spool(Recorder::flush_changes);
+            let text = interruption.to_string();
+            // Without its spooled segments a recorder would leave a hole, so it starts again from the store.
+            let is_lost = spooled.is_err()
+                || matches!(
+                    interruption,
+                    Interruption::Store(_) | Interruption::Break(Break::Failed(_))
+                );
+            if is_lost {
+                self.recorder = None;
+            } else if let Interruption::Break(_) = interruption
+                && let Some(recorder) = self.recorder.take()
+            {
+                tracing::warn!("timeline {} ends: {text}", recorder.timeline());
+                self.ended.insert(recorder.timeline(), recorder.position().0);
+                self.recording.state().breaks.insert(recorder.timeline(), text);
+                continue;
+            }
+            self.recording.state().note_watch_failure(text);
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Applies `action` to the recorder, and queues the segments that have ended.
+    fn spool(&mut self, action: impl FnOnce(&mut Recorder) -> Result<(), archive::Error>) -> Result<(), Error> {
+        let Some(recorder) = &mut self.recorder else {
+            return Ok(());
+        };
+        let spool = &self.recording.job.spool;
+        let failed = || super::failure(spool.display().to_string());
+        action(recorder).map_err(failed())?;
+        for cut in recorder.take_finished() {
+            let mut activity = Activity::new(cut.segment.to);
+            segment::read(&cut.file, cut.timeline, &cut.segment, &mut activity).map_err(failed())?;
+            activity.shrink();
+            let location = self
+                .recording
+                .state()
+                .catalog
+                .as_ref()
+                .map(|known| known.location.clone());
+            let location = location.ok_or_else(|| Error::Tool("the store is not open".to_owned()))?;
+            let (segment, file) = spool_segment(&location, spool, cut.segment, cut.file)?;
+            self.recording.state().spooled_bytes += segment.bytes;
+            // The receiver outlives this.
+            let _ = self.queue.send(Pending {
+                timeline: cut.timeline,
+                segment,
+                file,
+                activity,
+            });
+        }
+        self.recording.state().position = Some((recorder.timeline(), recorder.position()));
+        Ok(())
+    }
+
+    fn must_have_room(&self) -> Result<(), Interruption> {
+        let state = self.recording.state();
+        match (&state.catalog, state.spooled_bytes < SPOOL_BYTES_MAX) {
+            (None, _) => Err(Interruption::Other("the store has not been listed yet".to_owned())),
+            (_, false) => Err(Interruption::Other(
+                "1 GiB of segments is waiting for the store".to_owned(),
+            )),
+            (Some(_), true) => Ok(()),
+        }
+    }
+
+    /// Continues the newest timeline of this cluster in the store, or starts one.
+    async fn open_timeline(&self, cluster_id: u64, probe: Probe) -> Result<Recorder, Error> {
+        loop {
+            let Some(catalog) = self.recording.state().catalog.clone() else {
+                return Ok(Recorder::start(cluster_id, probe));
+            };
+            let (directory, timelines) = (self.recording.directory(&catalog), catalog.timelines());
+            let newest = timelines
+                .iter()
+                .rfind(|known| known.directory.starts_with(&directory) && known.id.cluster_id == cluster_id);
+            let tip = newest
+                .filter(|timeline| timeline.disproof().is_none())
+                .and_then(|timeline| Some((timeline, timeline.tip()?)));
+            let Some((timeline, tip)) =
+                tip.filter(|(timeline, tip)| self.ended.get(&timeline.id).is_none_or(|end| tip.last > *end))
+            else {
+                return Ok(Recorder::start(cluster_id, probe));
+            };
+            let key = timeline.key(tip);
+            let header = read_segment(&catalog.location, &key, tip).await.and_then(|file| {
+                Ok(segment::open(&file, timeline.id, tip)
+                    .map_err(super::failure(catalog.location.store.uri(&key)))?
+                    .0)
+            });
+            let mut state = self.recording.state();
+            match (header, &mut state.catalog) {
+                (Ok(header), _) => {
+                    state.stored = Some((timeline.id, (tip.last, tip.to)));
+                    return Ok(Recorder::resume(timeline.id, tip, header.anchor_last));
+                }
+                (Err(error), Some(catalog)) => catalog.note_defect(&key, error)?,
+                (Err(error), None) => return Err(error),
+            }
+        }
+    }
+
+    /// Watches one member until something fails. Successive attempts use different members.
+    async fn watch(&mut self, attempt: usize) -> Result<std::convert::Infallible, Interruption> {
+        self.must_have_room()?;
+        let job = &self.recording.job;
+        let source = (job.source)().map_err(Interruption::Other)?;
+        let (cluster_id, members) = source
+            .members(job.policy.spec.source)
+            .await
+            .map_err(Interruption::Other)?;
+        let keys = KeySpace::new(&members[attempt % members.len()])?;
+        let mut probes = pin!(probes(keys.clone(), cluster_id));
+        let Some(first) = probes.try_next().await? else {
+            return Err(Interruption::Other("the member was not probed".to_owned()));
+        };
+        self.recording.state().cluster = Some((cluster_id, source.cluster_uid.clone()));
+        let recorder = match self
+            .recorder
+            .take()
+            .filter(|known| known.timeline().cluster_id == cluster_id)
+        {
+            Some(recorder) => recorder,
+            None => self.open_timeline(cluster_id, first).await?,
+        };
+        let start = self.recorder.insert(recorder).connect(first)?;
+        let mut watch = keys.watch(&ALL_KEYS, start).await?;
+        tracing::debug!("recording cluster {cluster_id:x} from revision {start}");
+        let (mut ticks, mut received, mut known) = (tokio::time::interval(TICK), Instant::now(), Known::default());
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let interval = u64::try_from((self.recording.interval() - TICK).as_millis()).unwrap_or(u64::MAX);
+        while let Some(recorder) = &mut self.recorder {
+            tokio::select! {
+                response = watch.next() => {
+                    let (response, arrived) = (response?, now());
+                    query_leases(&keys, &response, &mut self.leases).await?;
+                    recorder.receive(response, &|lease| self.leases.get(&lease).copied().unwrap_or(0), arrived)?;
+                    received = Instant::now();
+                }
+                Some(probe) = probes.next() => {
+                    if !recorder.is_behind() {
+                        received = Instant::now();
+                    }
+                    recorder.probe(probe?)?;
+                    self.recording.state().watch_problem = None;
+                }
+                _ = ticks.tick() => {
+                    if received.elapsed() > STALL {
+                        return Err(Interruption::Other(format!("the watch has sent nothing for {STALL:?}")));
+                    }
+                    let (is_disproved, latest) = {
+                        let state = self.recording.state();
+                        (state.disproved.contains(&recorder.timeline()), state.known.clone())
+                    };
+                    // A new snapshot becomes a base once a segment has its revision.
+                    let has_news = std::mem::replace(&mut known, latest) != known;
+                    self.spool(|recorder| if has_news { recorder.flush() } else { recorder.tick(now(), interval) })?;
+                    self.must_have_room()?;
+                    if is_disproved {
+                        break;
+                    }
+                }
+            }
+        }
+        self.recorder = None;
+        Err(Interruption::Other("a snapshot has disproved the timeline".to_owned()))
+    }
+}
+
+/// Queries the TTL of each lease that is new.
+async fn query_leases(
+    keys: &KeySpace,
+    response: &WatchResponse,
+    known: &mut HashMap<i64, i64>,
+) -> Result<(), Interruption> {
+    if known.len() > LEASES_MAX {
+        known.clear();
+    }
+    let used = response
+        .events
+        .iter()
+        .filter_map(|event| Some(event.kv.as_ref()?.lease));
+    let new: BTreeSet<i64> = used.filter(|lease| *lease != 0 && !known.contains_key(lease)).collect();
+    if !new.is_empty() {
+        let queries = futures_util::stream::iter(new)
+            .map(|id| async move { keys.lease_ttl(id).await.map(|ttl| (id, ttl.unwrap_or(0))) });
+        known.extend(queries.buffer_unordered(LEASE_QUERIES).try_collect::<Vec<_>>().await?);
+    }
+    Ok(())
+}
+
+fn probes(keys: KeySpace, cluster_id: u64) -> impl Stream<Item = Result<Probe, Interruption>> {
+    futures_util::stream::try_unfold(
+        (keys, 0_u32, Probe::default()),
+        move |(keys, number, before)| async move {
+            if number > 0 {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+            }
+            let auth = match number % AUTH_PROBES {
+                0 => keys.auth_state().await?,
+                _ => before.auth,
+            };
+            let time = now();
+            let (found, revision) = keys.head(&ALL_KEYS).await?;
+            if found != cluster_id {
+                return Err(Interruption::Other(format!(
+                    "the endpoint now belongs to cluster {found:x}"
+                )));
+            }
+            let compacted = keys.oldest(&ALL_KEYS, before.compacted, revision).await?;
+            let probe = Probe {
+                time,
+                revision,
+                auth,
+                compacted,
+            };
+            Ok(Some((probe, (keys, number.wrapping_add(1), probe))))
+        },
+    )
+}

@@ -1,0 +1,399 @@
+//! What a recorder knows, and what it reports to the operator.
+//!
+//! Invariant: windows come from the names in the store, never from what the recorder has only received.
+
+use super::recorder::Recording;
+use super::{Catalog, now};
+use crate::api::continuous::{ArchiveActivity, ArchiveDeletion, ArchiveGap, ArchiveStatus};
+use crate::backup::{Error, Manifest};
+use crate::planner::Timestamp;
+use crate::planner::cause::abridge;
+use crate::planner::continuous::Window;
+use archive::recorder::TOLERANCE;
+use archive::{Base, Segment, Timeline, TimelineId};
+use history::activity::{self, Activity};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Limits that keep the status small.
+const WINDOWS_MAX: usize = 64;
+const DELETIONS_MAX: usize = 5;
+const STEPS_MAX: u64 = 96;
+const TEXT_BYTES_MAX: usize = 600;
+/// A recorder that is behind by more than its interval and this many milliseconds is reported.
+const LAG_MAX: u64 = 60_000;
+
+/// What the operator knows about the snapshots of the policy. When it changes, the recorder lists the store.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Known {
+    /// Changes with the set of completed backups.
+    pub version: String,
+    /// Names of the backups that a check has found unusable.
+    pub unusable: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Report {
+    /// `None` until the store was listed.
+    pub archive: Option<ArchiveStatus>,
+    /// Reason and message of the condition, unless all is well.
+    pub problem: Option<(String, String)>,
+    /// The recorder has seen all backups that the operator knows, and none of them will do.
+    pub needs_snapshot: bool,
+}
+
+/// A timeline, a revision in it, and the last time at which the cluster had that revision.
+type Position = (TimelineId, (i64, u64));
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub catalog: Option<Catalog>,
+    pub listings: u64,
+    /// Keys that were added or removed while the store is being listed.
+    changed: Vec<(String, bool)>,
+    /// The latest from the operator, and what it was before the last listing.
+    pub known: Known,
+    listed_for: Option<Known>,
+    /// Id and UID of the cluster.
+    pub cluster: Option<(u64, Option<String>)>,
+    /// What the recorder has received, and what it has stored.
+    pub position: Option<Position>,
+    pub stored: Option<Position>,
+    pub spooled_bytes: u64,
+    pub has_work: bool,
+    /// By the key of the segment.
+    pub verified: BTreeMap<String, u64>,
+    pub activity: BTreeMap<String, Activity>,
+    /// Why timelines have ended.
+    pub breaks: BTreeMap<TimelineId, String>,
+    pub disproved: BTreeSet<TimelineId>,
+    pub watch_problem: Option<String>,
+    upload_problem: Option<String>,
+    listing_problem: Option<String>,
+    pub maintenance_problem: Option<String>,
+}
+
+/// Logs a problem unless it is the same as before.
+fn note(problem: &mut Option<String>, text: String) {
+    if problem.as_ref() != Some(&text) {
+        tracing::warn!("{text}");
+    }
+    *problem = Some(text);
+}
+
+impl State {
+    pub fn note_watch_failure(&mut self, text: String) {
+        if self.catalog.is_some() {
+            note(&mut self.watch_problem, text);
+        }
+    }
+
+    pub fn note_upload_failure(&mut self, error: &Error) {
+        note(&mut self.upload_problem, error.to_string());
+    }
+
+    pub fn note_listing_result(&mut self, result: Result<(), Error>) {
+        match result {
+            Ok(()) => self.listing_problem = None,
+            Err(error) => note(&mut self.listing_problem, error.to_string()),
+        }
+    }
+
+    pub fn note_upload(&mut self, timeline: TimelineId, segment: &Segment, key: String, activity: Activity) {
+        self.spooled_bytes = self.spooled_bytes.saturating_sub(segment.bytes);
+        (self.stored, self.upload_problem) = (Some((timeline, (segment.last, segment.to))), None);
+        self.has_work |= segment.after < segment.last;
+        self.activity.insert(key.clone(), activity);
+        self.add_key(key);
+    }
+
+    pub fn note_defect(&mut self, key: &str, error: Error) -> Result<(), Error> {
+        tracing::warn!("{error}");
+        match &mut self.catalog {
+            Some(catalog) => catalog.note_defect(key, error),
+            None => Err(error),
+        }
+    }
+
+    pub fn add_key(&mut self, key: String) {
+        if let Some(catalog) = &mut self.catalog {
+            catalog.keys.insert(key.clone());
+        }
+        self.changed.push((key, true));
+    }
+
+    pub fn remove_key(&mut self, key: &str) {
+        if let Some(catalog) = &mut self.catalog {
+            catalog.keys.remove(key);
+        }
+        self.changed.push((key.to_owned(), false));
+    }
+
+    /// Returns the manifests that need not be read again.
+    pub fn start_listing(&mut self) -> (BTreeMap<String, Manifest>, Known) {
+        self.changed.clear();
+        self.has_work = false;
+        let manifests = self.catalog.as_ref().map(|catalog| catalog.manifests.clone());
+        (manifests.unwrap_or_default(), self.known.clone())
+    }
+
+    pub fn finish_listing(&mut self, mut catalog: Catalog, known: Known) {
+        for (key, exists) in self.changed.drain(..) {
+            match exists {
+                true => catalog.keys.insert(key),
+                false => catalog.keys.remove(&key),
+            };
+        }
+        catalog.defects = self.catalog.take().map(|before| before.defects).unwrap_or_default();
+        catalog.defects.retain(|key, _| catalog.keys.contains(key));
+        self.verified.retain(|key, _| catalog.keys.contains(key));
+        self.activity.retain(|key, _| catalog.keys.contains(key));
+        let timelines = catalog.timelines().into_iter();
+        self.disproved = timelines
+            .filter(|timeline| timeline.disproof().is_some())
+            .map(|timeline| timeline.id)
+            .collect();
+        (self.catalog, self.listed_for, self.listings) = (Some(catalog), Some(known), self.listings + 1);
+    }
+
+    /// The snapshots that a restore could start from.
+    pub fn bases(&self) -> Vec<Base> {
+        let Some(catalog) = &self.catalog else {
+            return Vec::new();
+        };
+        catalog.bases(|manifest| {
+            let has_key = |id: &str| catalog.location.keys.iter().any(|key| key.id() == id);
+            manifest.verified.is_some()
+                && !self.known.unusable.contains(&manifest.backup)
+                && manifest
+                    .encryption
+                    .as_ref()
+                    .is_none_or(|encryption| has_key(&encryption.key_id))
+        })
+    }
+
+    /// The last stored revision, with the last time at which it is known to have been the latest.
+    fn recorded(&self) -> Option<Position> {
+        let (timeline, (revision, time)) = self.stored?;
+        let current = self
+            .position
+            .filter(|(id, (received, _))| (*id, *received) == (timeline, revision));
+        Some((
+            timeline,
+            (
+                revision,
+                current.map_or(time, |(_, (_, confirmed))| confirmed.max(time)),
+            ),
+        ))
+    }
+
+    /// Why the newest state cannot be restored from any snapshot.
+    fn missing_base(&self, timelines: &[Timeline], bases: &[Base]) -> Option<&'static str> {
+        let (id, (revision, _)) = self.stored?;
+        let timeline = timelines.iter().find(|timeline| timeline.id == id)?;
+        let is_ahead =
+            |base: &&Base| base.cluster_id == id.cluster_id && base.taken >= id.start && base.revision > revision;
+        let leads_there = |base: &&Base| timeline.reach(base.revision) >= revision;
+        let newest = bases
+            .iter()
+            .rfind(is_ahead)
+            .or(timeline.bases(bases).into_iter().rfind(leads_there));
+        match newest {
+            None if timeline.bases(bases).is_empty() => Some("the timeline has no snapshot yet"),
+            None => Some("a segment after the newest snapshot is damaged or missing"),
+            Some(base) => {
+                (timeline.auth_changed(revision) > Some(base.started)).then_some("users or roles have changed")
+            }
+        }
+    }
+
+    fn gaps(&self, timelines: &[Timeline], windows: &[Window]) -> Vec<ArchiveGap> {
+        let (mut gaps, mut before): (_, Option<&Window>) = (Vec::new(), None);
+        for window in windows {
+            let hole = before.filter(|before| before.to < window.from).map(|before| {
+                let timeline = timelines
+                    .iter()
+                    .find(|timeline| timeline.id.to_string() == before.timeline);
+                let reason = match (
+                    timeline.and_then(Timeline::disproof),
+                    timeline.and_then(|known| self.breaks.get(&known.id)),
+                ) {
+                    (Some(proof), _) => format!("the replay up to revision {} differs from the snapshot", proof.to),
+                    _ if before.timeline == window.timeline => "a segment is damaged or missing".to_owned(),
+                    _ if before.cluster_id != window.cluster_id => "the cluster was restored or replaced".to_owned(),
+                    (None, Some(why)) => why.clone(),
+                    (None, None) => "the recorder could not continue its timeline".to_owned(),
+                };
+                (before.to, window.from, reason)
+            });
+            let late = (!window.is_timed && window.from < window.to).then(|| {
+                let reason = format!(
+                    "the recorder was behind: only the revisions {} to {} can be targets",
+                    window.first, window.last
+                );
+                (window.from, window.to, reason)
+            });
+            gaps.extend(hole.into_iter().chain(late).map(|(from, to, reason)| ArchiveGap {
+                from: from.exact(),
+                to: to.exact(),
+                reason,
+            }));
+            before = before.filter(|before| before.to > window.to).or(Some(window));
+        }
+        gaps
+    }
+
+    /// The activity in each segment that adds revisions, oldest first.
+    fn activities(&self, timelines: &[Timeline]) -> Vec<&Activity> {
+        let (mut found, mut seen) = (Vec::new(), BTreeMap::new());
+        for timeline in timelines {
+            let seen = seen.entry(timeline.id.cluster_id).or_insert(0);
+            for segment in timeline.segments() {
+                if let Some(activity) = self
+                    .activity
+                    .get(&timeline.key(segment))
+                    .filter(|_| segment.after >= *seen)
+                {
+                    found.push(activity);
+                    *seen = segment.last;
+                }
+            }
+        }
+        found
+    }
+
+    fn status(&self, catalog: &Catalog, timelines: &[Timeline], bases: &[Base]) -> ArchiveStatus {
+        let mut windows: Vec<Window> = Vec::new();
+        for timeline in timelines {
+            windows.extend(
+                timeline
+                    .windows(bases)
+                    .iter()
+                    .map(|window| catalog.window(timeline, window)),
+            );
+        }
+        windows.sort_by_key(|window| (window.from, window.first));
+        let recorded = self.recorded();
+        if let Some((id, (revision, time))) = recorded
+            && let Some(open) = windows
+                .iter_mut()
+                .rfind(|window| window.timeline == id.to_string() && window.last == revision)
+            && open.is_timed
+        {
+            open.to = open.to.max(Timestamp(time));
+        }
+        let windows = &windows[windows.len().saturating_sub(WINDOWS_MAX)..];
+        let tip = || timelines.last()?.tip().map(|tip| (tip.last, tip.to));
+        let end = recorded.map(|(_, end)| end).or_else(tip);
+        let activities = self.activities(timelines);
+        let deletions = activity::mass_deletions(activities.iter().copied());
+        let proofs = timelines.iter().flat_map(|timeline| &timeline.proofs);
+        let segments = timelines.iter().flat_map(Timeline::segments);
+        ArchiveStatus {
+            revision: end.map(|(revision, _)| revision),
+            time: end.map(|(_, time)| Timestamp(time).exact()),
+            proven_revision: proofs.filter(|proof| proof.holds).map(|proof| proof.to).next_back(),
+            size_bytes: Some(signed(segments.map(|segment| segment.bytes).sum())),
+            windows: windows.iter().map(Into::into).collect(),
+            gaps: self.gaps(timelines, windows),
+            activity: windows.first().map(|first| histogram(&activities, first.from.0)),
+            deletions: deletions[deletions.len().saturating_sub(DELETIONS_MAX)..]
+                .iter()
+                .map(deletion)
+                .collect(),
+            ..ArchiveStatus::default()
+        }
+    }
+}
+
+fn signed(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}
+
+fn histogram(activities: &[&Activity], start: u64) -> ArchiveActivity {
+    let length = now().saturating_sub(start);
+    let step = activity::STEP * (length / activity::STEP / (STEPS_MAX - 2) + 1).next_power_of_two();
+    let from = start - start % step;
+    let steps = vec![0; (now().saturating_sub(from) / step + 1) as usize];
+    let (mut writes, mut deletions) = (steps.clone(), steps);
+    for (time, counts) in activities.iter().flat_map(|activity| activity.counts.range(from..)) {
+        let index = ((time - from) / step) as usize;
+        if let Some((writes, deletions)) = writes.get_mut(index).zip(deletions.get_mut(index)) {
+            (*writes, *deletions) = (*writes + signed(counts.0), *deletions + signed(counts.1));
+        }
+    }
+    ArchiveActivity {
+        from: Timestamp(from).exact(),
+        step_seconds: signed(step / 1000),
+        writes,
+        deletions,
+    }
+}
+
+fn deletion(found: &activity::MassDeletion) -> ArchiveDeletion {
+    // A shorter prefix still contains the keys.
+    let prefix = found.prefix.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    ArchiveDeletion {
+        time: Timestamp(found.time).exact(),
+        keys: signed(found.keys),
+        prefix: prefix
+            .chars()
+            .take_while(|character| !character.is_control())
+            .take(200)
+            .collect(),
+        namespace: found.namespace.as_ref().map(|name| name.chars().take(63).collect()),
+        revision_before: (!found.is_namespace).then_some(found.before),
+    }
+}
+
+impl Recording {
+    pub fn report(&self, known: Known) -> Report {
+        let mut state = self.state();
+        if state.known != known {
+            state.known = known;
+            self.wake.notify_one();
+        }
+        let problem = |reason: &str, message: &str| (reason.to_owned(), abridge(message, TEXT_BYTES_MAX));
+        let store = state.upload_problem.as_ref().or(state.listing_problem.as_ref());
+        let store = store.map(|why| problem("StoreUnreachable", why));
+        let starting = || problem("Starting", "the recorder has not stored a segment yet");
+        let Some(catalog) = &state.catalog else {
+            return Report {
+                problem: store.or_else(|| Some(starting())),
+                ..Report::default()
+            };
+        };
+        let (directory, mut timelines, bases) = (self.directory(catalog), catalog.timelines(), state.bases());
+        timelines.retain(|timeline| timeline.directory.starts_with(&directory));
+        let missing_base = state.missing_base(&timelines, &bases);
+        let lag_max = LAG_MAX + TOLERANCE + self.interval().as_secs() * 1000;
+        let lag = match state.recorded() {
+            None => Some(starting()),
+            Some((_, (_, time))) => (now().saturating_sub(time) > lag_max).then(|| {
+                problem(
+                    "Lagging",
+                    "the recorder is slower than the cluster: raise spec.resources, or check the speed of the store",
+                )
+            }),
+        };
+        let is_reachable = store.is_none() && state.watch_problem.is_none();
+        Report {
+            archive: Some(state.status(catalog, &timelines, &bases)),
+            needs_snapshot: is_reachable && missing_base.is_some() && state.listed_for.as_ref() == Some(&state.known),
+            problem: store
+                .or_else(|| state.watch_problem.as_ref().map(|why| problem("NotRecording", why)))
+                .or_else(|| {
+                    missing_base
+                        .map(|why| problem("SnapshotNeeded", &format!("a snapshot will be taken, because {why}")))
+                })
+                .or(lag)
+                .or_else(|| {
+                    state
+                        .maintenance_problem
+                        .as_ref()
+                        .map(|why| problem("MaintenanceFailed", why))
+                }),
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Keeps the recorder of a continuous policy running, copies its report into the status, and creates the snapshots that it needs.
+//!
+//! Invariants:
+//! - The condition exists before a recorder is started, so a policy without it has no recorder to stop.
+//! - While the recorder does not report, the last known windows stay and the condition is `Unknown`.
+
+use super::lifecycle::set_condition;
+use super::{Attempt, BackupRuntime, JobState, Purpose};
+use crate::api::EtcdBackup;
+use crate::api::continuous::{ARCHIVING, ArchiveStatus};
+use crate::api::etcd_backup::{CHECK, EtcdBackupStatus};
+use crate::api::schedule::parse_rfc3339;
+use crate::backup::continuous::report::{Known, Report};
+use crate::planner::backup::{Phase, Policy, Run};
+use crate::planner::continuous::extra_snapshot;
+use crate::planner::resources::short_hash;
+use crate::reconciler::runtime::{Error, Event};
+use std::time::Duration;
+
+/// A recorder with a new problem is queried this many times as often, for this long.
+const URGENCY: u32 = 4;
+const URGENT_FOR: Duration = Duration::from_secs(120);
+
+/// Updates `status`. Returns when to call it again, and the event of a change.
+pub(super) async fn reconcile<R: BackupRuntime>(
+    runtime: &R,
+    object: &EtcdBackup,
+    (policy, runs): (&Policy, &[Run]),
+    status: &mut EtcdBackupStatus,
+) -> Result<(Option<Duration>, Option<Event>), Error> {
+    let (before, now) = (object.condition(ARCHIVING), runtime.now());
+    let is_desired = policy.continuous.is_some() && !policy.suspended;
+    if !is_desired {
+        if before.is_some_and(|before| before.reason != "Suspended")
+            && let Some(job) = runtime.job(object).await?
+        {
+            runtime.delete_job(object, &job).await?;
+            return Ok((Some(R::REPORT_INTERVAL), None));
+        }
+        match policy.continuous {
+            Some(_) => set_condition(status, ARCHIVING, "False", "Suspended", "suspend is true", now),
+            None => {
+                status.archive = None;
+                status.conditions.retain(|known| known.kind != ARCHIVING);
+            }
+        }
+        return Ok((None, None));
+    }
+    let Some(before) = before.filter(|before| before.reason != "Suspended") else {
+        set_condition(
+            status,
+            ARCHIVING,
+            "Unknown",
+            "Starting",
+            "the recorder is starting",
+            now,
+        );
+        return Ok((Some(R::REPORT_INTERVAL / URGENCY), None));
+    };
+    // Each new status wakes the worker, so the time of the last query limits the rate.
+    let is_new = parse_rfc3339(&before.last_transition_time).is_some_and(|since| now.since(since) < URGENT_FOR);
+    let interval = R::REPORT_INTERVAL / if before.status != "True" && is_new { URGENCY } else { 1 };
+    let observed = object
+        .archive()
+        .and_then(|archive| parse_rfc3339(archive.observed_at.as_ref()?));
+    let age = observed
+        .filter(|observed| *observed <= now)
+        .map(|observed| now.since(observed));
+    let is_current = status.observed_generation == object.metadata.generation;
+    if let Some(age) = age.filter(|age| *age < interval && is_current) {
+        return Ok((Some(interval - age), None));
+    }
+    let (value, (reason, message)) = match query(runtime, object, runs).await? {
+        Err(why) => ("Unknown", ("NoReport".to_owned(), why)),
+        Ok(report) => {
+            if let Some(request) = extra_snapshot(policy, runs, now).filter(|_| report.needs_snapshot) {
+                runtime.create(object, &request).await?;
+            }
+            status.archive = report.archive.or(status.archive.take());
+            let recording = || ("True", ("Recording".to_owned(), "every write is archived".to_owned()));
+            report.problem.map_or_else(recording, |problem| ("False", problem))
+        }
+    };
+    let archive = status.archive.get_or_insert_default();
+    archive.observed_at = Some(now.exact());
+    let recorded = archive.time.as_deref().and_then(parse_rfc3339);
+    archive.lag_seconds = recorded.and_then(|recorded| i64::try_from(now.since(recorded).as_secs()).ok());
+    let is_expected = archive.revision.is_none()
+        || ["Recording", "Starting", "SnapshotNeeded", "NoReport"].contains(&reason.as_str());
+    let failure =
+        (!is_expected && reason != before.reason).then(|| Event::warning("ArchivingFailed", message.as_str()));
+    let event = new_gap(object.archive(), archive).or(failure);
+    set_condition(status, ARCHIVING, value, &reason, &message, now);
+    Ok((Some(interval), event))
+}
+
+fn new_gap(before: Option<&ArchiveStatus>, now: &ArchiveStatus) -> Option<Event> {
+    let known = &before?.gaps;
+    let gap = now
+        .gaps
+        .iter()
+        .rfind(|gap| known.iter().all(|old| old.from != gap.from && old.to != gap.to))?;
+    let message = format!(
+        "times from {} to {} cannot be restored: {}",
+        gap.from, gap.to, gap.reason
+    );
+    Some(Event::warning("ArchiveGap", message))
+}
+
+/// Starts or replaces the recorder if necessary. Returns its report, or why there is none.
+async fn query(
+    runtime: &impl BackupRuntime,
+    object: &EtcdBackup,
+    runs: &[Run],
+) -> Result<Result<Report, String>, Error> {
+    let basis = short_hash(&format!(
+        "{} {} {:?} {}",
+        serde_json::to_string(&object.spec).unwrap_or_default(),
+        runtime.key_version(object).await?,
+        object.annotation(CHECK),
+        runtime.recorder_settings(object),
+    ));
+    let Some(job) = runtime.job(object).await? else {
+        if let Some(obstacle) = runtime.obstacle(object, Purpose::Record).await? {
+            return Ok(Err(obstacle.describe().1.to_owned()));
+        }
+        runtime
+            .start_job(
+                object,
+                &Attempt {
+                    purpose: Purpose::Record,
+                    number: 1,
+                    basis,
+                },
+            )
+            .await?;
+        return Ok(Err("the recorder is starting".to_owned()));
+    };
+    let why = match &job.state {
+        JobState::Ended(outcome) => format!(
+            "the recorder has ended: {}",
+            outcome.error().unwrap_or("it was stopped")
+        ),
+        _ if job.terminating || job.attempt.basis != basis => "the recorder is restarting".to_owned(),
+        JobState::Starting(why) => return Ok(Err(format!("the recorder is starting: {why}"))),
+        JobState::Running | JobState::Verifying => {
+            let names = |phase| {
+                runs.iter()
+                    .filter(move |run| run.phase == phase)
+                    .map(|run| run.name.clone())
+            };
+            let known = Known {
+                version: short_hash(&names(Phase::Completed).collect::<Vec<_>>().join(",")),
+                unusable: names(Phase::Unusable).collect(),
+            };
+            return Ok(runtime.report(object, known).await);
+        }
+    };
+    runtime.delete_job(object, &job).await?;
+    Ok(Err(why))
+}

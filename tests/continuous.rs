@@ -1,0 +1,534 @@
+//! Continuous backups on the local platform, with real members: restores, faults, history and undelete.
+//!
+//! `QUORATE_RESTORES` sets how many random revisions are restored and compared with the live hash.
+
+#![cfg(feature = "local")]
+
+mod local_cluster;
+
+use etcd_client::{Client, Compare, CompareOp, DeleteOptions, GetOptions, PutOptions, Txn, TxnOp};
+use local_cluster::LocalCluster;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// Detects a hang, not a slow machine.
+const TIMEOUT: Duration = Duration::from_secs(300);
+const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+const DESTINATION: &str = "{directory: {path: backups}, encryptionSecretRef: {name: seal}}";
+const KEY: &str = "0123456789abcdef0123456789abcdef";
+
+fn object(kind: &str, name: &str, spec: &str) -> String {
+    format!("apiVersion: quorate.dev/v1alpha1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\n---\n")
+}
+
+fn manifest(fields: &str) -> String {
+    let policy = format!(
+        "clusterRef: {{name: db}}, schedule: '0 3 29 2 *', continuous: {{interval: 1s}}, destination: {DESTINATION}"
+    );
+    object("EtcdCluster", "db", &format!("tls: {{insecure: true}}, {fields}"))
+        + &object("EtcdBackup", "policy", &policy)
+        + &format!("apiVersion: v1\nkind: Secret\nmetadata: {{name: seal}}\nstringData: {{key: {KEY}}}\n---\n")
+}
+
+fn upstream(name: &str) -> Option<PathBuf> {
+    Some(Path::new(&std::env::var_os("QUORATE_ETCD_BIN_DIR")?).join(name))
+}
+
+/// Runs upstream's etcdutl if it is there, and ours otherwise.
+fn etcdutl(arguments: &[&str]) -> String {
+    let mut command = Command::new(upstream("etcdutl").unwrap_or(QUORATE.into()));
+    command.args(upstream("etcdutl").is_none().then_some("etcdutl"));
+    let output = command.args(arguments).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn now() -> String {
+    jiff::Timestamp::now().to_string()
+}
+
+fn segments(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for path in std::fs::read_dir(directory)
+        .unwrap()
+        .flatten()
+        .map(|entry| entry.path())
+    {
+        match path.is_dir() {
+            true => found.extend(segments(&path)),
+            false => found.extend(Some(path).filter(|path| path.extension().is_some_and(|end| end == "seg"))),
+        }
+    }
+    found
+}
+
+impl LocalCluster {
+    async fn recording(fields: &str, server: Option<PathBuf>) -> LocalCluster {
+        let mut cluster = LocalCluster::new();
+        cluster.server = server;
+        cluster.write_manifest(&manifest(fields));
+        std::fs::create_dir_all(cluster.path("secrets/seal")).unwrap();
+        std::fs::write(cluster.path("secrets/seal/key"), KEY).unwrap();
+        cluster.start_operator();
+        cluster.wait_for_archive(1).await;
+        cluster
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn kill_operator(&mut self) {
+        let mut operator = self.operator.take().unwrap();
+        operator.kill().unwrap();
+        operator.wait().unwrap();
+    }
+
+    async fn eventually<T>(&self, what: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
+        let end = Instant::now() + TIMEOUT;
+        loop {
+            if let Ok(Some(result)) = tokio::time::timeout(Duration::from_secs(30), attempt()).await {
+                return result;
+            }
+            assert!(
+                Instant::now() < end,
+                "timed out: {what}\n{}\n{}",
+                self.status(),
+                self.log()
+            );
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    /// The status of the policy.
+    fn status(&self) -> Value {
+        let text = std::fs::read(self.cluster().join("backups/policy.json")).unwrap_or_default();
+        serde_json::from_slice::<Value>(&text).unwrap_or_default()["status"].take()
+    }
+
+    async fn wait_for_status(&self, text: &str) {
+        self.eventually(text, async || self.status().to_string().contains(text).then_some(()))
+            .await;
+    }
+
+    /// Waits until the revision can be restored. Returns a time at which the cluster had it, if nothing is written meanwhile.
+    async fn wait_for_archive(&self, revision: i64) -> String {
+        let start = jiff::Timestamp::now();
+        let attempt = async || {
+            let status = self.status();
+            let window = status["archive"]["windows"].as_array()?.last()?;
+            let is_current = window["lastRevision"].as_i64()? >= revision && window["revisionsOnly"].is_null();
+            let end: jiff::Timestamp = window["to"].as_str()?.parse().ok()?;
+            (is_current && end > start && status.to_string().contains("\"Recording\"")).then(|| end.to_string())
+        };
+        self.eventually(&format!("revision {revision} is archived"), attempt)
+            .await
+    }
+
+    fn kubectl(&self, line: &str) -> (bool, String) {
+        self.quorate(&[&["kubectl"], &line.split(' ').collect::<Vec<_>>()[..], &["--dir"]].concat())
+    }
+
+    /// Runs `quorate kubectl`, which must succeed and print the texts.
+    fn expect(&self, line: &str, texts: &[&str]) -> String {
+        let (succeeded, output) = self.kubectl(line);
+        assert!(
+            succeeded && texts.iter().all(|text| output.contains(text)),
+            "{line}: {output}\n{}",
+            self.log()
+        );
+        output
+    }
+
+    async fn client_of(&self, name: &str) -> Option<Client> {
+        let env = std::fs::read_to_string(self.root().join(name).join("client.env")).ok()?;
+        let endpoints = env
+            .lines()
+            .find_map(|line| line.strip_prefix("export ETCDCTL_ENDPOINTS="))?;
+        Client::connect(endpoints.split(',').collect::<Vec<_>>(), None)
+            .await
+            .ok()
+    }
+
+    /// Returns the revision of the write.
+    async fn put(&self, key: &str, value: &str) -> i64 {
+        let attempt = async || {
+            Some(
+                self.client_of("db")
+                    .await?
+                    .put(key, value, None)
+                    .await
+                    .ok()?
+                    .header()?
+                    .revision(),
+            )
+        };
+        self.eventually(key, attempt).await
+    }
+
+    async fn wait_for_value(&self, cluster: &str, key: &str, value: &str) {
+        let attempt = async || {
+            let response = self.client_of(cluster).await?.get(key, None).await.ok()?;
+            (response.kvs().first()?.value() == value.as_bytes()).then_some(())
+        };
+        self.eventually(&format!("{key} of {cluster} is {value}"), attempt)
+            .await;
+    }
+
+    /// Runs `quorate restore`. Returns the hash, the revision and the compaction of the result, or the error.
+    fn restore(&self, at: &str) -> Result<(u64, i64, i64), String> {
+        let source = serde_json::to_string(&serde_yaml::from_str::<Value>(DESTINATION).unwrap()).unwrap();
+        let mut command = Command::new(QUORATE);
+        command.args([
+            "restore",
+            "--source",
+            &source,
+            "--secrets",
+            "secrets",
+            "--into",
+            "restored.db",
+            "--at",
+            at,
+        ]);
+        let output = command.current_dir(self.directory.path()).output().unwrap();
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+        }
+        // Upstream's hashkv writes to the file.
+        std::fs::copy(self.path("restored.db"), self.path("hashed.db")).unwrap();
+        let printed = etcdutl(&["hashkv", self.path("hashed.db").to_str().unwrap(), "-w", "json"]);
+        let hash: Value = serde_json::from_str(&printed).unwrap();
+        let number = |name: &str| hash[name].as_i64().unwrap();
+        Ok((
+            number("hash").unsigned_abs(),
+            number("hashRevision"),
+            number("compactRevision"),
+        ))
+    }
+
+    fn restored_revision(&self, at: &str) -> i64 {
+        self.restore(at)
+            .unwrap_or_else(|error| panic!("{at}: {error}\n{}", self.status()))
+            .1
+    }
+}
+
+async fn random_request(client: &mut Client, random: &mut StdRng) -> Result<(), etcd_client::Error> {
+    let mut key = || format!("/k/{}/{}", random.random_range(0..8), random.random_range(0..8));
+    let (a, b, c) = (key(), key(), key());
+    let value: Vec<u8> = (0..random.random_range(0..200)).map(|_| random.random()).collect();
+    let put = |key: &str| TxnOp::put(key, value.clone(), None);
+    match random.random_range(0..20) {
+        0 => drop(client.delete(&a[..5], Some(DeleteOptions::new().with_prefix())).await?),
+        1 | 2 => drop(client.delete(a, None).await?),
+        3..7 => {
+            let inner = Txn::new()
+                .when([Compare::version(b.as_str(), CompareOp::Equal, 0)])
+                .and_then([put(&format!("{b}/n"))]);
+            client
+                .txn(Txn::new().and_then([
+                    put(&a),
+                    TxnOp::txn(inner),
+                    TxnOp::delete(format!("{c}/m"), None),
+                    put(&format!("{c}/t")),
+                ]))
+                .await?;
+        }
+        choice @ 7..10 => {
+            let lease = client.lease_grant(if choice == 7 { 2 } else { 600 }, None).await?.id();
+            client.put(a, value, Some(PutOptions::new().with_lease(lease))).await?;
+            if choice == 8 {
+                client.lease_revoke(lease).await?;
+            }
+        }
+        _ => drop(client.put(a, value, None).await?),
+    }
+    Ok(())
+}
+
+async fn restores_have_the_live_hash(server: Option<PathBuf>) {
+    let restores: usize = std::env::var("QUORATE_RESTORES")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(8);
+    let cluster = LocalCluster::recording("replicas: 3", server).await;
+    let (mut random, mut samples, mut compacted) = (StdRng::seed_from_u64(30), Vec::new(), 1);
+    for round in 0..4 {
+        let mut client = cluster
+            .eventually("a client", async || cluster.client_of("db").await)
+            .await;
+        for _ in 0..150 {
+            // A request may fail while the leader changes.
+            let _ = random_request(&mut client, &mut random).await;
+        }
+        if round == 1 {
+            // One revision that is larger than a request, and than a fragment of a watch response.
+            for number in 0..40 {
+                cluster
+                    .put(&format!("/large/{number}/{}", "x".repeat(60_000)), "")
+                    .await;
+            }
+            let _ = client.delete("/large/", Some(DeleteOptions::new().with_prefix())).await;
+        }
+        let head = cluster.put("/round", &round.to_string()).await;
+        let next = head - random.random_range(0..20);
+        for revision in (0..restores / 4).map(|_| random.random_range(compacted + 1..next)) {
+            let hash = async || cluster.client_of("db").await?.hash_kv(revision).await.ok();
+            let hash = cluster.eventually("the live hash", hash).await;
+            samples.push((u64::from(hash.hash()), revision, hash.compact_version()));
+        }
+        cluster.wait_for_archive(head).await;
+        let compact = async || match cluster.client_of("db").await?.compact(next, None).await {
+            Err(error) if !error.to_string().contains("has been compacted") => None,
+            _ => Some(()),
+        };
+        cluster.eventually("a compaction", compact).await;
+        compacted = next;
+        cluster.wait_for_archive(head).await;
+        let status: Value =
+            serde_yaml::from_slice(&std::fs::read(cluster.cluster().join("status.yaml")).unwrap()).unwrap();
+        let follower = status["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|member| member["leader"] != true)
+            .unwrap();
+        cluster.expect(
+            &format!("move-leader db --to {}", follower["name"].as_str().unwrap()),
+            &[],
+        );
+    }
+    for sample in &samples {
+        assert_eq!(
+            cluster.restore(&sample.1.to_string()),
+            Ok(*sample),
+            "{}",
+            cluster.status()
+        );
+    }
+    println!("{} restores had the live hash", samples.len());
+    let (file, data) = (cluster.path("restored.db"), cluster.path("data-dir"));
+    etcdutl(&[
+        "snapshot",
+        "restore",
+        file.to_str().unwrap(),
+        "--data-dir",
+        data.to_str().unwrap(),
+    ]);
+    cluster.expect("backup db", &[]);
+    cluster.wait_for_status("provenRevision").await;
+}
+
+#[tokio::test]
+async fn restores_have_the_live_hash_of_our_server() {
+    restores_have_the_live_hash(None).await;
+}
+
+#[tokio::test]
+async fn restores_have_the_live_hash_of_upstream_etcd() {
+    match upstream("etcd") {
+        Some(etcd) => restores_have_the_live_hash(Some(etcd)).await,
+        None => eprintln!("skipped: QUORATE_ETCD_BIN_DIR is not set"),
+    }
+}
+
+#[tokio::test]
+async fn windows_stay_true_when_recorder_store_or_segments_fail() {
+    let mut cluster = LocalCluster::recording("replicas: 1", None).await;
+    let first = cluster.put("a", "1").await;
+    cluster.wait_for_archive(first).await;
+
+    // Writes while the recorder is down have no times.
+    cluster.kill_operator();
+    let unseen = cluster.put("a", "2").await;
+    let unknown = now();
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    cluster.start_operator();
+    cluster.wait_for_archive(unseen).await;
+    assert_eq!(cluster.restored_revision(&unseen.to_string()), unseen);
+    let refusal = cluster.restore(&unknown).unwrap_err();
+    assert!(
+        refusal.contains("the recorder was behind") && refusal.contains("Nearest targets"),
+        "{refusal}"
+    );
+
+    // No segment follows a time at which the cluster is idle.
+    assert_eq!(cluster.restored_revision(&now()), unseen);
+
+    // The store is down.
+    std::fs::rename(cluster.path("backups/db"), cluster.path("away")).unwrap();
+    std::fs::write(cluster.path("backups/db"), "").unwrap();
+    let spooled = cluster.put("a", "3").await;
+    cluster.wait_for_status("StoreUnreachable").await;
+    assert_eq!(cluster.status()["archive"]["revision"], unseen);
+    // A directory cannot be created in place of the link, so no upload gets between the two steps.
+    std::os::unix::fs::symlink(cluster.path("away"), cluster.path("link")).unwrap();
+    std::fs::rename(cluster.path("link"), cluster.path("backups/db")).unwrap();
+    cluster.wait_for_archive(spooled).await;
+
+    // A segment is damaged: nothing behind it is restored, until the recorder has taken a snapshot.
+    let damaged = cluster.put("a", "4").await;
+    cluster.wait_for_archive(damaged).await;
+    let after = cluster.put("a", "5").await;
+    cluster.wait_for_archive(after).await;
+    cluster.kill_operator();
+    for path in segments(&cluster.path("backups")) {
+        let segment = archive::Segment::parse(path.file_name().unwrap().to_str().unwrap()).unwrap();
+        if segment.after < damaged && damaged <= segment.last {
+            std::fs::write(path, vec![0; segment.bytes as usize]).unwrap();
+        }
+    }
+    for target in [after.to_string(), "latest".to_owned()] {
+        let refusal = cluster.restore(&target).unwrap_err();
+        assert!(refusal.contains("is damaged"), "{refusal}");
+    }
+    cluster.start_operator();
+    let repaired = cluster.put("a", "6").await;
+    let is_restorable = async || cluster.restore("latest").ok().filter(|restored| restored.1 == repaired);
+    cluster
+        .eventually("the recorder repairs the chain", is_restorable)
+        .await;
+
+    // A compaction overtakes the recorder.
+    cluster.kill_operator();
+    let lost = cluster.put("a", "7").await;
+    let head = cluster.put("a", "8").await;
+    cluster
+        .client_of("db")
+        .await
+        .unwrap()
+        .compact(head, None)
+        .await
+        .unwrap();
+    cluster.start_operator();
+    cluster.wait_for_archive(head).await;
+    cluster.expect("status db", &["gap: ", "the history was compacted", "restorable: "]);
+    let refusal = cluster.restore(&lost.to_string()).unwrap_err();
+    assert!(
+        refusal.contains("in a gap") && refusal.contains(&format!("(revision {head})")),
+        "{refusal}"
+    );
+}
+
+#[tokio::test]
+async fn cluster_returns_to_a_time_and_survives_the_loss_of_all_data() {
+    let fields = "replicas: 1, recovery: {fromBackup: Automatic}";
+    let cluster = LocalCluster::recording(fields, None).await;
+    let mut client = cluster.client_of("db").await.unwrap();
+    client.role_add("reader").await.unwrap();
+    cluster.wait_for_status("users or roles have changed").await;
+    let lease = client.lease_grant(777, None).await.unwrap().id();
+    client
+        .put("leased", "", Some(PutOptions::new().with_lease(lease)))
+        .await
+        .unwrap();
+    cluster.put("a", "old").await;
+    let good = cluster.put("a", "good").await;
+    let time = cluster.wait_for_archive(good).await;
+    cluster.wait_for_archive(cluster.put("a", "bad").await).await;
+
+    let restore = format!(
+        "replicas: 1, tls: {{insecure: true}}, bootstrap: {{restore: {{backupRef: {{name: policy}}, target: {{time: '{time}'}}}}}}"
+    );
+    cluster.write_manifest(&(manifest(fields) + &object("EtcdCluster", "copy", &restore)));
+    cluster.wait_for_value("copy", "a", "good").await;
+    let mut copy = cluster.client_of("copy").await.unwrap();
+    let keys = copy
+        .get("", Some(GetOptions::new().with_all_keys()))
+        .await
+        .unwrap()
+        .take_kvs();
+    assert_eq!(
+        (keys[0].version(), keys[0].mod_revision(), keys[1].lease()),
+        (2, good, lease)
+    );
+    assert_eq!(copy.lease_time_to_live(lease, None).await.unwrap().granted_ttl(), 777);
+    assert_eq!(copy.role_list().await.unwrap().roles(), ["reader"]);
+
+    cluster.expect(&format!("restore db --in-place --yes --at {time}"), &["replayed up to"]);
+    cluster.wait_for_value("db", "a", "good").await;
+    cluster.wait_for_archive(cluster.put("a", "new timeline").await).await;
+    cluster.wait_for_status("the cluster was restored").await;
+
+    cluster.wait_for_archive(cluster.put("a", "last").await).await;
+    let status: Value = serde_json::from_str(&cluster.expect("status db -o json", &[])).unwrap();
+    for pid in status[0]["processes"]["members"].as_object().unwrap().values() {
+        let pid = nix::unistd::Pid::from_raw(pid.as_i64().unwrap() as i32);
+        nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
+    }
+    std::fs::rename(cluster.cluster().join("members"), cluster.path("lost")).unwrap();
+    cluster
+        .eventually("a recovery", async || {
+            cluster
+                .log()
+                .contains("and replay the archive up to revision")
+                .then_some(())
+        })
+        .await;
+    cluster.wait_for_value("db", "a", "last").await;
+}
+
+#[tokio::test]
+async fn deleted_prefix_is_found_shown_and_restored() {
+    let cluster = LocalCluster::recording("replicas: 1", None).await;
+    let mut client = cluster.client_of("db").await.unwrap();
+    for batch in 0..3 {
+        let puts = (0..100).map(|number| TxnOp::put(format!("/app/{batch}/{number}"), "v", None));
+        client.txn(Txn::new().and_then(puts.collect::<Vec<_>>())).await.unwrap();
+    }
+    let first = cluster.put("/app/config", "one").await;
+    let before = cluster.put("/app/config", "two").await;
+    cluster.expect(
+        &format!("get db /app/config --at {first}"),
+        &["one", "the live history"],
+    );
+    let time = cluster.wait_for_archive(before).await;
+    client
+        .delete("/app/", Some(DeleteOptions::new().with_prefix()))
+        .await
+        .unwrap();
+    cluster.put("/app/0/0", "newer").await;
+    let head = cluster.put("/other", "later").await;
+    cluster.expect(
+        "history db /app/config",
+        &["created", "version 2", "deleted", "the live history"],
+    );
+    cluster.wait_for_archive(head).await;
+    client.compact(head, None).await.unwrap();
+
+    cluster.expect("history /app/config", &["created", "deleted", "the archive"]);
+    cluster.expect(&format!("get db /app/config --at {time}"), &["two", "the archive"]);
+    cluster.expect(
+        &format!("diff db --prefix /app/ --from {first}"),
+        &["+newer", "0 created, 1 changed, 300 deleted"],
+    );
+    assert_eq!(cluster.status()["archive"]["deletions"][0]["revisionBefore"], before);
+    let (succeeded, output) = cluster.kubectl("undelete db --prefix /app/");
+    assert!(
+        !succeeded && output.contains("300 keys to restore") && output.contains("--yes"),
+        "{output}"
+    );
+    // The first command stands for a run that was interrupted.
+    cluster.expect("undelete db --prefix /app/1/ --yes", &["restored 100 keys"]);
+    cluster.expect(
+        "undelete db --prefix /app/ --yes",
+        &["restored 200 keys", "1 that exist with another value"],
+    );
+    for (key, value) in [("/app/config", "two"), ("/app/0/0", "newer"), ("/other", "later")] {
+        cluster.wait_for_value("db", key, value).await;
+    }
+    cluster.expect("undelete db --prefix /app/ --yes --overwrite", &["restored 1 keys"]);
+    cluster.expect("undelete db --prefix /app/ --yes", &["nothing to restore"]);
+
+    // A snapshot file needs no cluster.
+    cluster.restored_revision(&before.to_string());
+    let mut command = Command::new(QUORATE);
+    command
+        .args(["kubectl", "get", "/app/config", "--at", &first.to_string(), "--file"])
+        .arg(cluster.path("restored.db"));
+    assert_eq!(command.output().unwrap().stdout, b"one\n");
+}
