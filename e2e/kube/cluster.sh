@@ -13,6 +13,7 @@
 # Environment:
 #   STATE            directory of all state (/tmp/quorate-kube)
 #   BIN              directory of the programs, built by e2e/tools/build.sh DIR etcd kube in DIR/bin
+#   ETCD_SERVER      binary of the etcd that is started (default: BIN/etcd). Secrets are encrypted in it
 #   ETCD_SERVERS     URLs of an etcd to use instead of starting one; ETCD_TLS: directory of its ca.pem, cert.pem and key.pem
 #   APISERVERS       number of API servers (1), on ports 6443, 6444, ...; controllers and nodes use the first one
 #   APISERVER_FLAGS  further flags for them
@@ -288,8 +289,16 @@ Y
     etcd="--etcd-servers=$ETCD_SERVERS"
     [ -z "${ETCD_TLS:-}" ] || etcd="$etcd --etcd-cafile=$ETCD_TLS/ca.pem --etcd-certfile=$ETCD_TLS/cert.pem --etcd-keyfile=$ETCD_TLS/key.pem"
   else
-    start etcd nsenter --net="/var/run/netns/$PREFIX-cp" "$BIN/etcd" --data-dir "$STATE/etcd" --unsafe-no-fsync
-    etcd=--etcd-servers=http://127.0.0.1:2379
+    # Pods reach it too, so that the operator can back it up.
+    start etcd nsenter --net="/var/run/netns/$PREFIX-cp" "${ETCD_SERVER:-$BIN/etcd}" --data-dir "$STATE/etcd" --unsafe-no-fsync \
+      --listen-client-urls "http://127.0.0.1:2379,http://$API:2379" --advertise-client-urls "http://$API:2379"
+    cat > pki/encryption.yaml <<Y
+apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources:
+- {resources: [secrets], providers: [{aescbc: {keys: [{name: key1, secret: "$(openssl rand -base64 32)"}]}}]}
+Y
+    etcd="--etcd-servers=http://127.0.0.1:2379 --encryption-provider-config=pki/encryption.yaml"
   fi
   for n in $(seq "${APISERVERS:-1}"); do start_apiserver "$n" "$etcd"; done
   for n in $(seq "${APISERVERS:-1}"); do

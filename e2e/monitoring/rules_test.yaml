@@ -325,3 +325,28 @@ tests:
         summary: 'EtcdBackup n/hourly has no verified backup since its last scheduled time'
         description: 'The status of the backups with the label quorate.dev/scheduled-by: hourly shows the cause.'
         runbook: docs/runbooks/backup-failing.md
+- name: a recorder that stops is reported, and so is its gap
+  interval: 1m
+  input_series:
+  - {series: 'quorate_archive_newest_timestamp_seconds{namespace="n", name="log"}', values: '0+60x10 600x30'}
+  - {series: 'quorate_archive_recording{namespace="n", name="log"}', values: '1x40'}
+  - {series: 'quorate_archive_gap_timestamp_seconds{namespace="n", name="log"}', values: '60x120'}
+  alert_rule_test:
+  - {eval_time: 20m, alertname: QuorateArchiveLagging}
+  - eval_time: 30m
+    alertname: QuorateArchiveLagging
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: n, name: log}
+      exp_annotations:
+        summary: 'The continuous backup n/log is not current'
+        description: 'Recent writes may not be restorable. Its condition Archiving shows the cause.'
+        runbook: docs/continuous-backup.md
+  - eval_time: 30m
+    alertname: QuorateArchiveGap
+    exp_alerts:
+    - exp_labels: {severity: info, namespace: n, name: log}
+      exp_annotations:
+        summary: 'The continuous backup n/log has a new gap'
+        description: 'Some times cannot be restored. status.archive.gaps shows the cause.'
+        runbook: docs/continuous-backup.md
+  - {eval_time: 90m, alertname: QuorateArchiveGap}

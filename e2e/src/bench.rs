@@ -24,7 +24,7 @@ pub struct Options {
     /// Few requests, 1 and 100 clients, one round
     #[arg(long)]
     pub quick: bool,
-    /// Only workloads whose name contains this
+    /// Only workloads whose name contains this; `continuous` measures the continuous backup
     #[arg(long)]
     pub only: Option<String>,
     /// Comma-separated numbers of clients [default: 1,100,1000]

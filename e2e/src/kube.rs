@@ -15,6 +15,7 @@ mod backup_retention;
 mod certificates;
 mod clients;
 mod cluster;
+mod continuous;
 mod control_plane;
 mod crds;
 mod deletion;
@@ -41,6 +42,7 @@ mod scale;
 mod second_failure;
 mod stateful_set;
 mod tenants;
+mod undelete;
 
 use crate::load::{Load, Target};
 use crate::report::{Report, summarize};
@@ -213,6 +215,10 @@ enum Case {
     Platforms,
     /// The chart's monitors and rules get the labels that an installed Prometheus selects
     Monitoring,
+    /// A continuous backup: a restore to a time, and the loss of all volumes under load
+    Continuous,
+    /// A namespace of this Kubernetes is deleted, its history compacted, and one command brings it back
+    Undelete,
     /// The operator's role was sufficient so far, and equals the documented one
     Rbac,
     /// A settled cluster causes no writes
@@ -336,6 +342,8 @@ impl Suite {
             Case::AssignedUsers => admission::assigned_users(k8s).await,
             Case::Platforms => platforms::platforms(k8s).await,
             Case::Monitoring => monitoring::labels(k8s).await,
+            Case::Continuous => continuous::restores(k8s).await,
+            Case::Undelete => undelete::namespace(k8s).await,
             Case::BadSpecs => invalid_specs::bad_specs(k8s).await,
             Case::UnhealthyNeighbors => invalid_specs::unhealthy_neighbors(k8s).await,
             Case::VolumesGrow => invalid_specs::volumes_grow(k8s).await,

@@ -6,6 +6,7 @@ mod access;
 mod adoption;
 mod bad_input;
 mod bench;
+mod bench_history;
 mod bench_size;
 mod chaos;
 mod conformance;
@@ -177,7 +178,14 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Kube(options) => kube::suite(&options).await,
         Suite::Overload(options) => overload::suite(&programs, &options).await,
         Suite::KubernetesStore(options) => kubernetes_store::suite(&programs, &options).await,
-        Suite::Bench(options) => bench::suite(&programs, &options).await,
+        Suite::Bench(options) if options.only.as_deref() == Some("continuous") => {
+            bench_history::suite(&programs, options.rounds).await
+        }
+        Suite::Bench(options) => {
+            let is_complete = options.only.is_none() && !options.quick && options.output == bench::Output::Table;
+            Ok(bench::suite(&programs, &options).await?
+                && (!is_complete || bench_history::suite(&programs, options.rounds).await?))
+        }
         Suite::BenchSize(options) => bench_size::suite(&programs, &options).await,
         Suite::Conformance(options) => conformance::suite(&programs, &options).await,
         Suite::All { seconds } => all(&programs, seconds).await,

@@ -1,0 +1,200 @@
+//! The cost of a continuous backup: the members' CPU time with a recorder, and time and memory of the commands that read the archive.
+//!
+//! Invariant: times are printed, never asserted.
+
+use crate::bench::median;
+use crate::local::{self, LocalCluster};
+use crate::process::{Programs, cpu_seconds, peak_memory_mib, run};
+use crate::report::Report;
+use crate::servers::Servers;
+use anyhow::{Context, ensure};
+use etcd_client::{DeleteOptions, Txn, TxnOp};
+use serde_json::Value;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+use tokio::process::Command;
+
+const TIMEOUT: Duration = Duration::from_secs(1200);
+const SPEC: &str = "replicas: 3\ntls: {insecure: true}";
+const SIZES: [i64; 2] = [100_000, 1_000_000];
+/// Transactions of the replay through the API, whose rate is constant.
+const API_REVISIONS: u32 = 5000;
+
+struct Bench<'a> {
+    programs: &'a Programs,
+    cluster: LocalCluster,
+}
+
+impl Bench<'_> {
+    /// Writes 256 bytes to 10,000 keys. `rate` 0 is unlimited.
+    async fn write(&self, total: i64, rate: u32) -> anyhow::Result<()> {
+        let mut command = Command::new(self.programs.upstream("benchmark")?);
+        command.arg(format!("--endpoints={}", self.cluster.access()?.endpoints.join(",")));
+        command.args([
+            "--conns=9",
+            "--clients=300",
+            "put",
+            "--key-size=16",
+            "--val-size=256",
+            "--key-space-size=10000",
+            "--sequential-keys",
+        ]);
+        command.args([format!("--total={total}"), format!("--rate={rate}")]);
+        run(command, TIMEOUT).await?.success().map(drop)
+    }
+
+    /// Switches the recorder, and waits until it has stopped or has archived everything.
+    async fn record(&self, on: bool) -> anyhow::Result<()> {
+        self.cluster.write_manifest(&format!(
+            "{}---\napiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\nmetadata: {{name: log}}\nspec: {{clusterRef: {{name: db}}, \
+             schedule: '0 3 29 2 *', continuous: {{}}, suspend: {}, destination: {{directory: {{path: backups}}}}}}\n",
+            local::manifest(SPEC),
+            !on
+        ))?;
+        let (revision, end) = (self.cluster.access()?.revision().await?, Instant::now() + TIMEOUT);
+        loop {
+            let text = std::fs::read_to_string(self.cluster.root().join("backups/log.json")).unwrap_or_default();
+            let archived =
+                serde_json::from_str::<Value>(&text).unwrap_or_default()["status"]["archive"]["revision"].as_i64();
+            if if on {
+                archived >= Some(revision) && text.contains("\"Recording\"")
+            } else {
+                text.contains("\"Suspended\"")
+            } {
+                return Ok(());
+            }
+            ensure!(Instant::now() < end, "the recorder does not follow the spec: {text}");
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    fn members_cpu(&self) -> f64 {
+        let names = self.cluster.member_names();
+        names
+            .iter()
+            .filter_map(|name| cpu_seconds(self.cluster.pid(name)?))
+            .sum()
+    }
+
+    /// Seconds and peak memory in MiB of one command.
+    async fn measure(&self, arguments: &[&str]) -> anyhow::Result<(f64, f64)> {
+        let mut command = Command::new(&self.programs.quorate);
+        command
+            .args(arguments)
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true);
+        let (start, child, mut peak) = (Instant::now(), command.spawn()?, 0.0_f64);
+        let pid = i32::try_from(child.id().context("it has no pid")?)?;
+        let mut output = std::pin::pin!(child.wait_with_output());
+        loop {
+            peak = peak.max(peak_memory_mib(pid).unwrap_or_default());
+            if let Ok(output) = tokio::time::timeout(Duration::from_millis(5), &mut output).await {
+                let output = output?;
+                ensure!(
+                    output.status.success(),
+                    "{arguments:?}: {}",
+                    String::from_utf8_lossy(&output.stderr)
+                );
+                return Ok((start.elapsed().as_secs_f64(), peak));
+            }
+        }
+    }
+}
+
+/// Revisions per second of one transaction after the other, on a single member of upstream etcd.
+async fn api_rate(programs: &Programs) -> anyhow::Result<f64> {
+    let directory = tempfile::tempdir()?;
+    let mut servers = Servers::new(directory.path(), &[programs.upstream("etcd")?], &[])?;
+    servers.start_all().await?;
+    let (mut client, start) = (servers.access().client().await?, Instant::now());
+    for number in 0..API_REVISIONS {
+        client
+            .txn(Txn::new().and_then([TxnOp::put(format!("{number:016}"), [0; 256], None)]))
+            .await?;
+    }
+    Ok(f64::from(API_REVISIONS) / start.elapsed().as_secs_f64())
+}
+
+pub async fn suite(programs: &Programs, rounds: usize) -> anyhow::Result<bool> {
+    let mut report = Report::new("bench, continuous backup");
+    let bench = Bench {
+        programs,
+        cluster: LocalCluster::create(programs, SPEC, 3).await?,
+    };
+    let [directory, into] =
+        [bench.cluster.directory(), bench.cluster.scratch("restored.db")].map(|path| path.display().to_string());
+    let backups = bench.cluster.manifest_path().with_file_name("backups");
+    let source = serde_json::json!({ "directory": { "path": backups } }).to_string();
+    bench.record(true).await?;
+    for size in SIZES {
+        let access = bench.cluster.access()?;
+        bench.write(size - access.revision().await?, 0).await?;
+        access
+            .client()
+            .await?
+            .delete("", Some(DeleteOptions::new().with_all_keys()))
+            .await?;
+        bench.record(true).await?;
+        let replay = bench
+            .measure(&[
+                "restore",
+                "--source",
+                &source,
+                "--into",
+                &into,
+                "--at",
+                &size.to_string(),
+            ])
+            .await?;
+        let undelete = bench
+            .measure(&[
+                "kubectl",
+                "undelete",
+                "--prefix=",
+                "--stored",
+                "--yes",
+                "--dir",
+                &directory,
+            ])
+            .await?;
+        access.client().await?.put("probe", "", None).await?;
+        let history = bench
+            .measure(&["kubectl", "history", "probe", "--stored", "--dir", &directory])
+            .await?;
+        for (name, (seconds, mib)) in [("restore", replay), ("undelete", undelete), ("history", history)] {
+            report.figure(
+                &format!("{name}, {size} revisions"),
+                format!("{seconds:.2} s, {mib:.0} MiB"),
+            );
+        }
+        let (ours, theirs) = (size as f64 / replay.0, api_rate(programs).await?);
+        report.figure(
+            "replay against the API",
+            format!("{:.0}x: {ours:.0} and {theirs:.0} revisions/s", ours / theirs),
+        );
+    }
+    for (name, total, rate) in [("at full rate", 50_000, 0), ("at 1,000 writes/s", 5000, 1000)] {
+        let mut ratios = Vec::new();
+        for _ in 0..rounds {
+            let mut used = Vec::new();
+            for on in [false, true] {
+                bench.record(on).await?;
+                let before = bench.members_cpu();
+                bench.write(total, rate).await?;
+                bench.record(on).await?;
+                used.push(bench.members_cpu() - before);
+            }
+            ratios.push(used[1] / used[0]);
+        }
+        report.figure(
+            &format!("members' CPU time with a recorder, {name}"),
+            format!("{:.2}x, of {ratios:.2?}", median(ratios.iter().copied())),
+        );
+    }
+    report.check(
+        "all members have the same hash",
+        bench.cluster.access()?.check_equal_hashes().await,
+    );
+    Ok(report.finish())
+}
