@@ -2,6 +2,8 @@
 //!
 //! Invariants: it listens on loopback only, accepts a single key pair, and stores everything below one directory.
 
+mod long_keys;
+
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -81,6 +83,7 @@ impl ObjectStore {
         let mut builder = S3ServiceBuilder::new(files);
         builder.set_auth(SimpleAuth::from_single(ACCESS_KEY, SECRET_KEY));
         builder.set_access(KnownBuckets { root: root.to_owned() });
+        builder.set_route(long_keys::LongKeys { root: root.to_owned() });
         let service = builder.build();
         let acceptor = identity.acceptor().map_err(io::Error::other)?;
         let address = listener.local_addr()?;

@@ -8,6 +8,7 @@ mod local_cluster;
 
 use etcd_client::{Client, Compare, CompareOp, DeleteOptions, GetOptions, PutOptions, Txn, TxnOp};
 use local_cluster::LocalCluster;
+use nix::fcntl::{AT_FDCWD, RenameFlags};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::Value;
@@ -360,14 +361,14 @@ async fn windows_stay_true_when_recorder_store_or_segments_fail() {
     assert_eq!(cluster.restored_revision(&now()), unseen);
 
     // The store is down.
-    std::fs::rename(cluster.path("backups/db"), cluster.path("away")).unwrap();
-    std::fs::write(cluster.path("backups/db"), "").unwrap();
+    let (store, away) = (cluster.path("backups/db"), cluster.path("away"));
+    let exchange = || nix::fcntl::renameat2(AT_FDCWD, &store, AT_FDCWD, &away, RenameFlags::RENAME_EXCHANGE).unwrap();
+    std::fs::write(&away, "").unwrap();
+    exchange();
     let spooled = cluster.put("a", "3").await;
     cluster.wait_for_status("StoreUnreachable").await;
     assert_eq!(cluster.status()["archive"]["revision"], unseen);
-    // A directory cannot be created in place of the link, so no upload gets between the two steps.
-    std::os::unix::fs::symlink(cluster.path("away"), cluster.path("link")).unwrap();
-    std::fs::rename(cluster.path("link"), cluster.path("backups/db")).unwrap();
+    exchange();
     cluster.wait_for_archive(spooled).await;
 
     // A segment is damaged: nothing behind it is restored, until the recorder has taken a snapshot.

@@ -309,7 +309,7 @@ impl Stage {
             .arg(&self.options.directory);
         let output = command.env("RUST_LOG", "warn").kill_on_drop(true).output().await?;
         let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-        for line in text.lines().filter(|line| !line.starts_with("  /")) {
+        for line in text.lines().filter(|line| !line.starts_with("  ")) {
             print_line(format_args!("    {line}"));
         }
         ensure!(output.status.success(), "the command failed");
