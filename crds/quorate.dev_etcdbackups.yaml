@@ -53,7 +53,7 @@ spec:
                 - self
                 type: string
               clientTLSSecretRef:
-                description: Secret with `ca.crt`, `tls.crt` and `tls.key` for `endpoints`.
+                description: Secret with `ca.crt` for `endpoints`, and with `tls.crt` and `tls.key` if they require a client certificate.
                 properties:
                   name:
                     description: Name of the object.
@@ -405,6 +405,23 @@ spec:
                 enum:
                 - full
                 type: string
+              passwordSecretRef:
+                description: The password of `user`, for `endpoints` with etcd's authentication enabled.
+                properties:
+                  key:
+                    description: Key in the Secret.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  name:
+                    description: Name of the Secret.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                required:
+                - key
+                - name
+                type: object
               podTemplate:
                 description: Additional settings for the backup pod.
                 properties:
@@ -1282,6 +1299,11 @@ spec:
                   rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                 - message: 'timeout must be at least 1s: write e.g. 15m'
                   rule: duration(self) >= duration('1s')
+              user:
+                description: The user that `passwordSecretRef` belongs to. It needs the role `root`. Defaults to `root`.
+                maxLength: 253
+                minLength: 1
+                type: string
               verify:
                 default: Hash
                 description: '`Hash` reads the stored backup back and compares its hash; `Restore` also restores it and counts its keys; `None` skips verification. Default: Hash.'
@@ -1312,6 +1334,10 @@ spec:
               rule: '!has(self.schedule) || !has(self.destination.azure) || !has(self.destination.azure.key)'
             - message: 'clientTLSSecretRef is valid only with endpoints: remove it, the operator knows the certificates of its clusters'
               rule: '!has(self.clientTLSSecretRef) || has(self.endpoints)'
+            - message: 'passwordSecretRef is valid only with endpoints: remove it, the operator knows the passwords of its clusters'
+              rule: '!has(self.passwordSecretRef) || has(self.endpoints)'
+            - message: 'user needs a password: set passwordSecretRef, or remove user'
+              rule: '!has(self.user) || has(self.passwordSecretRef)'
             - message: 'endpoints are client URLs: start each with https://, or with http:// and no clientTLSSecretRef'
               rule: '!has(self.endpoints) || self.endpoints.all(e, e.startsWith(''https://'') || (e.startsWith(''http://'') && !has(self.clientTLSSecretRef)))'
           status:

@@ -58,7 +58,7 @@ impl Default for Policy {
 }
 
 /// A certificate and its private key, both as PEM.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub certificate: String,
     /// PKCS#8.

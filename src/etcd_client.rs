@@ -3,22 +3,27 @@
 //! Invariants:
 //! 1. Every call has a deadline, so that a member that hangs does not delay the observation of others.
 //! 2. A [`Member`] talks to exactly one member, never to "the cluster": its answers are facts about that member.
-//! 3. A connection is dropped when the TLS material changes ([`Connections::trust`]).
+//! 3. A connection is dropped when the TLS material or the login changes ([`Connections::trust`], [`Connections::log_in`]).
+//! 4. Members that are trusted with TLS get no password or token over plain HTTP, whatever URL they advertise.
 
 pub mod api;
 pub mod handshake;
+pub mod login;
 pub mod range;
 pub mod tls;
+pub mod token;
 pub mod usage;
 
 use crate::certificates::Identity;
 use crate::clock;
 use api::{Answer, CallError, Dialer, EtcdApi, TcpDialer};
 use etcd_client::{AuthClient, Client, SnapshotStreaming};
+use login::Login;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use token::{Authenticator, Session};
 
 /// Timeout of calls that a healthy member answers from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -28,6 +33,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of a defragmentation or compaction.
 const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Added to the timeout of a call that may have to log in first: members hash the password and commit an entry.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -78,6 +86,24 @@ impl Error {
         }
     }
 
+    /// Whether the member runs, but it and this client do not accept each other's credentials.
+    pub fn is_access_denied(&self) -> bool {
+        // What rustls reports about the member's certificate, about ours, and about a member without TLS.
+        const TLS: [&str; 3] = [
+            "invalid peer certificate",
+            "received fatal alert",
+            "received corrupt message",
+        ];
+        let Error::Refused { source, .. } = self else {
+            return false;
+        };
+        let cause = root_cause(source);
+        let login = [token::WRONG_PASSWORD, token::NO_USER, token::FORBIDDEN]
+            .into_iter()
+            .chain(token::STALE_TOKEN);
+        login.chain(TLS).any(|text| cause.contains(text))
+    }
+
     /// The error message of the member itself. etcd's error texts are stable.
     pub fn server_message(&self) -> Option<&str> {
         match self {
@@ -99,6 +125,28 @@ pub struct Access {
     pub identity: Identity,
 }
 
+impl Access {
+    /// Reads the entries of a Secret for clients: `ca.crt`, and optionally `tls.crt` with `tls.key`. The error completes a sentence about
+    /// the Secret.
+    pub fn from_entries(entry: impl Fn(&str) -> Option<String>) -> Result<Access, String> {
+        let missing = |name| {
+            format!(
+                "has no {name}: it needs ca.crt, and tls.crt and tls.key if the members require a client certificate"
+            )
+        };
+        let authorities = entry("ca.crt").ok_or_else(|| missing("ca.crt"))?;
+        let (certificate, key) = match (entry("tls.crt"), entry("tls.key")) {
+            (Some(_), None) => return Err(missing("tls.key")),
+            (None, Some(_)) => return Err(missing("tls.crt")),
+            (certificate, key) => (certificate.unwrap_or_default(), key.unwrap_or_default()),
+        };
+        Ok(Access {
+            authorities,
+            identity: Identity { certificate, key },
+        })
+    }
+}
+
 /// A pool with one connection per member, opened when it is first used.
 #[derive(Debug)]
 pub struct Connections {
@@ -111,7 +159,8 @@ struct State {
     access: Option<Access>,
     /// Endpoints of members that have other certificates.
     access_at: BTreeMap<String, Option<Access>>,
-    open: BTreeMap<String, Arc<dyn EtcdApi>>,
+    session: Option<Arc<Session>>,
+    open: BTreeMap<String, Member>,
     /// Expected names in the certificates of endpoints that are addresses.
     names: BTreeMap<String, String>,
 }
@@ -119,6 +168,18 @@ struct State {
 impl State {
     fn access_for(&self, endpoint: &str) -> Option<Access> {
         self.access_at.get(endpoint).unwrap_or(&self.access).clone()
+    }
+
+    fn login(&self) -> Option<&Login> {
+        self.session.as_deref().map(Session::login)
+    }
+
+    fn authenticator_for(&self, endpoint: &str) -> Option<Authenticator> {
+        let is_downgrade = self.access_for(endpoint).is_some() && !endpoint.starts_with("https://");
+        Some(Authenticator {
+            session: self.session.clone().filter(|_| !is_downgrade)?,
+            signs: !self.access_at.contains_key(endpoint),
+        })
     }
 }
 
@@ -161,7 +222,21 @@ impl Connections {
         state.access.clone()
     }
 
-    /// As [`Connections::trust`], for a member that has other certificates than the rest.
+    /// Changes the login (`None`: there is none), and drops connections that use another one.
+    pub fn log_in(&self, login: Option<Login>) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.login() != login.as_ref() {
+            state.session = login.map(Session::new);
+            state.open.clear();
+        }
+    }
+
+    pub fn login(&self) -> Option<Login> {
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.login().cloned()
+    }
+
+    /// As [`Connections::trust`], for an external member. It has other certificates than the rest, and gets no signed tokens.
     pub fn trust_at(&self, endpoint: &str, access: Option<Access>) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.access_at.get(endpoint) != Some(&access) {
@@ -191,25 +266,34 @@ impl Connections {
 
     /// The member with the client URL `endpoint`.
     pub async fn member(&self, endpoint: &str) -> Result<Member, Error> {
-        let (access, name) = {
+        let (access, name, authenticator, login) = {
             let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(calls) = state.open.get(endpoint) {
-                return Ok(Member {
-                    calls: Arc::clone(calls),
-                    endpoint: endpoint.to_owned(),
-                });
+            if let Some(member) = state.open.get(endpoint) {
+                return Ok(member.clone());
             }
-            (state.access_for(endpoint), state.names.get(endpoint).cloned())
+            (
+                state.access_for(endpoint),
+                state.names.get(endpoint).cloned(),
+                state.authenticator_for(endpoint),
+                state.login().cloned(),
+            )
         };
-        let calls = self.dialer.dial(endpoint, name.as_deref(), access.as_ref()).await?;
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.access_for(endpoint) == access && state.names.get(endpoint) == name.as_ref() {
-            state.open.insert(endpoint.to_owned(), Arc::clone(&calls));
-        }
-        Ok(Member {
-            calls,
+        let dialing = self
+            .dialer
+            .dial(endpoint, name.as_deref(), access.as_ref(), authenticator.as_ref());
+        let member = Member {
+            calls: dialing.await?,
             endpoint: endpoint.to_owned(),
-        })
+            logs_in: authenticator.is_some(),
+        };
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.access_for(endpoint) == access
+            && state.names.get(endpoint) == name.as_ref()
+            && state.login() == login.as_ref()
+        {
+            state.open.insert(endpoint.to_owned(), member.clone());
+        }
+        Ok(member)
     }
 }
 
@@ -223,6 +307,7 @@ pub async fn connect(endpoints: &[&str], access: Option<&Access>) -> Result<Clie
 pub struct Member {
     calls: Arc<dyn EtcdApi>,
     endpoint: String,
+    logs_in: bool,
 }
 
 impl std::fmt::Debug for Member {
@@ -381,7 +466,7 @@ impl Member {
         self.call("snapshot", WRITE_TIMEOUT, self.calls.snapshot()).await
     }
 
-    /// The gRPC channel, for calls that `etcd_client` lacks. The caller sets deadlines.
+    /// The gRPC channel, for calls that `etcd_client` lacks. It logs in by itself. The caller sets deadlines.
     pub fn channel(&self) -> Result<etcd_client::Channel, Error> {
         self.calls
             .channel()
@@ -403,6 +488,7 @@ impl Member {
 
     async fn call<T>(&self, what: &'static str, after: Duration, call: Answer<'_, T>) -> Result<T, Error> {
         let endpoint = || self.endpoint.clone();
+        let after = if self.logs_in { after + LOGIN_TIMEOUT } else { after };
         match clock::timeout(after, call).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(CallError::Refused(source))) => Err(Error::Refused {

@@ -20,6 +20,7 @@ pub mod backup;
 mod bootstrap;
 pub mod cause;
 mod conditions;
+mod denied;
 pub mod estimate;
 mod external;
 pub mod forecast;
@@ -218,6 +219,7 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal:
     };
     None.or_else(|| power::paused(view))
         .or_else(|| power::delete(view, journal))
+        .or_else(|| denied::decide(view, journal))
         .or_else(|| migration::decide(view, journal))
         .or_else(|| power::hibernate(view))
         .or_else(|| rollout::restart_stuck_member(view))

@@ -7,7 +7,7 @@
 //! certificates   what certificates of a cluster are called, and when they expire
 //! preview    all steps to come               backups    reconciles an EtcdBackup
 //! access     users and permissions in etcd   client_secret  credentials in the form that a platform reads
-//! external   observation of external members
+//! external   observation of external members passwords  reads and generates passwords and token keys
 //! ```
 //! Invariants:
 //! 1. The journal is persisted before the step that it records is executed.
@@ -24,6 +24,7 @@ pub mod etcd;
 pub mod exit_log;
 pub mod external;
 pub mod member_names;
+pub mod passwords;
 pub mod preview;
 pub mod runtime;
 pub mod steps;
@@ -156,7 +157,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
     let mut has_certificates = true;
     for ensure in &plan.ensure {
         if let Err(error) = runtime.ensure(ensure).await {
-            has_certificates &= !matches!(ensure, Ensure::Certificates { .. });
+            has_certificates &= !matches!(ensure, Ensure::Certificates { .. } | Ensure::Login(_));
             complaints.insert(format!("cannot apply the {}: {error}", ensure.object()));
         }
     }
@@ -193,7 +194,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
             events.blocked(runtime, Some(why)).await;
             Ok(Outcome::idle(false, REQUEUE_BLOCKED))
         }
-        // Without certificates the process would not start. They are retried first.
+        // Without its certificates or its token key the process would not start. They are retried first.
         Next::Take {
             step: Step::StartMember { .. },
             ..

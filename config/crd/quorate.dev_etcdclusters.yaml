@@ -61,8 +61,75 @@ spec:
                 description: etcd's authentication, which limits clients to the keys of their permissions. If unset, it is left as it is.
                 properties:
                   enabled:
-                    description: '`true`: every client needs a user, and has only the keys of its permissions. The Secrets `<cluster>-client` and `<cluster>-apiserver` keep full access. `false` disables authentication: every certificate gives full access.'
+                    description: '`true`: every client needs a user, and has only the keys of its permissions. The Secrets `<cluster>-client` and `<cluster>-apiserver` keep full access. `false` disables authentication: every client has full access.'
                     type: boolean
+                  rootPasswordSecretRef:
+                    description: The password of the user `root`. If it changes, the operator changes it in etcd. To adopt or restore a cluster that has a root password, name that one. If it is omitted and the cluster needs passwords (it does not require client certificates, or `token` or a client's `password` is set), one is generated in the Secret `<cluster>-root`.
+                    properties:
+                      key:
+                        description: Key in the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - key
+                    - name
+                    type: object
+                  token:
+                    description: The tokens that clients get for their passwords. Defaults to JSON Web Tokens with a generated key.
+                    properties:
+                      keySecretRef:
+                        description: The private key in PEM that signs tokens. Defaults to a generated one. Members read it when they start.
+                        properties:
+                          key:
+                            description: Key in the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - key
+                        - name
+                        type: object
+                      signMethod:
+                        description: 'The algorithm for `keySecretRef`: `RS256` (the default), `RS384`, `RS512` or `ES256`.'
+                        enum:
+                        - RS256
+                        - RS384
+                        - RS512
+                        - ES256
+                        type: string
+                      ttl:
+                        description: Lifetime of a JSON Web Token. Defaults to `10m`.
+                        maxLength: 32
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                          rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
+                        - message: 'auth.token.ttl must be at least 10s: every login costs a password hash and a write'
+                          rule: duration(self) >= duration('10s')
+                      type:
+                        default: JWT
+                        description: '`JWT`: tokens are signed, and stay valid when members restart. `Simple`: etcd''s default, which a member forgets when it restarts. Default: JWT.'
+                        enum:
+                        - JWT
+                        - Simple
+                        type: string
+                    type: object
+                    x-kubernetes-validations:
+                    - message: 'keySecretRef and ttl apply to JSON Web Tokens: remove them, or set type to JWT'
+                      rule: self.type == 'JWT' || !(has(self.keySecretRef) || has(self.ttl))
+                    - message: 'signMethod describes the key in keySecretRef: set both, or remove it'
+                      rule: '!has(self.signMethod) || has(self.keySecretRef)'
                 required:
                 - enabled
                 type: object
@@ -84,7 +151,7 @@ spec:
                         - name
                         type: object
                       clientTLSSecretRef:
-                        description: 'Secret with `ca.crt`, `tls.crt` and `tls.key`: the CA of the old members, and a client certificate. With etcd''s authentication enabled, its common name must be `root`.'
+                        description: Secret with the CA of the old members in `ca.crt`, and a client certificate in `tls.crt` and `tls.key` if they require one. With etcd's authentication enabled, its common name must be `root`, or `auth.rootPasswordSecretRef` must be set.
                         properties:
                           name:
                             description: Name of the object.
@@ -442,7 +509,7 @@ spec:
               clients:
                 description: Clients with credentials of their own, published in the form that their platform reads.
                 items:
-                  description: A client with a certificate of its own.
+                  description: A client with credentials of its own.
                   properties:
                     certificateValidity:
                       description: Lifetime of its certificate, e.g. `26280h`. The certificate is renewed after half of it, and never outlives its CA. Defaults to the validity and renewal of `tls.client.rotation`.
@@ -461,6 +528,27 @@ spec:
                       x-kubernetes-validations:
                       - message: 'the name of a client contains only a-z, 0-9 and -, and is not root, client or kube-apiserver-etcd-client, which the operator uses: choose another one'
                         rule: self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && !(self in ['root', 'client', 'kube-apiserver-etcd-client'])
+                    password:
+                      description: Lets the client log in with a password, which its Secret gets as `username` and `password`. Write `{}` for a generated one.
+                      properties:
+                        secretRef:
+                          description: If the password in this Secret changes, the operator changes it in etcd. If omitted, a password is generated; deleting the client's Secret generates a new one.
+                          properties:
+                            key:
+                              description: Key in the Secret.
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                            name:
+                              description: Name of the Secret.
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                          required:
+                          - key
+                          - name
+                          type: object
+                      type: object
                     permissions:
                       description: The keys that the client may use. Only with `auth.enabled`.
                       items:
@@ -546,7 +634,7 @@ spec:
                 description: An etcd cluster that the operator does not run, e.g. that of a kubeadm control plane. Only `maintenance`, `paused` and `progressDeadlineSeconds` apply to it.
                 properties:
                   clientTLSSecretRef:
-                    description: 'Secret with `ca.crt`, `tls.crt` and `tls.key`: the CA of the members, and a client certificate. With etcd''s authentication enabled, its common name must be `root`.'
+                    description: Secret with the CA of the members in `ca.crt`, and a client certificate in `tls.crt` and `tls.key` if they require one. With etcd's authentication enabled and no password, its common name must be `root`.
                     properties:
                       name:
                         description: Name of the object.
@@ -573,6 +661,23 @@ spec:
                     maxItems: 16
                     minItems: 1
                     type: array
+                  passwordSecretRef:
+                    description: The password of `user`, for members with etcd's authentication enabled.
+                    properties:
+                      key:
+                        description: Key in the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - key
+                    - name
+                    type: object
                   quotaBackendBytes:
                     description: '`--quota-backend-bytes` of the members. Only needed before etcd 3.6, which reports it. Defaults to etcd''s default, 2Gi.'
                     maxLength: 32
@@ -580,12 +685,19 @@ spec:
                     x-kubernetes-validations:
                     - message: 'a size is a number of bytes or a number with a suffix: write it as in 512Mi, 8Gi or 100G'
                       rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
+                  user:
+                    description: The user that `passwordSecretRef` belongs to. It needs the role `root`. Defaults to `root`.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
                 required:
                 - endpoints
                 type: object
                 x-kubernetes-validations:
                 - message: 'external.endpoints are client URLs: start each with https:// and set external.clientTLSSecretRef, or start each with http:// and leave it out'
                   rule: 'self.endpoints.all(e, e.startsWith(has(self.clientTLSSecretRef) ? ''https://'' : ''http://''))'
+                - message: 'user needs a password: set passwordSecretRef, or remove user'
+                  rule: '!has(self.user) || has(self.passwordSecretRef)'
               extraArgs:
                 additionalProperties:
                   maxLength: 4096
@@ -2284,10 +2396,10 @@ spec:
               rule: self.repair.mode != 'Manual' || self.recovery.mode == 'Manual'
             - message: 'etcd changes by one minor version at a time, and not to one before 3.5 (patch versions are free; engine quorate counts as 3.7): write a version in between first, or restore a backup into a new EtcdCluster'
               rule: '(has(self.version) ? self.version : ''3.7.0'').split(''.'') == (has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'') || ((has(self.version) ? self.version : ''3.7.0'').split(''.'').size() >= 3 && (has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'').size() >= 3 && (has(self.version) ? self.version : ''3.7.0'').split(''.'')[0] == (has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'')[0] && int((has(self.version) ? self.version : ''3.7.0'').split(''.'')[1]) - int((has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'')[1]) in [-1, 0, 1] && (int((has(self.version) ? self.version : ''3.7.0'').split(''.'')[1]) >= int((has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'')[1]) || int((has(self.version) ? self.version : ''3.7.0'').split(''.'')[1]) >= 5))'
-            - message: 'auth and clients identify clients by their certificates: remove them, or set tls.insecure to false'
-              rule: '!self.tls.insecure || !(has(self.auth) || has(self.clients))'
-            - message: 'auth and clients need a certificate for every client: set tls.client.clientCertAuth to true, and use selfSigned or certManager instead of secretRef'
-              rule: '!has(self.tls.client) || !(has(self.auth) || has(self.clients)) || (self.tls.client.clientCertAuth && !has(self.tls.client.secretRef))'
+            - message: 'a client without a password needs a certificate of its own: set its password, or use TLS with tls.client.clientCertAuth and selfSigned or certManager'
+              rule: '!has(self.clients) || self.clients.all(c, has(c.password)) || (!self.tls.insecure && (!has(self.tls.client) || (self.tls.client.clientCertAuth && !has(self.tls.client.secretRef))))'
+            - message: 'a client''s password needs auth.enabled and secret.format Plain: set them, or remove the password'
+              rule: '!has(self.clients) || self.clients.all(c, !has(c.password) || (has(self.auth) && self.auth.enabled && c.secret.format == ''Plain''))'
             - message: 'clients have permissions if, and only if, auth.enabled is true (prefix: "" means all keys); format Kamaji has none, because Kamaji manages the users of its tenants'
               rule: '!has(self.clients) || (has(self.auth) && self.auth.enabled ? self.clients.all(c, has(c.permissions) != (c.secret.format == ''Kamaji'')) : !self.clients.exists(c, has(c.permissions)))'
             - message: 'format Kamaji needs the key of the authority, which cert-manager does not give away: use tls.client.selfSigned'
@@ -2848,7 +2960,7 @@ spec:
                 format: int64
                 type: integer
               phase:
-                description: '`Bootstrapping`, `Running`, `Progressing`, `Degraded`, `QuorumLost`, `Hibernating`, `Paused`, `Deleting`, `Connecting` until an external cluster responds, or `Refused` if the spec is invalid.'
+                description: '`Bootstrapping`, `Running`, `Progressing`, `Degraded`, `QuorumLost`, `AccessDenied`, `Hibernating`, `Paused`, `Deleting`, `Connecting` until an external cluster responds, or `Refused` if the spec is invalid.'
                 type: string
               plan:
                 description: The next action of the operator.

@@ -1,5 +1,6 @@
 //! Clients with credentials of their own: their keys in etcd, and the Secrets that other platforms read.
 
+use super::parts::SecretKeyRef;
 use super::quantity::Duration;
 use kube::KubeSchema;
 use schemars::JsonSchema;
@@ -7,13 +8,87 @@ use serde::{Deserialize, Serialize};
 
 /// etcd's authentication.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct Auth {
     /// `true`: every client needs a user, and has only the keys of its permissions. The Secrets `<cluster>-client` and
-    /// `<cluster>-apiserver` keep full access. `false` disables authentication: every certificate gives full access.
+    /// `<cluster>-apiserver` keep full access. `false` disables authentication: every client has full access.
     pub enabled: bool,
+    /// The password of the user `root`. If it changes, the operator changes it in etcd. To adopt or restore a cluster that has a
+    /// root password, name that one. If it is omitted and the cluster needs passwords (it does not require client certificates,
+    /// or `token` or a client's `password` is set), one is generated in the Secret `<cluster>-root`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub root_password_secret_ref: Option<SecretKeyRef>,
+    /// The tokens that clients get for their passwords. Defaults to JSON Web Tokens with a generated key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<Token>,
 }
 
-/// A client with a certificate of its own.
+/// The tokens that clients get for their passwords. A change restarts the members, one at a time.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("self.type == 'JWT' || !(has(self.keySecretRef) || has(self.ttl))").message(SIMPLE_TOKEN_MESSAGE),
+    validation = Rule::new("!has(self.signMethod) || has(self.keySecretRef)").message(SIGN_METHOD_MESSAGE),
+)]
+pub struct Token {
+    /// `JWT`: tokens are signed, and stay valid when members restart. `Simple`: etcd's default, which a member forgets when it
+    /// restarts.
+    #[serde(default, rename = "type")]
+    pub kind: TokenType,
+    /// Lifetime of a JSON Web Token. Defaults to `10m`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('10s')").message(TOKEN_TTL_MESSAGE))]
+    pub ttl: Option<Duration>,
+    /// The private key in PEM that signs tokens. Defaults to a generated one. Members read it when they start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_secret_ref: Option<SecretKeyRef>,
+    /// The algorithm for `keySecretRef`: `RS256` (the default), `RS384`, `RS512` or `ES256`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sign_method: Option<SignMethod>,
+}
+
+pub(super) const SIMPLE_TOKEN_MESSAGE: &str =
+    "keySecretRef and ttl apply to JSON Web Tokens: remove them, or set type to JWT";
+pub(super) const SIGN_METHOD_MESSAGE: &str = "signMethod describes the key in keySecretRef: set both, or remove it";
+pub(super) const TOKEN_TTL_MESSAGE: &str =
+    "auth.token.ttl must be at least 10s: every login costs a password hash and a write";
+pub(super) const CERTIFICATE_RULE: &str = "!has(self.clients) || self.clients.all(c, has(c.password)) || (!self.tls.insecure \
+    && (!has(self.tls.client) || (self.tls.client.clientCertAuth && !has(self.tls.client.secretRef))))";
+pub(super) const CERTIFICATE_MESSAGE: &str = "a client without a password needs a certificate of its own: set its password, or use TLS \
+    with tls.client.clientCertAuth and selfSigned or certManager";
+pub(super) const PASSWORD_RULE: &str = "!has(self.clients) || self.clients.all(c, !has(c.password) \
+    || (has(self.auth) && self.auth.enabled && c.secret.format == 'Plain'))";
+pub(super) const PASSWORD_MESSAGE: &str =
+    "a client's password needs auth.enabled and secret.format Plain: set them, or remove the password";
+
+/// A kind of token.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum TokenType {
+    #[default]
+    JWT,
+    Simple,
+}
+
+/// An algorithm that signs JSON Web Tokens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum SignMethod {
+    RS256,
+    RS384,
+    RS512,
+    ES256,
+}
+
+/// The password of a client.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ClientPassword {
+    /// If the password in this Secret changes, the operator changes it in etcd. If omitted, a password is generated; deleting the
+    /// client's Secret generates a new one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_ref: Option<SecretKeyRef>,
+}
+
+/// A client with credentials of its own.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 pub struct ClusterClient {
     /// Name of the client: the common name of its certificate, and its user in etcd.
@@ -30,6 +105,9 @@ pub struct ClusterClient {
     #[serde(default, rename = "certificateValidity", skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1m')").message("certificateValidity must be at least 1m: increase it"))]
     pub certificate_validity: Option<Duration>,
+    /// Lets the client log in with a password, which its Secret gets as `username` and `password`. Write `{}` for a generated one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password: Option<ClientPassword>,
     /// The Secret with its credentials.
     #[serde(default)]
     pub secret: ClientSecret,

@@ -1,5 +1,6 @@
 //! The `EtcdBackup` resource: a single backup or, with `schedule`, a policy that creates them.
 
+use super::parts::SecretKeyRef;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
@@ -55,6 +56,9 @@ use super::status::Condition;
         .message("with schedule, set destination.azure.prefix instead of key: every backup is a separate object"),
     validation = Rule::new("!has(self.clientTLSSecretRef) || has(self.endpoints)")
         .message("clientTLSSecretRef is valid only with endpoints: remove it, the operator knows the certificates of its clusters"),
+    validation = Rule::new("!has(self.passwordSecretRef) || has(self.endpoints)")
+        .message("passwordSecretRef is valid only with endpoints: remove it, the operator knows the passwords of its clusters"),
+    validation = Rule::new(super::external::USER_RULE).message(super::external::USER_MESSAGE),
     validation = Rule::new("!has(self.endpoints) || self.endpoints.all(e, e.startsWith('https://') || (e.startsWith('http://') && !has(self.clientTLSSecretRef)))")
         .message("endpoints are client URLs: start each with https://, or with http:// and no clientTLSSecretRef"),
 )]
@@ -66,9 +70,16 @@ pub struct EtcdBackupSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 16), inner(length(max = 2048)))]
     pub endpoints: Option<Vec<String>>,
-    /// Secret with `ca.crt`, `tls.crt` and `tls.key` for `endpoints`.
+    /// Secret with `ca.crt` for `endpoints`, and with `tls.crt` and `tls.key` if they require a client certificate.
     #[serde(default, rename = "clientTLSSecretRef", skip_serializing_if = "Option::is_none")]
     pub client_tls_secret_ref: Option<NameRef>,
+    /// The password of `user`, for `endpoints` with etcd's authentication enabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password_secret_ref: Option<SecretKeyRef>,
+    /// The user that `passwordSecretRef` belongs to. It needs the role `root`. Defaults to `root`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub user: Option<String>,
     /// Cron schedule with five fields, or `@daily` and the like. Makes this object a backup policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new(SCHEDULE_RULE).message(SCHEDULE_MESSAGE))]

@@ -72,10 +72,8 @@ use super::status::EtcdClusterStatus;
     validation = Rule::new("self.repair.mode != 'Manual' || self.recovery.mode == 'Manual'")
         .message("repair.mode: Manual requires recovery.mode: Manual: a cluster that must not replace one member automatically must not replace most of them"),
     validation = Rule::new(super::convert::version_change_rule()).message(super::convert::VERSION_CHANGE_MESSAGE),
-    validation = Rule::new("!self.tls.insecure || !(has(self.auth) || has(self.clients))")
-        .message("auth and clients identify clients by their certificates: remove them, or set tls.insecure to false"),
-    validation = Rule::new("!has(self.tls.client) || !(has(self.auth) || has(self.clients)) || (self.tls.client.clientCertAuth && !has(self.tls.client.secretRef))")
-        .message("auth and clients need a certificate for every client: set tls.client.clientCertAuth to true, and use selfSigned or certManager instead of secretRef"),
+    validation = Rule::new(super::clients::CERTIFICATE_RULE).message(super::clients::CERTIFICATE_MESSAGE),
+    validation = Rule::new(super::clients::PASSWORD_RULE).message(super::clients::PASSWORD_MESSAGE),
     validation = Rule::new("!has(self.clients) || (has(self.auth) && self.auth.enabled ? self.clients.all(c, has(c.permissions) != (c.secret.format == 'Kamaji')) : !self.clients.exists(c, has(c.permissions)))")
         .message("clients have permissions if, and only if, auth.enabled is true (prefix: \"\" means all keys); format Kamaji has none, because Kamaji manages the users of its tenants"),
     validation = Rule::new("!has(self.clients) || !has(self.tls.client) || !has(self.tls.client.certManager) || !self.clients.exists(c, c.secret.format == 'Kamaji')")

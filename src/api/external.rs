@@ -4,23 +4,33 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::parts::NameRef;
+use super::parts::{NameRef, SecretKeyRef};
 use super::quantity::{Duration, Quantity};
 
 /// An etcd cluster that the operator does not run. It looks after the cluster through etcd's API only: it defragments,
 /// compacts, clears space alarms and takes backups, and never creates a pod or a volume for it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new(ENDPOINTS_RULE).message(ENDPOINTS_MESSAGE))]
+#[x_kube(
+    validation = Rule::new(ENDPOINTS_RULE).message(ENDPOINTS_MESSAGE),
+    validation = Rule::new(USER_RULE).message(USER_MESSAGE),
+)]
 pub struct External {
     /// Client URLs of one or more members, e.g. `https://10.0.0.11:2379`. The other members are found by the client URLs
     /// that they advertise.
     #[schemars(length(min = 1, max = 16), inner(length(max = 2048)))]
     pub endpoints: Vec<String>,
-    /// Secret with `ca.crt`, `tls.crt` and `tls.key`: the CA of the members, and a client certificate. With etcd's
-    /// authentication enabled, its common name must be `root`.
+    /// Secret with the CA of the members in `ca.crt`, and a client certificate in `tls.crt` and `tls.key` if they require one. With
+    /// etcd's authentication enabled and no password, its common name must be `root`.
     #[serde(default, rename = "clientTLSSecretRef", skip_serializing_if = "Option::is_none")]
     pub client_tls_secret_ref: Option<NameRef>,
+    /// The password of `user`, for members with etcd's authentication enabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password_secret_ref: Option<SecretKeyRef>,
+    /// The user that `passwordSecretRef` belongs to. It needs the role `root`. Defaults to `root`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub user: Option<String>,
     /// How much history the operator keeps when it compacts, e.g. `1h`. Leave it out if the members
     /// (`--auto-compaction-retention`) or their client (kube-apiserver) compact: then the operator compacts only to clear
     /// a space alarm.
@@ -41,8 +51,8 @@ pub struct Adopt {
     /// Client URLs of one or more old members. The others are found by the client URLs that they advertise.
     #[schemars(length(min = 1, max = 16), inner(length(max = 2048)))]
     pub endpoints: Vec<String>,
-    /// Secret with `ca.crt`, `tls.crt` and `tls.key`: the CA of the old members, and a client certificate. With etcd's
-    /// authentication enabled, its common name must be `root`.
+    /// Secret with the CA of the old members in `ca.crt`, and a client certificate in `tls.crt` and `tls.key` if they require one.
+    /// With etcd's authentication enabled, its common name must be `root`, or `auth.rootPasswordSecretRef` must be set.
     #[serde(default, rename = "clientTLSSecretRef", skip_serializing_if = "Option::is_none")]
     pub client_tls_secret_ref: Option<NameRef>,
     /// Secret with the CA of the old cluster: its certificate in `tls.crt` and its PKCS#8 key in `tls.key`. The new members
@@ -66,6 +76,8 @@ pub enum AdoptGoal {
     Leave,
 }
 
+pub(super) const USER_RULE: &str = "!has(self.user) || has(self.passwordSecretRef)";
+pub(super) const USER_MESSAGE: &str = "user needs a password: set passwordSecretRef, or remove user";
 const ENDPOINTS_RULE: &str =
     "self.endpoints.all(e, e.startsWith(has(self.clientTLSSecretRef) ? 'https://' : 'http://'))";
 pub(super) const ENDPOINTS_MESSAGE: &str = "external.endpoints are client URLs: start each with https:// and set external.clientTLSSecretRef, or start each with http:// and leave it out";

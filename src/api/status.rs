@@ -18,7 +18,7 @@ pub struct EtcdClusterStatus {
     /// Generation of the spec that this status is based on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// `Bootstrapping`, `Running`, `Progressing`, `Degraded`, `QuorumLost`, `Hibernating`, `Paused`, `Deleting`,
+    /// `Bootstrapping`, `Running`, `Progressing`, `Degraded`, `QuorumLost`, `AccessDenied`, `Hibernating`, `Paused`, `Deleting`,
     /// `Connecting` until an external cluster responds, or `Refused` if the spec is invalid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,

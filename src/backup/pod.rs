@@ -13,7 +13,7 @@ use super::source::{self, Selection};
 use super::{Etcdutl, store, trial};
 use crate::api::EtcdBackup;
 use crate::api::parts::Store as StoreSpec;
-use crate::certificates::Identity;
+use crate::etcd_client::login::Login;
 use crate::etcd_client::{Access, Connections};
 use crate::planner::cause::abridge;
 use anyhow::{Context, bail};
@@ -25,6 +25,8 @@ use std::path::{Path, PathBuf};
 pub const SECRETS: &str = "/run/quorate/secrets";
 /// Mount path of the client certificate for the members.
 pub const TLS: &str = "/run/quorate/tls";
+/// Mount path of the login for the members.
+pub const LOGIN: &str = "/run/quorate/login";
 /// Mount path of the volume of `destination.pvc`.
 pub const VOLUME: &str = "/run/quorate/volume";
 /// Mount path of the spool directory.
@@ -68,9 +70,15 @@ pub struct BackupArgs {
     /// UID of the EtcdCluster, for the manifest
     #[arg(long)]
     pub cluster_uid: Option<String>,
-    /// Directory with ca.crt, tls.crt and tls.key for https endpoints
+    /// Directory with ca.crt for https endpoints, and with tls.crt and tls.key if they require a client certificate
     #[arg(long, default_value = TLS)]
     pub tls: PathBuf,
+    /// Directory with the file password, if the members require one
+    #[arg(long, default_value = LOGIN)]
+    pub login: PathBuf,
+    /// User that the password belongs to [default: root]
+    #[arg(long)]
+    pub user: Option<String>,
     /// Delete the stored backup in the status of the object instead of taking a new one
     #[arg(long)]
     pub remove: bool,
@@ -178,6 +186,10 @@ fn source(options: &BackupArgs) -> Result<Source, String> {
     if options.endpoints.iter().any(|url| url.starts_with("https://")) {
         connections.trust(Some(access(&options.tls)?));
     }
+    connections.log_in(Login::from_directory(&options.login).map(|login| Login {
+        user: options.user.clone().unwrap_or(login.user),
+        ..login
+    }));
     let parse = |text| u64::from_str_radix(text, 16).map_err(|_| format!("--cluster-id {text:?} is not hexadecimal"));
     Ok(Source {
         cluster: options.cluster.clone(),
@@ -197,22 +209,8 @@ fn open(written: &StoreSpec, mounts: &Mounts) -> Result<StoreLocation, store::Er
 }
 
 fn access(directory: &Path) -> Result<Access, String> {
-    let read = |name: &str| {
-        let path = directory.join(name);
-        std::fs::read_to_string(&path).map_err(|error| {
-            format!(
-                "cannot read {}: {error}; the Secret with the client certificate needs ca.crt, tls.crt and tls.key",
-                path.display()
-            )
-        })
-    };
-    Ok(Access {
-        authorities: read("ca.crt")?,
-        identity: Identity {
-            certificate: read("tls.crt")?,
-            key: read("tls.key")?,
-        },
-    })
+    Access::from_entries(|name| std::fs::read_to_string(directory.join(name)).ok())
+        .map_err(|why| format!("the Secret at {} {why}", directory.display()))
 }
 
 /// Downloads a backup as a snapshot file, which is removed if it differs from the manifest.

@@ -75,6 +75,9 @@ pub struct Selection {
     /// Key of the client certificate
     #[arg(long, global = true, requires_all = ["endpoints", "cert"])]
     pub key: Option<PathBuf>,
+    /// User for the endpoints; its password is read from ETCDCTL_PASSWORD [default: ETCDCTL_USER, as NAME or NAME:PASSWORD]
+    #[arg(long, global = true, requires = "endpoints")]
+    pub user: Option<String>,
 }
 
 impl Selection {

@@ -8,6 +8,7 @@
 
 mod job;
 mod last;
+pub mod login;
 pub mod pod;
 
 pub use pod::BACKUP_LABEL;
@@ -32,6 +33,7 @@ use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::PartialObjectMeta;
 use kube::{Api, Client, Resource, ResourceExt};
+use login::LoginSource;
 use pod::Origin;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -279,6 +281,7 @@ impl<'a> KubernetesBackups<'a> {
                     .client_tls_secret_ref
                     .as_ref()
                     .map(|named| named.name.clone()),
+                login: LoginSource::of_user(object.spec.user.as_ref(), object.spec.password_secret_ref.as_ref()),
                 db_bytes: None,
                 pull_secrets: self.pull_secrets(object),
             });
@@ -321,8 +324,10 @@ impl<'a> KubernetesBackups<'a> {
                 "waiting for a healthy member of EtcdCluster {name}"
             )));
         }
+        let login = LoginSource::of_cluster(spec, &Names::new(&wanted, ""));
         if let (true, Some(source)) = (own.is_empty(), source) {
             return Ok(Origin {
+                login,
                 db_bytes: status.db_size,
                 pull_secrets: self.pull_secrets(object),
                 cluster: name,
@@ -352,6 +357,7 @@ impl<'a> KubernetesBackups<'a> {
             endpoints,
             cluster_id: status.cluster_id,
             cluster_uid,
+            login,
             // The certificate of root: with etcd's auth enabled, only root may read all keys.
             tls_secret: (!spec.tls.insecure).then(|| names.operator_secret()),
         })

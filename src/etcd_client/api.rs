@@ -3,6 +3,7 @@
 //! Invariant: nothing here has a deadline; [`super::Member`] adds one to every call.
 
 use super::range::{Entry, Page};
+use super::token::Authenticator;
 use super::{Access, Alarm, Error, HashKv, Listed, STATUS_TIMEOUT, Status, tls};
 use etcd_client::{
     AlarmAction, AlarmOptions, AlarmType, AuthClient, Certificate, Channel, Client, CompactionOptions, ConnectOptions,
@@ -44,7 +45,13 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// Opens connections to members.
 pub trait Dialer: Debug + Send + Sync {
     /// Connects to the member at `endpoint`. With `name`, its certificate must be valid for that name.
-    fn dial<'a>(&'a self, endpoint: &'a str, name: Option<&'a str>, access: Option<&'a Access>) -> Dialing<'a>;
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a str,
+        name: Option<&'a str>,
+        access: Option<&'a Access>,
+        login: Option<&'a Authenticator>,
+    ) -> Dialing<'a>;
 
     /// Opens a TCP stream to a port of a member, for a TLS handshake.
     fn open<'a>(&'a self, address: &'a str, port: i32) -> Opening<'a>;
@@ -54,8 +61,14 @@ pub trait Dialer: Debug + Send + Sync {
 pub struct TcpDialer;
 
 impl Dialer for TcpDialer {
-    fn dial<'a>(&'a self, endpoint: &'a str, name: Option<&'a str>, access: Option<&'a Access>) -> Dialing<'a> {
-        Box::pin(async move { Ok(Arc::new(dial_member(endpoint, name, access).await?) as Arc<dyn EtcdApi>) })
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a str,
+        name: Option<&'a str>,
+        access: Option<&'a Access>,
+        login: Option<&'a Authenticator>,
+    ) -> Dialing<'a> {
+        Box::pin(async move { Ok(Arc::new(dial_member(endpoint, name, access, login).await?) as Arc<dyn EtcdApi>) })
     }
 
     fn open<'a>(&'a self, address: &'a str, port: i32) -> Opening<'a> {
@@ -288,7 +301,12 @@ impl EtcdApi for Connection {
     }
 }
 
-async fn dial_member(endpoint: &str, name: Option<&str>, access: Option<&Access>) -> Result<Connection, Error> {
+async fn dial_member(
+    endpoint: &str,
+    name: Option<&str>,
+    access: Option<&Access>,
+    login: Option<&Authenticator>,
+) -> Result<Connection, Error> {
     let failed = |source| Error::Refused {
         endpoint: endpoint.to_owned(),
         what: "connect",
@@ -299,7 +317,10 @@ async fn dial_member(endpoint: &str, name: Option<&str>, access: Option<&Access>
         None => plain_channel(endpoint),
     };
     let channel = channel.map_err(|error| failed(etcd_client::Error::InvalidArgs(error.to_string())))?;
-    let channel = Channel::Tonic(channel);
+    let channel = match login {
+        Some(login) => login.wrap(channel),
+        None => Channel::Tonic(channel),
+    };
     let client = Client::from_channel(channel.clone(), None).await.map_err(failed)?;
     Ok(Connection { client, channel })
 }

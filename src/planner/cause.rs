@@ -6,7 +6,7 @@
 const LENGTH_MAX: usize = 160;
 
 /// Parts of the messages of etcd, our server and the system, in lower case. The first match counts.
-const KNOWN: [(&str, &str); 10] = [
+const KNOWN: [(&str, &str); 11] = [
     ("no space left on device", "disk full"),
     ("disk quota exceeded", "disk full"),
     ("oomkilled", "out of memory: raise its memory limit"),
@@ -16,6 +16,10 @@ const KNOWN: [(&str, &str); 10] = [
     ("connection refused", "connection refused"),
     ("timed out", "no response"),
     ("deadline has elapsed", "no response"),
+    (
+        "etcdserver: permission denied",
+        "the operator's user lacks the role root",
+    ),
     ("permission denied", "no permission to read or write its files"),
 ];
 

@@ -12,6 +12,9 @@ use mutant::Bug;
 /// `StorageReady` turns `False` at this share of the quota, in percent.
 const QUOTA_NEARLY_USED_PERCENT: u32 = 85;
 
+/// Conditions that only members can answer. They are `Unknown` while the members deny access.
+const FROM_REPORTS: [&str; 4] = ["Available", "QuorumHealthy", "AlarmsClear", "StorageReady"];
+
 struct Draft {
     kind: &'static str,
     on: bool,
@@ -100,10 +103,15 @@ pub(super) fn conditions(
         }
     }
     drafts.push(recovery_required(planned));
+    let denied = super::denied::reason(view);
     drafts
         .into_iter()
         .map(|draft| {
-            let status = if draft.on { "True" } else { "False" };
+            let (draft, status) = match denied.as_ref().filter(|_| FROM_REPORTS.contains(&draft.kind)) {
+                Some(reason) => (Draft::planned(draft.kind, false, Some(reason), ""), "Unknown"),
+                None if draft.on => (draft, "True"),
+                None => (draft, "False"),
+            };
             Condition {
                 kind: draft.kind.into(),
                 status: status.into(),

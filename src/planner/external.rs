@@ -9,7 +9,7 @@ use super::reason::Reason;
 use super::state::Member;
 use super::step::Step;
 use super::view::ClusterView;
-use super::{Next, maintenance, power};
+use super::{Next, denied, maintenance, power};
 
 const REQUEUE: Duration = Duration::from_secs(5);
 
@@ -22,6 +22,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
         };
     }
     None.or_else(|| power::paused(view))
+        .or_else(|| denied::decide(view, journal))
         .or_else(|| unreachable(view, journal))
         .or_else(|| match maintenance::decide(view, journal) {
             // Its owner has to repair it, and maintenance follows.

@@ -209,7 +209,14 @@ fn checks(view: &ClusterView<'_>) -> Vec<Check> {
     let unhealthy = all(&|m| (!m.healthy()).then(|| format!("{} does not respond ({})", m.name, m.health.message)));
     let quorum = (!view.quorate).then(|| match members.is_empty() {
         true => format!("no member was found: {}", view.state.problems.join("; ")),
-        false => "the old cluster has no quorum: repair it first".to_owned(),
+        false => match (super::denied::reason(view), members.iter().find(|m| m.report.is_some())) {
+            (Some(denied), _) => denied.to_string(),
+            (None, Some(_)) => "the old cluster has no quorum: repair it first".to_owned(),
+            (None, None) => format!(
+                "no old member can be reached from here ({}): check bootstrap.adopt.endpoints and the network",
+                all(&|m| Some(m.health.message.clone())).unwrap_or_default()
+            ),
+        },
     });
     let scheme = if view.spec.tls.peer.is_some() {
         "https://"

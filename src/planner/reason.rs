@@ -27,6 +27,13 @@ impl fmt::Display for UseVolumes<'_> {
     }
 }
 
+/// The kind of credentials that were not accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rejected {
+    Login,
+    Certificate,
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reason {
     // --- cluster lifecycle
@@ -179,6 +186,14 @@ pub enum Reason {
         alive: usize,
         quorum: usize,
         missing: Vec<String>,
+    },
+    /// Members respond, but cannot be observed. They may have quorum.
+    AccessDenied {
+        rejected: Rejected,
+        members: Vec<String>,
+        /// The error of the first one.
+        detail: String,
+        remedy: &'static str,
     },
     /// No member list was ever confirmed and no member responds.
     ClusterUnreachable,
@@ -459,6 +474,7 @@ impl Reason {
             Reason::FarBehind { .. } => "FarBehind",
             Reason::SplitBrain { .. } => "SplitBrain",
             Reason::QuorumLost { .. } => "QuorumLost",
+            Reason::AccessDenied { .. } => "AccessDenied",
             Reason::ClusterUnreachable => "ClusterUnreachable",
             Reason::RecoveryRequired { .. } => "RecoveryRequired",
             Reason::Recovering { .. } => "Recovering",
@@ -612,6 +628,13 @@ impl fmt::Display for Reason {
                 "quorum is lost: {alive} of {quorum} required voters are available; missing: {}",
                 missing.join(", ")
             ),
+            Reason::AccessDenied { rejected, members, detail, remedy } => {
+                let what = match rejected {
+                    Rejected::Login => "the operator's login is rejected by",
+                    Rejected::Certificate => "the TLS handshake fails with",
+                };
+                write!(f, "{what} {} ({detail}), so the state of the cluster is unknown: {remedy}", members.join(", "))
+            }
             Reason::ClusterUnreachable => f.write_str("no member responds, and no member list was ever confirmed"),
             Reason::RecoveryRequired {
                 hash,

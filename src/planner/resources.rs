@@ -5,7 +5,7 @@ use mutant::Bug;
 use std::time::Duration;
 
 use super::ClusterId;
-use super::access::Client;
+use super::access::{Client, Passwords};
 use super::journal::Journal;
 use super::spec::{AutoCompaction, ClientService, ClusterSpec, DeletionPolicy, Engine, Tls};
 use super::state::ClusterState;
@@ -18,6 +18,8 @@ pub enum Ensure {
         tls: Box<Tls>,
         members: Vec<String>,
     },
+    /// The root password, and the key with which members sign tokens.
+    Login(Passwords),
     /// Users, roles and permissions in etcd.
     Access {
         enabled: bool,
@@ -52,6 +54,7 @@ impl Ensure {
     pub fn object(&self) -> &'static str {
         match self {
             Ensure::Certificates { .. } => "certificates",
+            Ensure::Login(_) => "root password and token key",
             Ensure::Access { .. } => "users and permissions",
             Ensure::ClientSecrets(_) => "Secrets of clients",
             Ensure::UnboundVolumes => "unbound PersistentVolumeClaims",
@@ -82,10 +85,14 @@ pub fn ensure(spec: &ClusterSpec, state: &ClusterState, journal: &Journal) -> Ve
         Ensure::PeerService,
         Ensure::ClientService(spec.client_service.clone()),
     ];
+    all.extend(spec.passwords.clone().map(Ensure::Login));
+    // A change of users or passwords would end the sessions of an adopted cluster's clients, and could not be undone.
+    let is_adopting = spec.adopts() && spec.has_external_members(journal);
+    let auth = spec.auth.filter(|_| !is_adopting || spec.passwords.is_none());
     // Users are written through a quorum. They come first, so that new credentials work at once.
     let mut reports = state.members.iter().filter_map(|m| m.report.as_ref());
     let confirmed = reports.find(|report| report.linearizable);
-    if let (Some(enabled), Some(report)) = (spec.auth, confirmed) {
+    if let (Some(enabled), Some(report)) = (auth, confirmed) {
         all.push(Ensure::Access {
             enabled,
             clients: spec.clients.clone(),
@@ -209,6 +216,10 @@ pub fn template(spec: &ClusterSpec) -> String {
     );
     for (flag, value) in member_flags(spec) {
         text.push_str(&format!("--{flag}={value}\n"));
+    }
+    if let Some(tokens) = spec.signed_tokens() {
+        let key = tokens.key.as_ref().map(|key| format!("{}/{}", key.name, key.key));
+        text.push_str(&format!("{}\n", tokens.flag(&key.unwrap_or_default())));
     }
     text.push_str(&spec.pod.resources);
     text.push('\n');

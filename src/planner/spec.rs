@@ -2,6 +2,7 @@
 //!
 //! Invariants: `replicas` is 0 or odd; durations and sizes are in range; nothing is looked up or defaulted later.
 
+use super::access::{Passwords, SecretKey, SignedTokens};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -37,7 +38,9 @@ pub struct ClusterSpec {
     pub tls: Tls,
     /// Whether etcd's authentication is enabled; `None` leaves it as it is.
     pub auth: Option<bool>,
-    /// Clients with certificates of their own.
+    /// `None`: users have only certificates.
+    pub passwords: Option<Passwords>,
+    /// Clients with credentials of their own.
     pub clients: Vec<Client>,
     pub options: Options,
     /// Additional etcd flags without dashes; never those that the operator sets.
@@ -108,6 +111,8 @@ pub struct External {
     pub endpoints: Vec<String>,
     /// Name of the Secret with the client certificate; `None` is plaintext.
     pub secret: Option<String>,
+    /// The user and its password. `None` for an adopted cluster, whose root password is that of the spec.
+    pub login: Option<(String, SecretKey)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -448,6 +453,18 @@ impl ClusterSpec {
         }
     }
 
+    /// Whether clients get certificates of their own, by which members identify them.
+    pub fn issues_client_certificates(&self) -> bool {
+        self.passwords
+            .as_ref()
+            .is_none_or(|passwords| passwords.with_certificates)
+    }
+
+    /// `None`: members issue simple tokens.
+    pub fn signed_tokens(&self) -> Option<&SignedTokens> {
+        self.passwords.as_ref()?.tokens.as_ref()
+    }
+
     pub fn is_external(&self) -> bool {
         matches!(self.mode, Mode::External(_))
     }
@@ -517,6 +534,7 @@ impl ClusterSpec {
                 client_cert_auth: true,
             },
             auth: None,
+            passwords: None,
             clients: Vec::new(),
             options: Options {
                 quota_bytes: 8 * GIB,

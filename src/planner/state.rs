@@ -62,6 +62,8 @@ pub struct Member {
     /// Its disk has no free space: it writes nothing, or exits.
     pub disk_full: bool,
     pub health: Health,
+    /// It responds, but it and the operator do not accept each other's credentials. Its health is unknown.
+    pub access_denied: bool,
     /// Its own report, if it responded during this observation.
     pub report: Option<MemberReport>,
     /// Last log entry, read from the stopped data directory by [`Step::InspectLog`](super::Step::InspectLog).
@@ -373,6 +375,7 @@ impl Member {
             in_service: false,
             data: Data::Fresh,
             disk_full: false,
+            access_denied: false,
             health: Health {
                 status: HealthStatus::Unknown,
                 message: "never started".into(),

@@ -180,6 +180,8 @@ fn phase(view: &ClusterView<'_>, next: &Next) -> &'static str {
             Next::Take { .. } | Next::Wait { .. } => "Progressing",
             Next::Blocked { .. } => "Degraded",
         }
+    } else if view.denying_members().next().is_some() {
+        "AccessDenied"
     } else if view.state.journal.cluster_id.is_none() {
         match view.spec.external_source() {
             Some(_) => "Connecting",

@@ -74,6 +74,15 @@ impl<'a> ClusterView<'a> {
         backup::newest_verified(&self.state.backups, self.lineage())
     }
 
+    /// The members that deny access, if that may be why no quorum is confirmed. A cluster that is to stop needs no access.
+    pub fn denying_members(&self) -> impl Iterator<Item = &'a Member> {
+        let matters = !self.quorate && self.spec.replicas > 0;
+        let was_removed = |m: &Member| m.id().is_some() && !self.list.is_empty() && self.listed_for(m).is_none();
+        let is_recovering = self.state.journal.recovery.is_some();
+        let members = self.state.members.iter();
+        members.filter(move |m| matters && m.access_denied && (is_recovering || !was_removed(m)))
+    }
+
     pub fn voters(&self) -> impl Iterator<Item = &ListedMember> {
         self.list.iter().filter(|l| !l.learner)
     }
@@ -191,7 +200,9 @@ impl<'a> ClusterView<'a> {
             if !journal.members.is_empty() {
                 journal.members = self.known_members();
             }
-            if self.cluster_id().is_some() && self.spec.replicas > 0 {
+            if self.denying_members().next().is_some() {
+                journal.quorum_lost_since = None;
+            } else if self.cluster_id().is_some() && self.spec.replicas > 0 {
                 journal.quorum_lost_since.get_or_insert(self.now);
             }
             return journal;

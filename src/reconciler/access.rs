@@ -1,16 +1,19 @@
 //! Users, roles and permissions in etcd, kept as the spec says.
 //!
 //! Invariants:
-//! 1. Authentication is enabled only if the operator's certificate is that of root: it would lock itself out.
+//! 1. Authentication is enabled only if the operator has root's password or certificate: it would lock itself out.
 //! 2. Reads of users write log entries too, so that nothing is read again before [`RESYNC_INTERVAL`] while nothing changes.
 
 use super::etcd;
 use super::runtime::Error;
 use crate::certificates::common_name_of;
 use crate::clock::{self, Instant};
+use crate::etcd_client::login::Password;
+use crate::etcd_client::token;
 use crate::etcd_client::{self, Connections, Member};
-use crate::planner::ClusterId;
+use crate::planner::access::PasswordState;
 use crate::planner::access::{self, Access, AccessChange, AccessState, Client, Permission, ROOT};
+use crate::planner::{ClusterId, ClusterSpec};
 use ::etcd_client::{Permission as Granted, PermissionType, RoleRevokePermissionOptions, UserAddOptions};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,40 +22,107 @@ use std::time::Duration;
 /// Changes by others are noticed after this long.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(600);
 
+/// The desired users of a cluster.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Users {
+    /// Whether authentication is enabled.
+    pub enabled: bool,
+    pub clients: Vec<Client>,
+    /// By user.
+    pub passwords: BTreeMap<String, Password>,
+    /// Clients are identified by their certificates.
+    pub with_certificates: bool,
+    pub cluster: ClusterId,
+}
+
+impl Users {
+    pub fn new(
+        spec: &ClusterSpec,
+        enabled: bool,
+        clients: &[Client],
+        passwords: BTreeMap<String, Password>,
+        cluster: ClusterId,
+    ) -> Users {
+        Users {
+            enabled,
+            clients: clients.to_vec(),
+            passwords,
+            with_certificates: spec.issues_client_certificates(),
+            cluster,
+        }
+    }
+}
+
 /// What was last written to a cluster.
 #[derive(Debug, Default)]
 pub struct AccessSync {
-    done: Option<(bool, Vec<Client>, ClusterId, Instant)>,
+    done: Option<(Users, Instant)>,
 }
 
 impl AccessSync {
-    /// Enables authentication with users for `clients`, or disables it.
+    /// Enables authentication with these users, or disables it.
     pub async fn ensure<'a>(
         &mut self,
         connections: &Arc<Connections>,
         endpoints: impl Iterator<Item = &'a String>,
-        enabled: bool,
-        clients: &[Client],
-        cluster: ClusterId,
+        users: Users,
     ) -> Result<(), Error> {
-        if let Some((was_enabled, known, of, at)) = &self.done
-            && (*was_enabled, known.as_slice(), *of) == (enabled, clients, cluster)
+        if let Some((known, at)) = &self.done
+            && *known == users
             && clock::since(*at) < RESYNC_INTERVAL
         {
             return Ok(());
         }
+        self.done = None;
         let (member, _) = etcd::leader(connections, endpoints).await?;
-        if enabled {
-            check_identity(connections)?;
-            let state = read(&member, clients).await?;
-            for change in access::changes(clients, &state) {
-                apply(&member, change).await?;
-            }
+        if !users.enabled {
+            apply(&member, AccessChange::Disable, &users).await?;
         } else {
-            apply(&member, AccessChange::Disable).await?;
+            if !users.passwords.contains_key(ROOT) {
+                check_identity(connections)?;
+            }
+            let mut state = converge(&member, &users).await?;
+            // Passwords can be checked only now that authentication is enabled.
+            if state
+                .passwords
+                .values()
+                .any(|password| *password == PasswordState::Unknown)
+            {
+                state = converge(&member, &users).await?;
+            }
+            if state.passwords.get(ROOT) == Some(&PasswordState::Impossible) {
+                return Err(Error::refused(
+                    "auth: the user root was created without a password, and etcd cannot add one: set auth.enabled to false, run \
+                     `etcdctl user delete root`, and set auth.enabled to true again",
+                ));
+            }
         }
-        self.done = Some((enabled, clients.to_vec(), cluster, clock::now()));
+        self.done = Some((users, clock::now()));
         Ok(())
+    }
+}
+
+/// Applies all changes. Returns the state before them.
+async fn converge(member: &Member, users: &Users) -> Result<AccessState, etcd_client::Error> {
+    let state = read(member, users).await?;
+    for change in access::changes(&users.clients, users.with_certificates, &state) {
+        apply(member, change, users).await?;
+    }
+    Ok(state)
+}
+
+async fn check_password(member: &Member, user: &str, password: &Password) -> Result<PasswordState, etcd_client::Error> {
+    let (user, password) = (user.to_owned(), password.expose().to_owned());
+    let login = member.auth(
+        "login",
+        |mut auth| async move { auth.authenticate(user, password).await },
+    );
+    match login.await {
+        Ok(_) => Ok(PasswordState::Current),
+        Err(error) if etcd::error_contains(&error, token::NO_PASSWORD_USER) => Ok(PasswordState::Impossible),
+        Err(error) if etcd::error_contains(&error, token::WRONG_PASSWORD) => Ok(PasswordState::Outdated),
+        Err(error) if etcd::error_contains(&error, token::AUTH_DISABLED) => Ok(PasswordState::Unknown),
+        Err(error) => Err(error),
     }
 }
 
@@ -72,11 +142,12 @@ fn check_identity(connections: &Connections) -> Result<(), Error> {
 }
 
 /// All users and roles, with the details that the decision needs.
-async fn read(member: &Member, clients: &[Client]) -> Result<AccessState, etcd_client::Error> {
+async fn read(member: &Member, desired: &Users) -> Result<AccessState, etcd_client::Error> {
+    let clients = &desired.clients;
     let names = member
         .auth("user list", |mut auth| async move { auth.user_list().await })
         .await?;
-    let wanted = access::users(clients);
+    let wanted = access::users(clients, desired.with_certificates);
     let mut users = BTreeMap::new();
     for name in names.users() {
         let mut roles = Vec::new();
@@ -104,7 +175,15 @@ async fn read(member: &Member, clients: &[Client]) -> Result<AccessState, etcd_c
         }
         roles.insert(name.clone(), permissions);
     }
-    Ok(AccessState { users, roles })
+    let mut passwords = BTreeMap::new();
+    for (user, password) in desired.passwords.iter().filter(|(user, _)| users.contains_key(*user)) {
+        passwords.insert(user.clone(), check_password(member, user, password).await?);
+    }
+    Ok(AccessState {
+        users,
+        roles,
+        passwords,
+    })
 }
 
 fn permission(granted: &Granted) -> Permission {
@@ -120,7 +199,17 @@ fn permission(granted: &Granted) -> Permission {
     }
 }
 
-async fn apply(member: &Member, change: AccessChange) -> Result<(), etcd_client::Error> {
+async fn apply(member: &Member, change: AccessChange, users: &Users) -> Result<(), etcd_client::Error> {
+    // Nobody knows a random password. It keeps the user able to get a real one later.
+    let password_of = |user: &str| {
+        users
+            .passwords
+            .get(user)
+            .cloned()
+            .unwrap_or_else(Password::random)
+            .expose()
+            .to_owned()
+    };
     match change {
         AccessChange::AddRole(role) => {
             member
@@ -153,11 +242,26 @@ async fn apply(member: &Member, change: AccessChange) -> Result<(), etcd_client:
                 .await
         }
         AccessChange::AddUser(user) => {
-            // Users log in with their certificates only.
-            let options = UserAddOptions::new().with_no_pwd();
+            let has_password = user == ROOT
+                || users
+                    .clients
+                    .iter()
+                    .any(|client| client.name == user && client.password.is_some());
+            let (password, options) = match has_password {
+                true => (password_of(&user), None),
+                false => (String::new(), Some(UserAddOptions::new().with_no_pwd())),
+            };
             member
                 .auth("user add", |mut auth| async move {
-                    auth.user_add(user, "", Some(options)).await.map(drop)
+                    auth.user_add(user, password, options).await.map(drop)
+                })
+                .await
+        }
+        AccessChange::SetPassword(user) => {
+            let password = password_of(&user);
+            member
+                .auth("user change password", |mut auth| async move {
+                    auth.user_change_password(user, password).await.map(drop)
                 })
                 .await
         }

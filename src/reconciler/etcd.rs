@@ -17,27 +17,29 @@ fn is_disk_full(status: &Status) -> bool {
     status.errors.iter().any(|error| error.starts_with(DISK_FULL))
 }
 
-/// Observes a member at `at`: its report, its health with the reason, and whether its disk is full.
+/// Observes a member at `at`: its report, and its health with the reason. Notes in `seen` whether its disk is full, and whether it denies
+/// access.
 async fn observe(
     connections: &Connections,
     endpoint: &str,
     at: Timestamp,
-    disk_full: &mut bool,
+    seen: &mut planner::state::Member,
 ) -> (Option<MemberReport>, HealthStatus, String) {
-    let failed = |error: etcd_client::Error| {
-        // Dial again next time instead of waiting out the back-off of a failed connection.
-        connections.forget(endpoint);
-        (None, HealthStatus::Unknown, error.to_string())
+    let responded = async {
+        let member = connections.member(endpoint).await?;
+        let status = member.status().await?;
+        Ok::<_, etcd_client::Error>((member, status))
     };
-    let member = match connections.member(endpoint).await {
-        Ok(member) => member,
-        Err(error) => return failed(error),
+    let (member, status) = match responded.await {
+        Ok(responded) => responded,
+        Err(error) => {
+            // Dial again next time instead of waiting out the back-off of a failed connection.
+            connections.forget(endpoint);
+            seen.access_denied = error.is_access_denied();
+            return (None, HealthStatus::Unknown, error.to_string());
+        }
     };
-    let status = match member.status().await {
-        Ok(status) => status,
-        Err(error) => return failed(error),
-    };
-    *disk_full = is_disk_full(&status);
+    seen.disk_full = is_disk_full(&status);
     let mut answer = MemberReport {
         at,
         member_id: MemberId(status.member_id),
@@ -67,6 +69,11 @@ async fn observe(
     }
     // This member has applied everything up to the confirmed read, so its member list is at least as new.
     let confirmed = member.linearizable().await;
+    // Older versions report their status to everybody.
+    if let Some(error) = confirmed.as_ref().err().filter(|error| error.is_access_denied()) {
+        seen.access_denied = true;
+        return (Some(answer), HealthStatus::Unknown, error.to_string());
+    }
     match member.members().await {
         Ok(members) => answer.members = members.into_iter().map(listed).collect(),
         Err(error) => return (Some(answer), HealthStatus::Unhealthy, error.to_string()),
@@ -81,7 +88,7 @@ async fn observe(
     match confirmed {
         Ok(()) => {
             answer.linearizable = true;
-            match *disk_full {
+            match seen.disk_full {
                 true => (Some(answer), HealthStatus::Unhealthy, "its disk is full".to_owned()),
                 false => (Some(answer), HealthStatus::Healthy, String::new()),
             }
@@ -104,9 +111,8 @@ pub async fn observe_all(
                 member.disk_full = exit_log::is_disk_full(message);
             }
             if let Some(endpoint) = endpoint {
-                let health = &mut member.health;
-                (member.report, health.status, health.message) =
-                    observe(&connections, &endpoint, at, &mut member.disk_full).await;
+                (member.report, member.health.status, member.health.message) =
+                    observe(&connections, &endpoint, at, &mut member).await;
             }
             member
         });

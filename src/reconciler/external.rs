@@ -6,7 +6,7 @@
 //! 2. Names are unique. etcd's are not: the default name of every member is `default`.
 
 use crate::certificates::expiry;
-use crate::etcd_client::{Access, Connections, Listed, Status, handshake};
+use crate::etcd_client::{self, Access, Connections, Listed, Status, handshake};
 use crate::planner::state::{Certificate, Data, Health, HealthStatus, Member, Origin, Process};
 use crate::planner::{ClusterId, MemberId, Timestamp};
 use crate::reconciler::etcd;
@@ -78,7 +78,7 @@ struct Known {
 }
 
 /// What the member at a URL returned, or its error.
-type Answers = BTreeMap<String, Result<(Status, Vec<Listed>), String>>;
+type Answers = BTreeMap<String, Result<(Status, Vec<Listed>), etcd_client::Error>>;
 
 impl ExternalMembers {
     /// Continues from the health that the previous operator published.
@@ -104,8 +104,7 @@ impl ExternalMembers {
             let answers = self.discover(connections, source).await;
             let is_unknown = self.known.is_empty() && newest_list(&answers).is_none();
             if is_unknown {
-                let unidentified =
-                    |(url, answer): (String, Result<_, String>)| unidentified(&url, answer.err(), source, at);
+                let unidentified = |(url, answer): (String, Result<_, _>)| unidentified(&url, answer.err(), source, at);
                 members = answers.into_iter().map(unidentified).collect();
             } else if self.known != before {
                 members = self.query(connections, source, at).await;
@@ -273,12 +272,11 @@ async fn ask_all(connections: &Arc<Connections>, urls: BTreeSet<String>) -> Answ
         queries.spawn(async move {
             let answer = async {
                 let member = connections.member(&url).await?;
-                Ok::<_, crate::etcd_client::Error>((member.status().await?, member.members().await?))
+                Ok::<_, etcd_client::Error>((member.status().await?, member.members().await?))
             };
-            let answer = answer.await.map_err(|error| {
+            let answer = answer.await.inspect_err(|_| {
                 // Dial again next time instead of waiting out the back-off of a failed connection.
                 connections.forget(&url);
-                error.to_string()
             });
             (url, answer)
         });
@@ -334,10 +332,10 @@ fn template(name: &str, url: &str, source: &Source<'_>, at: Timestamp) -> Member
 }
 
 /// An endpoint that has not told which member it is.
-fn unidentified(url: &str, error: Option<String>, source: &Source<'_>, at: Timestamp) -> Member {
+fn unidentified(url: &str, error: Option<etcd_client::Error>, source: &Source<'_>, at: Timestamp) -> Member {
     let mut member = template(url, url, source, at);
     if let Some(error) = error {
-        member.health.message = error;
+        (member.health.message, member.access_denied) = (error.to_string(), error.is_access_denied());
     }
     member
 }

@@ -17,7 +17,7 @@
 //! clients   Secrets for clients in the spec        reach          addresses for clients outside
 //! network_policy  who may connect (pure)           copies         copied client credentials (pure)
 //! containers  our container among others (pure)    pod_security   the user of pods; creates pods
-//! eviction  marks for cluster-autoscaler (pure)
+//! eviction  marks for cluster-autoscaler (pure)    passwords      the root password and the token key
 //! ```
 //! Invariants:
 //! 1. An object belongs to a cluster if its owner reference has the cluster's uid. Volumes have no owner reference (no deletion
@@ -47,6 +47,7 @@ mod network_policy;
 mod nodes;
 mod observe;
 mod observer;
+mod passwords;
 pub mod pod_security;
 mod pods;
 mod predecessor;
@@ -71,6 +72,7 @@ use crate::planner::state::Member;
 use crate::planner::step::{CreateMode, StartMode};
 use crate::planner::{ClusterState, Ensure, Journal, Plan, Program};
 use crate::reconciler::access::AccessSync;
+use crate::reconciler::passwords::ClientPasswords;
 use crate::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
 use events::Recorder;
@@ -159,6 +161,7 @@ pub struct KubernetesRuntime {
     has_finalizer: bool,
     clients: clients::PublishedClients,
     access: AccessSync,
+    passwords: ClientPasswords,
     applied: apply::Applied,
     /// Hashes of the cert-manager Certificates that were applied, and when.
     requested_certificates: BTreeMap<String, (String, Instant)>,
@@ -179,6 +182,7 @@ impl KubernetesRuntime {
             has_finalizer: false,
             clients: clients::PublishedClients::default(),
             access: AccessSync::default(),
+            passwords: ClientPasswords::default(),
             applied: apply::Applied::default(),
             requested_certificates: BTreeMap::new(),
             published: status::Published::default(),
@@ -277,16 +281,12 @@ impl KubernetesRuntime {
         let render = Arc::clone(&self.observer.render);
         match what {
             Ensure::Certificates { tls, members } => self.ensure_certificates(tls, members).await,
+            Ensure::Login(settings) => self.ensure_login(settings).await,
             Ensure::Access {
                 enabled,
                 clients,
                 cluster,
-            } => {
-                let (connections, endpoints) =
-                    (Arc::clone(&self.observer.connections), self.observer.endpoints.values());
-                let synced = self.access.ensure(&connections, endpoints, *enabled, clients, *cluster);
-                synced.await.map_err(|error| Failure::Other(error.to_string()))
-            }
+            } => self.ensure_access(*enabled, clients, *cluster).await,
             Ensure::ClientSecrets(clients) => self.publish_clients(clients).await,
             Ensure::UnboundVolumes => self.recreate_unusable_claims().await,
             Ensure::PeerService => self.apply(&render.peer_service()).await,

@@ -7,7 +7,7 @@
 //! up        `quorate local up`                  manifests  the file that it applies
 //! clients   credentials of clients in the spec   external   external members
 //! upstream  etcd's programs on PATH              observer   everything that only reads
-//! backup_search  finds the backup to restore
+//! backup_search  finds the backup to restore     passwords  the root password and the token key
 //! arguments, ports, journal, lock
 //! ```
 //! Invariants:
@@ -27,6 +27,7 @@ pub mod manifests;
 mod members;
 mod observe;
 mod observer;
+pub mod passwords;
 pub mod ports;
 pub mod presence;
 pub mod records;
@@ -35,6 +36,7 @@ pub mod up;
 mod upstream;
 
 use crate::backup::run::Source;
+use crate::etcd_client::login;
 use crate::files;
 use crate::planner::backup::Request;
 use crate::planner::resources::template;
@@ -43,6 +45,7 @@ use crate::planner::step::{CreateMode, StartMode};
 use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan, Program, Step, Timestamp};
 use crate::process::Programs;
 use crate::reconciler::access::AccessSync;
+use crate::reconciler::passwords::ClientPasswords;
 use crate::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
 pub use observer::LocalObserver;
@@ -64,6 +67,7 @@ pub struct LocalRuntime {
     /// Events are printed as well.
     verbose: bool,
     access: AccessSync,
+    passwords: ClientPasswords,
     sources: backups::Sources,
 }
 
@@ -84,6 +88,7 @@ impl LocalRuntime {
             wake,
             verbose,
             access: AccessSync::default(),
+            passwords: ClientPasswords::default(),
             sources: Arc::default(),
         })
     }
@@ -232,21 +237,13 @@ impl MemberRuntime for LocalRuntime {
                 }
                 Ok(())
             }
+            Ensure::Login(settings) => self.ensure_login(settings).await,
             Ensure::Access {
                 enabled,
                 clients,
                 cluster,
-            } => {
-                let endpoints = self.observer.endpoints.values();
-                self.access
-                    .ensure(&self.observer.connections, endpoints, *enabled, clients, *cluster)
-                    .await
-            }
-            Ensure::ClientSecrets(clients) => {
-                let endpoints = self.observer.endpoints.values().cloned().collect();
-                clients::publish(&self.observer.layout, &self.observer.wanted, clients, endpoints)
-                    .map_err(Error::runtime)
-            }
+            } => self.ensure_access(*enabled, clients, *cluster).await,
+            Ensure::ClientSecrets(clients) => self.publish_clients(clients).await,
             // Endpoints are published with the status. One machine has no Services, budgets or network policies.
             Ensure::PeerService
             | Ensure::ClientService(_)
@@ -372,8 +369,19 @@ impl LocalRuntime {
             .filter(|_| self.observer.wanted.is_external());
         if self.observer.wanted.tls.client.is_some() || external.is_some_and(|external| external.secret.is_some()) {
             let tls = self.observer.layout.file("tls");
-            for (variable, file) in [("CACERT", "ca.crt"), ("CERT", "client.crt"), ("KEY", "client.key")] {
+            let has_certificate = self.observer.wanted.tls.client.is_some() || tls.join("client.crt").exists();
+            let files = [("CACERT", "ca.crt"), ("CERT", "client.crt"), ("KEY", "client.key")];
+            for (variable, file) in files.into_iter().take(if has_certificate { 3 } else { 1 }) {
                 text.push_str(&format!("export ETCDCTL_{variable}={}\n", quoted(&tls.join(file))));
+            }
+        }
+        if self.observer.wanted.passwords.is_some() || external.is_some_and(|external| external.login.is_some()) {
+            let directory = self.observer.layout.file(passwords::LOGIN);
+            for (variable, file) in [("USER", login::USERNAME), ("PASSWORD", login::PASSWORD)] {
+                text.push_str(&format!(
+                    "export ETCDCTL_{variable}=\"$(cat {})\"\n",
+                    quoted(&directory.join(file))
+                ));
             }
         }
         files::write(&self.observer.layout.file("client.env"), text.as_bytes()).map(drop)

@@ -8,6 +8,7 @@ use crate::world::{State, World};
 use etcd_client::SnapshotStreaming;
 use quorate::clock;
 use quorate::etcd_client::api::{Answer, CallError, Dialer, Dialing, EtcdApi, Opening};
+use quorate::etcd_client::token::Authenticator;
 use quorate::etcd_client::{Access, Alarm, Error, HashKv, Listed, Status};
 use quorate::planner::spec::MinorVersion;
 use std::sync::Arc;
@@ -35,7 +36,13 @@ fn process_at<'a>(state: &'a State, address: &str) -> Option<&'a Process> {
 }
 
 impl Dialer for SimNetwork {
-    fn dial<'a>(&'a self, endpoint: &'a str, _: Option<&'a str>, access: Option<&'a Access>) -> Dialing<'a> {
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a str,
+        _: Option<&'a str>,
+        access: Option<&'a Access>,
+        _: Option<&'a Authenticator>,
+    ) -> Dialing<'a> {
         Box::pin(async move {
             clock::sleep(Duration::from_millis(1)).await;
             let connection = SimConnection {

@@ -29,6 +29,16 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
         "spec.clientTLSSecretRef",
         "is valid only with endpoints",
     );
+    check.require(
+        spec.password_secret_ref.is_none() || spec.endpoints.is_some(),
+        "spec.passwordSecretRef",
+        "is valid only with endpoints: remove it",
+    );
+    check.require(
+        spec.user.is_none() || spec.password_secret_ref.is_some(),
+        "spec.user",
+        crate::api::external::USER_MESSAGE,
+    );
     store(&mut check, "spec.destination", &spec.destination);
     let timeout = check.duration("spec.timeout", &spec.timeout);
     check.require(

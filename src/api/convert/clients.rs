@@ -1,27 +1,20 @@
 //! Validation and conversion of `spec.auth`, `spec.clients` and the addresses for clients outside.
 
 use super::Checker;
-use crate::api::clients::{ClusterClient, KeyAccess, SecretFormat};
+use crate::api::clients::{self as api, ClusterClient, KeyAccess, SecretFormat};
 use crate::api::etcd_cluster::EtcdClusterSpec;
+use crate::api::parts::SecretKeyRef;
 use crate::etcd_client::range::prefix_range;
 use crate::planner::access::{self, ADMINISTRATORS, Access, Permission};
 use crate::planner::spec::ExternalAddress;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::Duration;
+
+const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(600);
 
 pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access::Client> {
-    let (tls, used) = (&spec.tls, spec.auth.is_some() || !spec.clients.is_empty());
-    check.require(
-        !tls.insecure || !used,
-        "spec.tls.insecure",
-        "auth and clients identify clients by their certificates: remove them, or set tls.insecure to false",
-    );
-    let side = tls.client.as_ref();
-    check.require(
-        !used || side.is_none_or(|side| side.client_cert_auth && side.secret_ref.is_none()),
-        "spec.tls.client",
-        "auth and clients need a certificate for every client: set tls.client.clientCertAuth to true, and use selfSigned or certManager instead of secretRef",
-    );
+    let side = spec.tls.client.as_ref();
     let limited = spec.auth.as_ref().is_some_and(|auth| auth.enabled);
     let mut names = BTreeSet::new();
     let mut secrets = BTreeSet::new();
@@ -33,6 +26,16 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
             names.insert(&client.name),
             &format!("{path}.name"),
             "is used by another client: choose another one",
+        );
+        check.require(
+            client.password.is_some() || has_client_certificates(spec),
+            &format!("{path}.password"),
+            api::CERTIFICATE_MESSAGE,
+        );
+        check.require(
+            client.password.is_none() || (limited && client.secret.format == SecretFormat::Plain),
+            &format!("{path}.password"),
+            api::PASSWORD_MESSAGE,
         );
         let kamaji = client.secret.format == SecretFormat::Kamaji;
         check.require(
@@ -61,10 +64,87 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
             certificate_validity,
             name: client.name.clone(),
             permissions: client.permissions.iter().map(permission).collect(),
+            password: client
+                .password
+                .as_ref()
+                .map(|password| password_source(password.secret_ref.as_ref())),
             secret,
         });
     }
     converted
+}
+
+/// Whether every client gets a certificate of its own, by which members identify it.
+fn has_client_certificates(spec: &EtcdClusterSpec) -> bool {
+    let side = spec.tls.client.as_ref();
+    !spec.tls.insecure && side.is_none_or(|side| side.client_cert_auth && side.secret_ref.is_none())
+}
+
+/// The password settings; `None` if certificates identify all users.
+pub(super) fn passwords(check: &mut Checker, spec: &EtcdClusterSpec) -> Option<access::Passwords> {
+    let auth = spec.auth.as_ref()?;
+    let with_certificates = has_client_certificates(spec);
+    let is_requested = auth.root_password_secret_ref.is_some()
+        || auth.token.is_some()
+        || spec.clients.iter().any(|client| client.password.is_some());
+    if with_certificates && !is_requested {
+        return None;
+    }
+    check.require(
+        !spec.extra_args.contains_key("auth-token"),
+        "spec.extraArgs.auth-token",
+        "the operator sets this flag for a cluster with passwords: remove it, and use spec.auth.token",
+    );
+    Some(access::Passwords {
+        root: password_source(auth.root_password_secret_ref.as_ref()),
+        tokens: tokens(check, &auth.token.clone().unwrap_or_default()),
+        with_certificates,
+    })
+}
+
+fn tokens(check: &mut Checker, token: &api::Token) -> Option<access::SignedTokens> {
+    let (key, is_signed) = (token.key_secret_ref.as_ref(), token.kind == api::TokenType::JWT);
+    check.require(
+        is_signed || (key.is_none() && token.ttl.is_none()),
+        "spec.auth.token.type",
+        api::SIMPLE_TOKEN_MESSAGE,
+    );
+    check.require(
+        token.sign_method.is_none() || key.is_some(),
+        "spec.auth.token.signMethod",
+        api::SIGN_METHOD_MESSAGE,
+    );
+    let ttl = token
+        .ttl
+        .as_ref()
+        .map_or(DEFAULT_TOKEN_TTL, |ttl| check.duration("spec.auth.token.ttl", ttl));
+    check.require(ttl.as_secs() >= 10, "spec.auth.token.ttl", api::TOKEN_TTL_MESSAGE);
+    let method = match (key, token.sign_method) {
+        (None, _) | (_, Some(api::SignMethod::ES256)) => access::SignMethod::ES256,
+        (_, None | Some(api::SignMethod::RS256)) => access::SignMethod::RS256,
+        (_, Some(api::SignMethod::RS384)) => access::SignMethod::RS384,
+        (_, Some(api::SignMethod::RS512)) => access::SignMethod::RS512,
+    };
+    is_signed.then(|| access::SignedTokens {
+        method,
+        key: key.map(Into::into),
+        ttl,
+    })
+}
+
+fn password_source(reference: Option<&SecretKeyRef>) -> access::PasswordSource {
+    reference.map_or(access::PasswordSource::Generated, |reference| {
+        access::PasswordSource::Secret(reference.into())
+    })
+}
+
+impl From<&SecretKeyRef> for access::SecretKey {
+    fn from(reference: &SecretKeyRef) -> access::SecretKey {
+        access::SecretKey {
+            name: reference.name.clone(),
+            key: reference.key.clone(),
+        }
+    }
 }
 
 fn client_name(check: &mut Checker, path: &str, name: &str) {

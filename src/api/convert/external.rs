@@ -4,7 +4,8 @@ use serde_json::Value;
 
 use super::Checker;
 use crate::api::etcd_cluster::EtcdClusterSpec;
-use crate::api::external::{ADOPT_ENDPOINTS_MESSAGE, AdoptGoal, ENDPOINTS_MESSAGE, RETENTION_MESSAGE};
+use crate::api::external::{ADOPT_ENDPOINTS_MESSAGE, AdoptGoal, ENDPOINTS_MESSAGE, RETENTION_MESSAGE, USER_MESSAGE};
+use crate::planner::access::ROOT;
 use crate::planner::spec as plan;
 
 /// The fields that apply to an external cluster.
@@ -54,7 +55,14 @@ pub(super) fn external(check: &mut Checker, spec: &EtcdClusterSpec, converted: &
         peer: None,
         client_cert_auth: false,
     };
+    let password = external.password_secret_ref.as_ref();
+    check.require(
+        external.user.is_none() || password.is_some(),
+        "spec.external.user",
+        USER_MESSAGE,
+    );
     converted.mode = plan::Mode::External(plan::External {
+        login: password.map(|password| (external.user.as_deref().unwrap_or(ROOT).to_owned(), password.into())),
         endpoints: without_slash(&external.endpoints),
         secret: external
             .client_tls_secret_ref
@@ -104,6 +112,7 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
             AdoptGoal::Leave => plan::Goal::Leave,
         },
         from: Some(plan::External {
+            login: None,
             endpoints: without_slash(&adopt.endpoints),
             secret: adopt.client_tls_secret_ref.as_ref().map(|secret| secret.name.clone()),
         }),

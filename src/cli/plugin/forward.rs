@@ -4,6 +4,7 @@
 
 use crate::environment::{DedicatedRuntime, Environment, SystemEnvironment};
 use crate::etcd_client::api::{Dialer, Dialing, Opening, Stream, TcpDialer};
+use crate::etcd_client::token::Authenticator;
 use crate::etcd_client::{self, Access};
 use anyhow::{Context, anyhow};
 use k8s_openapi::api::core::v1::Pod;
@@ -136,13 +137,19 @@ impl ForwardDialer {
 }
 
 impl Dialer for ForwardDialer {
-    fn dial<'a>(&'a self, endpoint: &'a str, name: Option<&'a str>, access: Option<&'a Access>) -> Dialing<'a> {
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a str,
+        name: Option<&'a str>,
+        access: Option<&'a Access>,
+        login: Option<&'a Authenticator>,
+    ) -> Dialing<'a> {
         Box::pin(async move {
             let url = self
                 .forward_url(endpoint)
                 .await
                 .map_err(|error| etcd_client::Error::unreachable(endpoint, format!("{error:#}")))?;
-            TcpDialer.dial(&url, name, access).await
+            TcpDialer.dial(&url, name, access, login).await
         })
     }
 

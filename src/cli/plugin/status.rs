@@ -170,7 +170,7 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
     let phase = status.phase.as_deref().unwrap_or("Unknown");
     let style = match phase {
         "Running" => Paint::Good,
-        "Degraded" | "QuorumLost" => Paint::Bad,
+        "Degraded" | "QuorumLost" | "AccessDenied" => Paint::Bad,
         _ => Paint::Warning,
     };
     let mut text = format!(

@@ -10,12 +10,18 @@ use crate::api::status::EtcdClusterStatus;
 use crate::api::{EtcdBackup, EtcdCluster};
 use crate::backup::address;
 use crate::certificates::{CertificateAuthority, Identity};
+use crate::etcd_client::login::{Login, Password};
+use crate::etcd_client::token;
 use crate::etcd_client::{Access, Connections, Member};
 use crate::files;
 use crate::planner::ClusterSpec;
+use crate::planner::access::ROOT;
 use crate::reconciler::certificates::Side;
+use crate::reconciler::etcd;
+use crate::reconciler::passwords::{self, Entries};
 use crate::runtime::kubernetes::names::{CLIENT_PORT, CLUSTER, MEMBER, Names, ROLE, TRUST};
 use crate::runtime::local::backups;
+use crate::runtime::local::passwords::LOGIN;
 use crate::runtime::local::records::{ClusterRecord, Layout};
 use crate::runtime::local::secure;
 use anyhow::{Context, bail};
@@ -38,6 +44,7 @@ pub enum Target {
     Endpoints {
         urls: Vec<String>,
         access: Option<Access>,
+        login: Option<Login>,
     },
 }
 
@@ -86,6 +93,7 @@ impl Target {
                     .map(|url| url.trim_end_matches('/').to_owned())
                     .collect(),
                 access: access(selection)?,
+                login: login(selection.user.as_deref(), |name| std::env::var(name).ok())?,
             });
         }
         if let Some(file) = &selection.kubeconfig {
@@ -245,7 +253,7 @@ impl Target {
 
     /// Connects to the given endpoints, and to the advertised URLs of all other members.
     pub async fn connect_endpoints(&self) -> anyhow::Result<MemberConnections> {
-        let Target::Endpoints { urls, access } = self else {
+        let Target::Endpoints { urls, access, login } = self else {
             bail!("set --endpoints");
         };
         let endpoint = |url: &String| MemberEndpoint {
@@ -253,7 +261,12 @@ impl Target {
             url: url.clone(),
             host: None,
         };
-        let mut connections = MemberConnections::new(urls.iter().map(endpoint).collect(), access.clone(), Vec::new());
+        let mut connections = MemberConnections::new(
+            urls.iter().map(endpoint).collect(),
+            access.clone(),
+            login.clone(),
+            Vec::new(),
+        );
         let mut list = None;
         for endpoint in &connections.endpoints {
             if let Ok(member) = connections.member(endpoint).await
@@ -290,9 +303,15 @@ impl Target {
 }
 
 impl MemberConnections {
-    fn new(endpoints: Vec<MemberEndpoint>, access: Option<Access>, forwards: Vec<Forward>) -> MemberConnections {
+    fn new(
+        endpoints: Vec<MemberEndpoint>,
+        access: Option<Access>,
+        login: Option<Login>,
+        forwards: Vec<Forward>,
+    ) -> MemberConnections {
         let connections = Connections::new();
         connections.trust(access.clone());
+        connections.log_in(login);
         for endpoint in &endpoints {
             if let Some(host) = &endpoint.host {
                 connections.set_server_name(&endpoint.url, host);
@@ -312,6 +331,29 @@ impl MemberConnections {
 
     pub async fn member(&self, endpoint: &MemberEndpoint) -> anyhow::Result<Member> {
         Ok(self.connections.member(&endpoint.url).await?)
+    }
+
+    /// The error if no member could be used, from the errors of all.
+    pub fn failure(errors: &[String], is_denied: bool) -> anyhow::Error {
+        let errors = errors.join("; ");
+        match is_denied {
+            true => anyhow::anyhow!(
+                "access is denied ({errors}): with --endpoints, check --user and ETCDCTL_PASSWORD, or --cacert, --cert and --key"
+            ),
+            false => anyhow::anyhow!("no member responds: {errors}"),
+        }
+    }
+
+    /// Whether the member refuses reads of a client that has neither a certificate nor a password.
+    pub async fn requires_login(&self, endpoint: &MemberEndpoint) -> bool {
+        let access = self.access.clone().map(|access| Access {
+            identity: Identity::default(),
+            ..access
+        });
+        let anonymous = MemberConnections::new(vec![endpoint.clone()], access, None, Vec::new());
+        let read = async { anonymous.connections.member(&endpoint.url).await?.linearizable().await };
+        read.await
+            .is_err_and(|error| etcd::error_contains(&error, token::NO_USER))
     }
 
     /// Sends a GET request, with or without the client certificate.
@@ -385,6 +427,27 @@ fn access(selection: &Selection) -> anyhow::Result<Option<Access>> {
     }))
 }
 
+/// The login from `--user` and etcdctl's environment variables.
+fn login(user: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<Option<Login>> {
+    let Some(user) = user
+        .map(str::to_owned)
+        .or_else(|| variable("ETCDCTL_USER"))
+        .filter(|user| !user.is_empty())
+    else {
+        return Ok(None);
+    };
+    // As in etcdctl, a separate password allows a colon in the name.
+    let separate = variable("ETCDCTL_PASSWORD").filter(|password| !password.is_empty());
+    let (name, password) = match (&separate, user.split_once(':')) {
+        (Some(password), _) => (user.as_str(), password.as_str()),
+        (None, Some(pair)) => pair,
+        (None, None) => bail!("user {user} has no password: set ETCDCTL_PASSWORD"),
+    };
+    let password = Password::new(password)
+        .map_err(|why| anyhow::anyhow!("the password in ETCDCTL_PASSWORD or after the user's name {why}"))?;
+    Ok(Some(Login::new(name, password)))
+}
+
 /// The last status of every cluster in a data directory.
 pub fn read_statuses(directory: &Path) -> anyhow::Result<Vec<KnownCluster>> {
     let entries = std::fs::read_dir(directory).with_context(|| format!("cannot list {}", directory.display()))?;
@@ -418,8 +481,9 @@ fn connect_local(directory: &Path, known: &KnownCluster) -> anyhow::Result<Membe
         true => Some(Access {
             authorities: read("ca.crt")?,
             identity: Identity {
-                certificate: read("client.crt")?,
-                key: read("client.key")?,
+                // An external cluster may need none.
+                certificate: read("client.crt").unwrap_or_default(),
+                key: read("client.key").unwrap_or_default(),
             },
         }),
         false => None,
@@ -431,7 +495,12 @@ fn connect_local(directory: &Path, known: &KnownCluster) -> anyhow::Result<Membe
         host: None,
     });
     let endpoints = endpoints.chain(known.external_endpoints()).collect();
-    Ok(MemberConnections::new(endpoints, access, Vec::new()))
+    Ok(MemberConnections::new(
+        endpoints,
+        access,
+        Login::from_directory(&layout.file(LOGIN)),
+        Vec::new(),
+    ))
 }
 
 /// Names of a cluster's objects, without the domain: no name that is used here has it.
@@ -482,26 +551,30 @@ async fn connect_kubernetes(
     if endpoints.is_empty() {
         bail!("{} has no running member", known.name);
     }
-    Ok(MemberConnections::new(endpoints, access, forwards))
+    let mut login = None;
+    if object.spec.auth.is_some() {
+        let entries = secret_entries(client, namespace, &names.login_secret())
+            .await?
+            .unwrap_or_default();
+        login = Login::from_entries(|name| entries.get(name).cloned());
+    }
+    Ok(MemberConnections::new(endpoints, access, login, forwards))
 }
 
-/// The client certificate in a Secret.
-async fn secret_access(client: &Client, namespace: &str, name: &str) -> anyhow::Result<Access> {
+async fn secret_entries(client: &Client, namespace: &str, name: &str) -> anyhow::Result<Option<Entries>> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
-    let secret = secrets.get(name).await;
-    let secret = secret.with_context(|| format!("reading the client certificate in Secret {namespace}/{name}"))?;
-    let part = |key: &str| -> anyhow::Result<String> {
-        let bytes = secret.data.as_ref().and_then(|data| data.get(key));
-        let bytes = bytes.with_context(|| format!("Secret {name} has no {key}"))?;
-        Ok(String::from_utf8_lossy(&bytes.0).into_owned())
-    };
-    Ok(Access {
-        authorities: part("ca.crt")?,
-        identity: Identity {
-            certificate: part("tls.crt")?,
-            key: part("tls.key")?,
-        },
-    })
+    let secret = secrets.get_opt(name).await;
+    let secret = secret.with_context(|| format!("reading the credentials in Secret {namespace}/{name}"))?;
+    Ok(secret
+        .map(|secret| passwords::text_entries(secret.data.into_iter().flatten().map(|(key, bytes)| (key, bytes.0)))))
+}
+
+/// The CA in a Secret, with its client certificate if it has one.
+async fn secret_access(client: &Client, namespace: &str, name: &str) -> anyhow::Result<Access> {
+    let entries = secret_entries(client, namespace, name).await?;
+    let entries =
+        entries.with_context(|| format!("Secret {namespace}/{name} with the client certificate does not exist"))?;
+    Access::from_entries(|key| entries.get(key).cloned()).map_err(|why| anyhow::anyhow!("Secret {name} {why}"))
 }
 
 /// Connects to external members: through the API server if they are pods of a kubeadm control plane, which a user's
@@ -516,6 +589,15 @@ async fn connect_external(
         Some(secret) => Some(secret_access(client, namespace, &secret.name).await?),
         None => None,
     };
+    let mut login = None;
+    if let Some(reference) = &external.password_secret_ref {
+        let entries = secret_entries(client, namespace, &reference.name).await?;
+        let password = passwords::password_in(entries, &reference.into(), "spec.external.passwordSecretRef");
+        login = Some(Login::new(
+            external.user.as_deref().unwrap_or(ROOT),
+            password.map_err(anyhow::Error::msg)?,
+        ));
+    }
     let written = external.endpoints.iter().map(|url| MemberEndpoint {
         name: url.clone(),
         url: url.clone(),
@@ -542,5 +624,23 @@ async fn connect_external(
             forwards.push(forward);
         }
     }
-    Ok(MemberConnections::new(endpoints, access, forwards))
+    Ok(MemberConnections::new(endpoints, access, login, forwards))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn login_follows_etcdctl() {
+        let read = |flag, user: &str, password: &str| {
+            let variable = |name: &str| Some(if name == "ETCDCTL_USER" { user } else { password }.to_owned());
+            let login = login(flag, variable).map_err(|error| error.to_string())?;
+            Ok::<_, String>(login.map(|login| format!("{} {}", login.user, login.passwords[0].expose())))
+        };
+        assert_eq!(read(None, "", ""), Ok(None));
+        assert_eq!(read(None, "root:a:b", ""), Ok(Some("root a:b".into())));
+        assert_eq!(read(Some("team:a"), "root", "pw"), Ok(Some("team:a pw".into())));
+        assert!(read(Some("root"), "", "").unwrap_err().contains("set ETCDCTL_PASSWORD"));
+    }
 }

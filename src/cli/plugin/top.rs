@@ -5,9 +5,9 @@
 use super::table::{self, bytes, plain};
 use super::target::{MemberConnections, Target};
 use super::{Format, Selection};
+use crate::etcd_client::Member;
 use crate::etcd_client::usage::{Prefix, Usage};
-use crate::etcd_client::{Member, Status};
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::Args;
 use serde::Serialize;
 use std::fmt::Write;
@@ -89,24 +89,24 @@ async fn select_member(members: &MemberConnections, name: Option<&str>) -> anyho
         return Ok((endpoint.name.clone(), members.member(endpoint).await?));
     }
     let mut answered: Vec<(bool, String, Member)> = Vec::new();
+    let (mut errors, mut is_denied) = (Vec::new(), false);
     for endpoint in &members.endpoints {
         let Ok(member) = members.member(endpoint).await else {
             continue;
         };
-        if let Ok(Status {
-            leader,
-            member_id,
-            is_learner: false,
-            ..
-        }) = member.status().await
-        {
-            answered.push((leader == member_id, endpoint.name.clone(), member));
+        match member.status().await {
+            Ok(status) if status.is_learner => {}
+            Ok(status) => answered.push((status.leader == status.member_id, endpoint.name.clone(), member)),
+            Err(error) => {
+                is_denied |= error.is_access_denied();
+                errors.push(error.to_string());
+            }
         }
     }
     answered.sort_by_key(|(is_leader, ..)| *is_leader);
     match answered.into_iter().next() {
         Some((_, name, member)) => Ok((name, member)),
-        None => bail!("no member responds"),
+        None => Err(MemberConnections::failure(&errors, is_denied)),
     }
 }
 

@@ -236,6 +236,11 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
         ),
         "QuorumLost" if is_recovering => (Level::Critical, "Recovering from a lost quorum", healthy),
         "QuorumLost" => (Level::Critical, "Quorum lost: writes fail", healthy),
+        "AccessDenied" => (
+            Level::Warning,
+            "Access denied: its state is unknown",
+            "The members and the operator do not accept each other's credentials".to_owned(),
+        ),
         "Bootstrapping" if is_blocked => (Level::Warning, "Cannot start", "It was never running".to_owned()),
         "Bootstrapping" => (Level::Working, "Starting", healthy),
         "Hibernating" => (

@@ -5,6 +5,7 @@
 //! 2. Its name is a function of the backup's name, so two operators cannot create two pods.
 //! 3. It always ends: by its own timeout, or by the kubelet's deadline after that.
 
+use super::login::LoginSource;
 use crate::api::EtcdBackup;
 use crate::api::parts::{NameRef, PodTemplate};
 use crate::backup::mounts;
@@ -43,6 +44,7 @@ pub struct Origin {
     pub cluster_uid: Option<String>,
     /// Secret with the client certificate.
     pub tls_secret: Option<String>,
+    pub login: Option<LoginSource>,
     pub db_bytes: Option<i64>,
     pub pull_secrets: Vec<NameRef>,
 }
@@ -81,6 +83,10 @@ pub fn render(object: &EtcdBackup, attempt: &Attempt, origin: &Origin, image: &s
             read_only: Some(true),
             ..VolumeMount::default()
         });
+    }
+    if let Some((volume, mount)) = origin.login.as_ref().map(LoginSource::volume) {
+        volumes.push(volume);
+        volume_mounts.push(mount);
     }
     let container = Container {
         name: CONTAINER.into(),
@@ -181,6 +187,7 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
         Purpose::Take => {
             arguments.extend(origin.cluster_uid.iter().map(|uid| format!("--cluster-uid={uid}")));
             arguments.push(format!("--endpoints={}", origin.endpoints.join(",")));
+            arguments.extend(origin.login.as_ref().and_then(LoginSource::argument));
             arguments.extend(origin.cluster_id.iter().map(|id| format!("--cluster-id={id}")));
         }
     }
@@ -260,6 +267,7 @@ mod tests {
             endpoints: vec!["https://a:2379".into(), "https://b:2379".into()],
             cluster_id: Some("cafe".into()),
             tls_secret: Some("db-client".into()),
+            login: None,
             db_bytes: Some(500),
             pull_secrets: vec![NameRef {
                 name: "registry".into(),

@@ -23,6 +23,7 @@ impl World {
         let from = Some(External {
             endpoints: vec!["http://a:2379".into()],
             secret: None,
+            login: None,
         });
         self.spec.mode = Mode::Migrating(Migration { goal, from });
     }
@@ -42,6 +43,7 @@ impl World {
         self.spec.mode = Mode::External(External {
             endpoints: vec!["http://a:2379".into()],
             secret: None,
+            login: None,
         });
     }
 

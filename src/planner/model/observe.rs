@@ -98,6 +98,7 @@ impl World {
             certificate: None,
             external_url: None,
             peer_problem: None,
+            access_denied: false,
         }
     }
 

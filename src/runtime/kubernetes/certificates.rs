@@ -205,7 +205,12 @@ impl KubernetesRuntime {
         Ok(data.and_then(|data| identity(&data, certificate, key)))
     }
 
-    async fn put_secret(&mut self, name: &str, kind: &str, data: BTreeMap<String, ByteString>) -> Result<(), Failure> {
+    pub(super) async fn put_secret(
+        &mut self,
+        name: &str,
+        kind: &str,
+        data: BTreeMap<String, ByteString>,
+    ) -> Result<(), Failure> {
         if let Some((Some(known), _)) = self.observer.secrets.known.get(name)
             && known.data.as_ref() == Some(&data)
             && self.observer.is_ours(known)

@@ -90,14 +90,15 @@ impl KubernetesRuntime {
         self.clients.certificates.retain(|name, _| is_in_spec(name));
         self.clients.warned.retain(|name, _| is_in_spec(name));
         let tls = self.observer.render.wanted.tls.client.clone();
+        let mut source = None;
         if let Some(settings) = tls.filter(|_| !clients.is_empty()) {
             let members = self.observer.secrets.members.clone();
-            let source = self.source(CLIENT, &settings, &members).await?;
-            for client in clients {
-                match self.publish_client(client, &source).await {
-                    Ok(secrets) => wanted.extend(secrets),
-                    Err(failure) => problems.push(format!("spec.clients {}: {failure}", client.name)),
-                }
+            source = Some(self.source(CLIENT, &settings, &members).await?);
+        }
+        for client in clients {
+            match self.publish_client(client, source.as_ref()).await {
+                Ok(secrets) => wanted.extend(secrets),
+                Err(failure) => problems.push(format!("spec.clients {}: {failure}", client.name)),
             }
         }
         // A Secret of a client with a problem may still be in use.
@@ -110,8 +111,8 @@ impl KubernetesRuntime {
         }
     }
 
-    /// Returns the Secrets of the client.
-    async fn publish_client(&mut self, client: &Client, source: &Source) -> Result<Vec<SecretKey>, Failure> {
+    /// The namespace of a client's Secrets, if the operator may publish there.
+    fn namespace_of(&self, client: &Client) -> Result<String, Failure> {
         let own = self.observer.render.wanted.namespace.clone();
         let namespace = client.secret.namespace.clone().unwrap_or_else(|| own.clone());
         let allowed = &self.shared.settings.client_namespaces;
@@ -121,23 +122,55 @@ impl KubernetesRuntime {
                  (QUORATE_CLIENT_NAMESPACES), or leave secret.namespace out"
             )));
         }
+        Ok(namespace)
+    }
+
+    /// The Secret with a client's own credentials, if it was published.
+    pub(super) async fn published_for(&mut self, client: &Client) -> Result<Option<Secret>, Failure> {
+        let (name, ..) = client_secret::identity_keys(client.secret.format, &client.secret.name);
+        let found = self.published(&self.namespace_of(client)?, &name).await?;
+        Ok(found.filter(|secret| self.is_published(secret)))
+    }
+
+    /// Returns the Secrets of the client. `source` is `None` without TLS.
+    async fn publish_client(&mut self, client: &Client, source: Option<&Source>) -> Result<Vec<SecretKey>, Failure> {
+        let namespace = self.namespace_of(client)?;
         let (name, certificate, key) = client_secret::identity_keys(client.secret.format, &client.secret.name);
-        let old = self.published(&namespace, &name).await?;
-        let old = old.filter(|secret| self.is_published(secret)).unwrap_or_default();
+        let old = self.published_for(client).await?.unwrap_or_default();
         let old_identity = old
             .data
             .as_ref()
             .and_then(|data| certificates::identity(data, certificate, key));
-        let issued = source.client(client, old_identity.clone())?;
-        let previous = old_identity.as_ref().map(|identity| Previous {
-            certificate: &identity.certificate,
-            annotations: old.annotations(),
-        });
-        let certificate = source.describe(client, &issued, previous, self.shared.environment.timestamp())?;
+        let (issued, certificate) = match source.filter(|_| self.observer.render.wanted.issues_client_certificates()) {
+            Some(source) => {
+                let issued = source.client(client, old_identity.clone())?;
+                let previous = old_identity.as_ref().map(|identity| Previous {
+                    certificate: &identity.certificate,
+                    annotations: old.annotations(),
+                });
+                let certificate = source.describe(client, &issued, previous, self.shared.environment.timestamp())?;
+                (issued, Some(certificate))
+            }
+            None => {
+                let authorities = self
+                    .observer
+                    .connections
+                    .access()
+                    .map(|own| own.authorities)
+                    .unwrap_or_default();
+                let identity = Identity::default();
+                (Access { authorities, identity }, None)
+            }
+        };
+        let copies = certificate.as_ref().and_then(|certificate| certificate.copies.as_ref());
+        let mut known = std::mem::take(&mut self.passwords);
+        let password = known.of(self, client).await;
+        self.passwords = known;
+        let password = password.map_err(Failure::Other)?;
         let credentials = Credentials {
             identity: issued.identity,
             authorities: issued.authorities,
-            authority_key: source.key(),
+            authority_key: source.and_then(Source::key),
             endpoints: vec![
                 self.observer
                     .render
@@ -146,16 +179,19 @@ impl KubernetesRuntime {
             external_endpoints: self.observer.reach().endpoints,
         };
         let mut published = Vec::new();
-        for content in client_secret::secrets(client.secret.format, &client.secret.name, &credentials) {
+        for content in client_secret::of_client(client, &credentials, password.as_ref()) {
             published.push((namespace.clone(), content.name.clone()));
-            let copies = certificate.copies.as_ref().filter(|_| content.name == name);
+            let copies = copies.filter(|_| content.name == name);
             let annotations = copies.map(|copies| copies.annotations.clone()).unwrap_or_default();
             self.put_client_secret(&client.name, &namespace, content, annotations)
                 .await?;
         }
-        self.report_copies(client, (&namespace, &name), certificate.copies.as_ref())
-            .await;
-        self.clients.certificates.insert(client.name.clone(), certificate);
+        self.passwords.note_published(client);
+        self.report_copies(client, (&namespace, &name), copies).await;
+        match certificate {
+            Some(certificate) => self.clients.certificates.insert(client.name.clone(), certificate),
+            None => self.clients.certificates.remove(&client.name),
+        };
         Ok(published)
     }
 

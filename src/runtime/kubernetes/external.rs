@@ -10,6 +10,7 @@ use crate::planner::Timestamp;
 use crate::planner::spec::External;
 use crate::planner::state::Member;
 use crate::reconciler::external::{Credentials, Source};
+use crate::reconciler::passwords::{Place, SecretReader};
 use std::sync::Arc;
 
 impl KubernetesObserver {
@@ -66,6 +67,13 @@ impl KubernetesObserver {
     async fn external_access(&mut self, external: &External, field: &str) -> Result<Option<Access>, Failure> {
         let Some(name) = &external.secret else { return Ok(None) };
         let field = format!("{field}.clientTLSSecretRef");
-        self.user_material(name, &field, None).await.map(Some)
+        let entries = self.entries(Place::User(name)).await.map_err(Failure::Other)?;
+        let access = match entries {
+            Some(entries) => Access::from_entries(|key| entries.get(key).cloned()),
+            None => Err("does not exist; create it with ca.crt, and tls.crt and tls.key if the members require a client certificate".to_owned()),
+        };
+        access
+            .map(Some)
+            .map_err(|why| Failure::Other(format!("{field}: Secret {name} {why}")))
     }
 }

@@ -117,6 +117,16 @@ impl Names {
         format!("{}-operator", self.own)
     }
 
+    /// The Secret with the operator's login: the root password and the token keys.
+    pub fn login_secret(&self) -> String {
+        format!("{}-login", self.own)
+    }
+
+    /// The Secret with a generated root password.
+    pub fn root_secret(&self) -> String {
+        format!("{}-root", self.cluster)
+    }
+
     /// The Secret for clients.
     pub fn client_secret(&self) -> String {
         format!("{}-client", self.cluster)

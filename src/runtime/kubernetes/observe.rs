@@ -48,6 +48,8 @@ impl KubernetesObserver {
             .await
             .unwrap_or_else(|error| complaints.push(error.to_string()));
 
+        complaints.extend(self.load_login().await);
+
         self.observe_service().await?;
 
         let render = Arc::clone(&self.render);
@@ -268,6 +270,7 @@ impl KubernetesObserver {
             certificate,
             external_url: None,
             peer_problem: None,
+            access_denied: false,
             volume: Volume {
                 bound_to_node: host.is_some(),
                 size_bytes: claim.and_then(volumes::usable_bytes).unwrap_or(0),

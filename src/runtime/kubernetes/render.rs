@@ -22,8 +22,8 @@ use crate::planner::spec::{ClientService, Engine, Issuer};
 use crate::planner::step::{Placement, StartMode};
 use crate::reconciler::volume::VolumeState;
 use k8s_openapi::api::core::v1::{
-    Affinity, Capabilities, Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction, Lifecycle, LifecycleHandler,
-    LocalObjectReference, ObjectFieldSelector, PersistentVolumeClaim, PersistentVolumeClaimSpec,
+    Affinity, Capabilities, Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction, KeyToPath, Lifecycle,
+    LifecycleHandler, LocalObjectReference, ObjectFieldSelector, PersistentVolumeClaim, PersistentVolumeClaimSpec,
     PersistentVolumeClaimVolumeSource, Pod, PodAffinityTerm, PodAntiAffinity, PodSpec, Probe, ResourceRequirements,
     SecretVolumeSource, SecurityContext, Service, ServicePort, ServiceSpec, SleepAction, TCPSocketAction, Toleration,
     TopologySpreadConstraint, Volume, VolumeMount, VolumeResourceRequirements, WeightedPodAffinityTerm,
@@ -43,6 +43,8 @@ pub const MOUNT: &str = "/var/lib/etcd";
 /// A member's data directory. It is below the mount point, so that it can be renamed and does not contain `lost+found`.
 pub const DATA: &str = "/var/lib/etcd/data";
 const TLS: &str = "/etc/etcd/tls";
+/// Mount path of the key that signs tokens.
+const TOKEN_KEY: &str = "/run/quorate/token";
 /// Time to transfer the leadership and close all files.
 const TERMINATION_GRACE_SECONDS: i64 = 30;
 /// Nodes may send new connections to a terminating pod for this long. Until then the member keeps serving, so that a client does not
@@ -312,6 +314,14 @@ impl Render {
                 ..VolumeMount::default()
             });
         }
+        if self.wanted.signed_tokens().is_some() {
+            mounts.push(VolumeMount {
+                name: "token-key".into(),
+                mount_path: TOKEN_KEY.into(),
+                read_only: Some(true),
+                ..VolumeMount::default()
+            });
+        }
         Container {
             name: containers::MEMBER.into(),
             image: self.wanted.image.clone(),
@@ -370,6 +380,25 @@ impl Render {
                 ..Volume::default()
             });
         }
+        if let Some(tokens) = self.wanted.signed_tokens() {
+            // Only the key: members do not need the root password.
+            let file = tokens.method.key_file();
+            let item = KeyToPath {
+                key: file.clone(),
+                path: file,
+                mode: None,
+            };
+            volumes.push(Volume {
+                name: "token-key".into(),
+                secret: Some(SecretVolumeSource {
+                    secret_name: Some(self.names.login_secret()),
+                    items: Some(vec![item]),
+                    default_mode: Some(0o440),
+                    ..SecretVolumeSource::default()
+                }),
+                ..Volume::default()
+            });
+        }
         volumes
     }
 
@@ -406,6 +435,7 @@ impl Render {
                 all.push("--peer-skip-client-san-verification=true".to_owned());
             }
         }
+        all.extend(self.wanted.signed_tokens().map(|tokens| tokens.flag(TOKEN_KEY)));
         let flags = member_flags(&self.wanted);
         all.extend(flags.into_iter().map(|(flag, value)| format!("--{flag}={value}")));
         all

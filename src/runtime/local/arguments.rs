@@ -73,6 +73,8 @@ pub fn arguments(wanted: &ClusterSpec, layout: &Layout, name: &str, ports: &Port
         all.push(format!("--peer-trusted-ca-file={}", file("peer-ca.crt")));
         all.push("--peer-client-cert-auth=true".to_owned());
     }
+    let login = layout.file(super::passwords::LOGIN).display().to_string();
+    all.extend(wanted.signed_tokens().map(|tokens| tokens.flag(&login)));
     all.extend(
         member_flags(wanted)
             .into_iter()

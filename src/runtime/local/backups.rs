@@ -223,6 +223,10 @@ impl LocalBackups {
                     Obstacle::SecretMissing(format!("spec.clientTLSSecretRef: {error}"))
                 })?));
             }
+            if let Some(reference) = &object.spec.password_secret_ref {
+                let login = self.manifests().login(object.spec.user.as_deref(), &reference.into());
+                connections.log_in(Some(login.map_err(Obstacle::SecretMissing)?));
+            }
             let policy = object.labels().get(convert::SCHEDULED_BY_LABEL).cloned();
             return Ok(Source {
                 cluster: policy.unwrap_or_else(|| object.name_any()),

@@ -1,53 +1,92 @@
 //! Credentials of the clients in the spec: `clients/<secret>/` has the files that the Secret would have on Kubernetes.
 
-use super::records::Layout;
+use super::LocalRuntime;
 use super::secure::{Error, pair};
-use crate::certificates::{CertificateAuthority, Signer};
+use crate::certificates::{CertificateAuthority, Identity, Signer};
+use crate::etcd_client::login::Password;
 use crate::files;
-use crate::planner::ClusterSpec;
 use crate::planner::access::Client;
 use crate::reconciler::certificates::{CLIENT, policy};
 use crate::reconciler::client_secret::{self, Credentials};
+use crate::reconciler::runtime;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// Writes the credentials of `clients`, and deletes those of others.
-pub fn publish(layout: &Layout, wanted: &ClusterSpec, clients: &[Client], endpoints: Vec<String>) -> Result<(), Error> {
-    let directory = layout.file("clients");
-    let mut kept = BTreeSet::new();
-    let authority = super::secure::authority_file(layout, CLIENT);
-    if let (Some(side), Some(authority)) = (
-        &wanted.tls.client,
-        files::read_json::<CertificateAuthority>(&authority)?.filter(|_| !clients.is_empty()),
-    ) {
-        let signer = Signer {
-            authority,
-            policy: policy(side),
-            now: SystemTime::now(),
-        };
+impl LocalRuntime {
+    /// Writes the credentials of `clients`, and deletes those of others. One client never delays another.
+    pub(super) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), runtime::Error> {
+        let (mut kept, mut problems) = (BTreeSet::new(), Vec::new());
         for client in clients {
+            let password = self.passwords.of(&mut self.observer, client).await;
+            match password.and_then(|password| {
+                self.publish_client(client, password.as_ref())
+                    .map_err(|error| error.to_string())
+            }) {
+                Ok(written) => {
+                    self.passwords.note_published(client);
+                    kept.extend(written);
+                }
+                Err(problem) => problems.push(format!("spec.clients {}: {problem}", client.name)),
+            }
+        }
+        // The credentials of a client with a problem may still be in use.
+        match problems.is_empty() {
+            true => Ok(delete_others(&self.observer.layout.file("clients"), &kept)?),
+            false => Err(runtime::Error::runtime(problems.join("; "))),
+        }
+    }
+
+    /// Returns the directories of the client.
+    fn publish_client(&self, client: &Client, password: Option<&Password>) -> Result<Vec<String>, Error> {
+        let (layout, wanted) = (&self.observer.layout, &self.observer.wanted);
+        let directory = layout.file("clients");
+        let mut credentials = Credentials {
+            identity: Identity::default(),
+            authorities: self
+                .observer
+                .connections
+                .access()
+                .map(|own| own.authorities)
+                .unwrap_or_default(),
+            authority_key: None,
+            endpoints: self.observer.endpoints.values().cloned().collect(),
+            external_endpoints: Vec::new(),
+        };
+        if let Some(side) = wanted
+            .tls
+            .client
+            .as_ref()
+            .filter(|_| wanted.issues_client_certificates())
+        {
+            let Some(authority) =
+                files::read_json::<CertificateAuthority>(&super::secure::authority_file(layout, CLIENT))?
+            else {
+                return Ok(Vec::new());
+            };
+            let signer = Signer {
+                authority,
+                policy: policy(side),
+                now: SystemTime::now(),
+            };
             let (name, certificate, key) = client_secret::identity_keys(client.secret.format, &client.secret.name);
             let own = directory.join(name);
             let old = pair(&own.join(certificate), &own.join(key))?;
-            let credentials = Credentials {
-                identity: client_secret::identity(&signer, client, old)?,
-                authorities: signer.authority.bundle(),
-                authority_key: Some(signer.authority.signing().key.clone()),
-                endpoints: endpoints.clone(),
-                external_endpoints: Vec::new(),
-            };
-            for content in client_secret::secrets(client.secret.format, &client.secret.name, &credentials) {
-                let own = directory.join(&content.name);
-                for (file, text) in &content.data {
-                    files::write(&own.join(file), text.as_bytes())?;
-                }
-                delete_others(&own, &content.data.into_keys().collect())?;
-                kept.insert(content.name);
-            }
+            credentials.identity = client_secret::identity(&signer, client, old)?;
+            credentials.authorities = signer.authority.bundle();
+            credentials.authority_key = Some(signer.authority.signing().key.clone());
         }
+        let mut written = Vec::new();
+        for content in client_secret::of_client(client, &credentials, password) {
+            let own = directory.join(&content.name);
+            for (file, text) in &content.data {
+                files::write(&own.join(file), text.as_bytes())?;
+            }
+            delete_others(&own, &content.data.into_keys().collect())?;
+            written.push(content.name);
+        }
+        Ok(written)
     }
-    Ok(delete_others(&directory, &kept)?)
 }
 
 fn delete_others(directory: &Path, kept: &BTreeSet<String>) -> Result<(), files::Error> {

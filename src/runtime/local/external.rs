@@ -25,7 +25,7 @@ pub enum Error {
 }
 
 impl LocalRuntime {
-    /// Stores the client certificate of an external cluster for users, as for other clusters.
+    /// Stores the client certificate and the login of an external cluster for users, as for other clusters.
     pub(super) fn store_external_access(&self) -> Result<(), files::Error> {
         let wanted = &self.observer.wanted;
         let secret = wanted.external_source().and_then(|external| external.secret.as_deref());
@@ -35,10 +35,18 @@ impl LocalRuntime {
         {
             let tls = self.observer.layout.file("tls");
             let Identity { certificate, key } = &access.identity;
-            secure::write_pair(&tls, "client", certificate.as_bytes(), key.as_bytes())?;
+            if certificate.is_empty() {
+                files::remove(&tls.join("client.crt"))?;
+                files::remove(&tls.join("client.key"))?;
+            } else {
+                secure::write_pair(&tls, "client", certificate.as_bytes(), key.as_bytes())?;
+            }
             files::write(&tls.join("ca.crt"), access.authorities.as_bytes())?;
         }
-        Ok(())
+        match self.observer.connections.login().filter(|_| wanted.is_external()) {
+            Some(login) => self.store_login(login),
+            None => Ok(()),
+        }
     }
 
     /// Stores the initial CAs, before any other CA is created.

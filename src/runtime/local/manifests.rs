@@ -8,7 +8,10 @@ use crate::backup::location::{Secrets, StoreContext, StoreLocation};
 use crate::backup::store;
 use crate::certificates::Identity;
 use crate::etcd_client::Access;
+use crate::etcd_client::login::Login;
 use crate::files;
+use crate::planner::access::{ROOT, SecretKey};
+use crate::reconciler::passwords;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
@@ -106,12 +109,17 @@ impl Manifests {
         StoreLocation::open(store, self, StoreContext::Local(&self.base))
     }
 
-    /// The client certificate in a Secret, with its CA.
-    pub(super) fn access(&self, secret: &str) -> Result<Access, String> {
-        Ok(Access {
-            authorities: self.entry(secret, "ca.crt")?,
-            identity: self.identity(secret)?,
-        })
+    /// The CA in a Secret, with its client certificate if it has one.
+    pub(super) fn access(&self, name: &str) -> Result<Access, String> {
+        self.entry(name, "ca.crt")?;
+        Access::from_entries(|entry| self.entry(name, entry).ok()).map_err(|why| format!("Secret {name} {why}"))
+    }
+
+    /// The login of a backup by `endpoints`.
+    pub(super) fn login(&self, user: Option<&str>, password: &SecretKey) -> Result<Login, String> {
+        let entries = self.secret(&password.name).map(passwords::text_entries);
+        let password = passwords::password_in(entries, password, "spec.passwordSecretRef")?;
+        Ok(Login::new(user.unwrap_or(ROOT), password))
     }
 
     pub(super) fn identity(&self, secret: &str) -> Result<Identity, String> {

@@ -36,6 +36,7 @@ impl LocalObserver {
             Err(error) => observed.problems.push(error.to_string()),
         }
 
+        observed.problems.extend(self.load_login().await);
         observed.problems.extend(self.server_program().await.err());
 
         let names: Vec<String> = self.record.volumes.keys().cloned().collect();
@@ -134,6 +135,7 @@ impl LocalObserver {
             certificate: secure::certificate_of(&self.layout, name),
             external_url: None,
             peer_problem: None,
+            access_denied: false,
             volume: Volume {
                 deleted: !directory && presence == Presence::Absent,
                 ..state.observed(&volume.uid, Timestamp(volume.created))

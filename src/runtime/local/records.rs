@@ -7,7 +7,7 @@
 //!               pki/                   certificate authorities and the operator's client certificate
 //!               tls/                   for users: ca.crt, client.crt, client.key
 //!               clients/<secret>/      for clients in the spec
-//!               client.env status.yaml events.log
+//!               client.env status.yaml events.log login/ root/
 //!               members/<name>/        volume.json process.json pid log tls/ data/
 //!               retired/<name>/        the same of a removed member
 //!               copies/<name>-<time>/  data that was copied before a recovery

@@ -52,6 +52,8 @@ pub(crate) struct MemberFacts {
     pub url: String,
     /// Why it did not respond.
     pub error: Option<String>,
+    /// The error is a rejected login or certificate.
+    pub access_denied: bool,
     pub status: Option<Status>,
     pub samples: Option<Samples>,
     /// Command-line flags, if the member publishes them.
@@ -75,6 +77,8 @@ pub(crate) enum AnonymousAccess {
     /// It serves without TLS.
     PlainText,
     Allowed,
+    /// It accepts the connection, and requires a login.
+    NeedsPassword,
     Denied,
     #[default]
     Unknown,

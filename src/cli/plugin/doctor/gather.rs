@@ -58,9 +58,17 @@ pub(super) async fn gather(target: &Target, options: &Options) -> anyhow::Result
         let why: Vec<String> = facts
             .members
             .iter()
-            .map(|member| format!("{}: {}", member.url, member.error.as_deref().unwrap_or("no status")))
+            .map(|member| {
+                member
+                    .error
+                    .clone()
+                    .unwrap_or_else(|| format!("{}: no status", member.url))
+            })
             .collect();
-        bail!("no member responds: {}", why.join("; "));
+        return Err(MemberConnections::failure(
+            &why,
+            facts.members.iter().any(|member| member.access_denied),
+        ));
     }
     facts.shares_kubernetes_authority = shared_authority(target, options, &members)?;
     facts.alerting = match target {
@@ -171,6 +179,9 @@ async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFa
     match response {
         Ok(status) => facts.status = Some(status),
         Err(error) => {
+            facts.access_denied = error
+                .downcast_ref()
+                .is_some_and(crate::etcd_client::Error::is_access_denied);
             facts.error = Some(error.to_string());
             return facts;
         }
@@ -192,6 +203,7 @@ async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFa
         AnonymousAccess::PlainText
     } else {
         match members.get(endpoint, "/health", false).await {
+            Ok(_) if members.requires_login(endpoint).await => AnonymousAccess::NeedsPassword,
             Ok(_) => AnonymousAccess::Allowed,
             // It responded with a client certificate, so it refuses clients without one.
             Err(_) if facts.certificate.is_some() => AnonymousAccess::Denied,

@@ -93,6 +93,19 @@ impl KubernetesObserver {
         summary(|file| text(data, file))
     }
 
+    /// A Secret that the operator creates. They are watched, so its absence is cached too.
+    pub(in crate::runtime::kubernetes) async fn own_secret(&mut self, name: &str) -> Result<Option<Secret>, Failure> {
+        if let Some((None, at)) = self.secrets.known.get(name)
+            && !self.secrets.stale
+            && clock::since(*at) < apply::RESYNC_INTERVAL
+        {
+            return Ok(None);
+        }
+        let secret = self.secret(name).await?;
+        secret.iter().try_for_each(|secret| self.must_be_ours(secret))?;
+        Ok(secret)
+    }
+
     /// A Secret from the cache, or from the API server if the cached one is too old.
     pub(in crate::runtime::kubernetes) async fn secret(&mut self, name: &str) -> Result<Option<Secret>, Failure> {
         if let Some((Some(secret), at)) = self.secrets.known.get(name) {

@@ -36,6 +36,11 @@ pub(super) fn client_certificates(facts: &Facts) -> Finding {
     let (verdict, seen) = if !open.is_empty() || !plain.is_empty() {
         let who = joined(open.iter().chain(&plain));
         (Verdict::Fail, format!("{who} accepted a client without a certificate"))
+    } else if !of(AnonymousAccess::NeedsPassword).is_empty() {
+        (
+            Verdict::Pass,
+            "clients without a certificate need a password".to_owned(),
+        )
     } else if refused.is_empty() {
         (Verdict::Unseen, "no member could be tested".to_owned())
     } else {

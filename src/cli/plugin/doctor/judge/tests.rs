@@ -64,6 +64,7 @@ fn healthy() -> Facts {
             issuer: "CN=etcd".to_owned(),
             not_after: NOW + 300 * 86_400,
         }),
+        access_denied: false,
         anonymous: AnonymousAccess::Denied,
         hash: Some(HashKv {
             hash: 1,

@@ -1,8 +1,8 @@
-# error: auth and clients identify clients by their certificates
+# error: a client without a password needs a certificate of its own
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:
   name: invalid
 spec:
-  auth: {enabled: true}
   tls: {insecure: true}
+  clients: [{name: app}]

@@ -1,8 +1,8 @@
-# error: auth and clients need a certificate for every client
+# error: a client without a password needs a certificate of its own
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:
   name: invalid
 spec:
-  auth: {enabled: true}
   tls: {client: {clientCertAuth: false}}
+  clients: [{name: app}]

@@ -1,0 +1,255 @@
+//! A gRPC channel that adds a token to every call, and gets a new one when the member rejects it.
+//!
+//! Invariants:
+//! 1. A call is sent again only after the member has rejected its credentials, so it is never applied twice.
+//! 2. A token is kept until it is rejected. A login needs a quorum, and members without one must remain observable.
+//! 3. A stream starts with a token that the member has just accepted. The member checks it again only when a watcher is created, so a
+//!    watcher that is added much later needs a new stream.
+
+use super::login::Login;
+use crate::environment::{Environment, SystemEnvironment};
+use bytes::Bytes;
+use etcd_client::{Channel, Client, ConnectOptions, GetOptions};
+use http::HeaderValue;
+use http::request::Parts;
+use http_body_util::{BodyExt, Full};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use tonic::Status;
+use tonic::body::Body;
+use tower::util::BoxCloneSyncService;
+use tower::{BoxError, ServiceExt};
+
+type Request = http::Request<Body>;
+type Response = http::Response<Body>;
+
+const TOKEN_HEADER: &str = "token";
+const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+/// Calls whose requests are streams, which cannot be sent again.
+const STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
+
+// Parts of etcd's error texts (api/v3rpc/rpctypes/error.go).
+pub const WRONG_PASSWORD: &str = "authentication failed";
+pub const NO_PASSWORD_USER: &str = "no password user";
+pub const AUTH_DISABLED: &str = "authentication is not enabled";
+pub const NO_USER: &str = "user name is empty";
+pub(super) const FORBIDDEN: &str = "permission denied";
+pub(super) const STALE_TOKEN: [&str; 2] = ["invalid auth token", "revision of auth store is old"];
+const LEARNER: &str = "not supported for learner";
+
+/// The login for the members of one cluster.
+#[derive(Debug)]
+pub struct Session {
+    login: Login,
+    /// Open channels. A learner accepts no login, but it accepts the tokens of the voters.
+    channels: Mutex<Vec<Weak<TokenChannel>>>,
+    /// Rotates the voter that is tried first, because it may hang.
+    turn: AtomicUsize,
+}
+
+/// How one connection logs in.
+#[derive(Debug, Clone)]
+pub struct Authenticator {
+    pub(super) session: Arc<Session>,
+    /// Whether tokens may be signed with the keys of the login. Members of others get passwords only.
+    pub(super) signs: bool,
+}
+
+#[derive(Debug)]
+struct TokenChannel {
+    transport: tonic::transport::Channel,
+    authenticator: Authenticator,
+    /// What the member accepted last.
+    accepted: Mutex<Option<Credential>>,
+}
+
+#[derive(Debug, Clone)]
+enum Credential {
+    Token(HeaderValue),
+    /// Authentication is disabled, or the client certificate names the user.
+    None,
+}
+
+impl Session {
+    pub(super) fn new(login: Login) -> Arc<Session> {
+        Arc::new(Session {
+            login,
+            channels: Mutex::default(),
+            turn: AtomicUsize::new(0),
+        })
+    }
+
+    pub(super) fn login(&self) -> &Login {
+        &self.login
+    }
+
+    fn transports(&self) -> Vec<tonic::transport::Channel> {
+        let open = lock(&self.channels)
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect::<Vec<_>>();
+        let mut transports: Vec<_> = open.iter().map(|channel| channel.transport.clone()).collect();
+        let first = self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(transports.len());
+        transports.rotate_left(first.unwrap_or(0));
+        transports
+    }
+}
+
+impl Authenticator {
+    pub(super) fn wrap(&self, transport: tonic::transport::Channel) -> Channel {
+        let channel = Arc::new(TokenChannel {
+            transport,
+            authenticator: self.clone(),
+            accepted: Mutex::default(),
+        });
+        let mut channels = lock(&self.session.channels);
+        channels.retain(|known| known.strong_count() > 0);
+        channels.push(Arc::downgrade(&channel));
+        let service = tower::service_fn(move |request| Arc::clone(&channel).call(request));
+        Channel::Custom(BoxCloneSyncService::new(service))
+    }
+}
+
+impl TokenChannel {
+    async fn call(self: Arc<Self>, request: Request) -> Result<Response, BoxError> {
+        let path = request.uri().path();
+        if path == AUTHENTICATE {
+            return self.send(request, &Credential::None).await;
+        }
+        if !STREAMS.contains(&path) {
+            return self.unary(request).await;
+        }
+        // A stream reports a rejection in its messages, which are not read here. So a read checks the token first.
+        let channel = Arc::clone(&self);
+        let service = tower::service_fn(move |request| {
+            let channel = Arc::clone(&channel);
+            async move { channel.unary(request).await }
+        });
+        let client = Client::from_channel(Channel::Custom(BoxCloneSyncService::new(service)), None).await?;
+        let options = GetOptions::new().with_count_only().with_serializable();
+        match client.kv_client().get("health", Some(options)).await.map_err(status_of) {
+            // The user may have permissions for other keys only.
+            Err(status) if !status.message().contains(FORBIDDEN) => return Err(status.into()),
+            Ok(_) | Err(_) => {}
+        }
+        let accepted = lock(&self.accepted).clone();
+        self.send(request, &accepted.unwrap_or(Credential::None)).await
+    }
+
+    /// Tries the last accepted credential, then signed tokens, then a login.
+    async fn unary(&self, request: Request) -> Result<Response, BoxError> {
+        let (parts, body) = request.into_parts();
+        let body = body.collect().await?.to_bytes();
+        let accepted = lock(&self.accepted).clone();
+        if let Some(credential) = accepted
+            && let Ok(response) = self.attempt(&parts, &body, credential).await?
+        {
+            return Ok(response);
+        }
+        let login = &self.authenticator.session.login;
+        for key in login.keys.iter().filter(|_| self.authenticator.signs) {
+            if let Some(credential) = key
+                .token(&login.user, SystemEnvironment.now())
+                .and_then(|token| credential(&token))
+                && let Ok(response) = self.attempt(&parts, &body, credential).await?
+            {
+                return Ok(response);
+            }
+        }
+        // If the login fails, the call may still be open to everybody, or to the client certificate.
+        let (credential, failure) = match self.log_in().await {
+            Ok(credential) => (credential, None),
+            Err(failure) => (Credential::None, Some(failure)),
+        };
+        let outcome = self.attempt(&parts, &body, credential).await?;
+        outcome.map_err(|rejection| failure.unwrap_or(rejection).into())
+    }
+
+    /// Sends a call once. The inner error is the member's rejection of the credential.
+    async fn attempt(
+        &self,
+        parts: &Parts,
+        body: &Bytes,
+        credential: Credential,
+    ) -> Result<Result<Response, Status>, BoxError> {
+        let request = Request::from_parts(parts.clone(), Body::new(Full::new(body.clone())));
+        let response = self.send(request, &credential).await?;
+        let is_rejection = |status: &Status| {
+            let has = |text: &str| status.message().contains(text);
+            has(NO_USER)
+                || STALE_TOKEN.into_iter().any(has)
+                || (has(FORBIDDEN) && matches!(credential, Credential::None))
+        };
+        if let Some(status) = Status::from_header_map(response.headers()).filter(is_rejection) {
+            *lock(&self.accepted) = None;
+            return Ok(Err(status));
+        }
+        *lock(&self.accepted) = Some(credential);
+        Ok(Ok(response))
+    }
+
+    async fn send(&self, mut request: Request, credential: &Credential) -> Result<Response, BoxError> {
+        if let Credential::Token(token) = credential {
+            request.headers_mut().insert(TOKEN_HEADER, token.clone());
+        }
+        Ok(self.transport.clone().oneshot(request).await?)
+    }
+
+    async fn log_in(&self) -> Result<Credential, Status> {
+        let session = &self.authenticator.session;
+        let mut outcome = log_in_at(self.transport.clone(), &session.login).await;
+        if outcome.as_ref().is_err_and(|status| status.message().contains(LEARNER)) {
+            for transport in session.transports() {
+                outcome = log_in_at(transport, &session.login).await;
+                if !outcome
+                    .as_ref()
+                    .is_err_and(|status| !status.message().contains(WRONG_PASSWORD))
+                {
+                    break;
+                }
+            }
+        }
+        outcome
+    }
+}
+
+/// Logs in with the first password that the member accepts.
+async fn log_in_at(transport: tonic::transport::Channel, login: &Login) -> Result<Credential, Status> {
+    // Without this option, a member that has no leader lets the login wait for its request timeout.
+    let options = ConnectOptions::new().with_require_leader(true);
+    let client = Client::from_channel(Channel::Tonic(transport), Some(options)).await;
+    let mut auth = client.map_err(status_of)?.auth_client();
+    let mut outcome = Ok(Credential::None);
+    for password in &login.passwords {
+        let response = auth
+            .authenticate(login.user.clone(), password.expose().to_owned())
+            .await;
+        match response.map_err(status_of) {
+            Ok(response) => {
+                return credential(response.token()).ok_or_else(|| Status::internal("the token is not ASCII"));
+            }
+            Err(status) if status.message().contains(AUTH_DISABLED) => return Ok(Credential::None),
+            Err(status) if status.message().contains(WRONG_PASSWORD) => outcome = Err(status),
+            Err(status) => return Err(status),
+        }
+    }
+    outcome
+}
+
+fn credential(token: &str) -> Option<Credential> {
+    let mut value = HeaderValue::from_str(token).ok()?;
+    value.set_sensitive(true);
+    Some(Credential::Token(value))
+}
+
+fn status_of(error: etcd_client::Error) -> Status {
+    match error {
+        etcd_client::Error::GRpcStatus(status) => status,
+        other => Status::unavailable(other.to_string()),
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

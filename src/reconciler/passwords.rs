@@ -1,0 +1,209 @@
+//! Reads and generates the passwords and the token key of a cluster, for every runtime.
+//!
+//! Invariants:
+//! 1. A root password is stored before it is set in etcd, and the previous ones are kept until then: the operator can always log in.
+//! 2. Users' Secrets are read, never changed.
+//! 3. An error names the Secret and its key, never the content.
+
+use crate::etcd_client::login::{Login, PASSWORD, Password, TokenKey, USERNAME};
+use crate::planner::ClusterSpec;
+use crate::planner::access::{Client, PasswordSource, Passwords, ROOT, SecretKey};
+use std::collections::BTreeMap;
+use std::future::Future;
+
+const ROOT_FIELD: &str = "spec.auth.rootPasswordSecretRef";
+const KEY_FIELD: &str = "spec.auth.token.keySecretRef";
+
+/// The content of a Secret.
+pub type Entries = BTreeMap<String, String>;
+
+/// A Secret with a password.
+#[derive(Debug, Clone, Copy)]
+pub enum Place<'a> {
+    /// The user's Secret with this name.
+    User(&'a str),
+    /// The operator's [`Login`]. Backups and `kubectl quorate` use it too.
+    Login,
+    /// The generated root password, for users.
+    Root,
+    /// The published credentials of a client.
+    Client(&'a Client),
+}
+
+/// Where a runtime keeps Secrets.
+pub trait SecretReader: Send {
+    /// `None` if the Secret does not exist.
+    fn entries(&mut self, place: Place<'_>) -> impl Future<Output = Result<Option<Entries>, String>> + Send;
+}
+
+/// The login for calls to members, and why a part of it could not be read.
+pub async fn observe(secrets: &mut impl SecretReader, spec: &ClusterSpec) -> (Option<Login>, Option<String>) {
+    if let Some((user, reference)) = spec.external_source().and_then(|external| external.login.as_ref()) {
+        return match password(secrets, reference, "spec.external.passwordSecretRef").await {
+            Ok(password) => (Some(Login::new(user, password)), None),
+            Err(problem) => (None, Some(problem)),
+        };
+    }
+    if spec.auth.is_none() {
+        return (None, None);
+    }
+    // Also if the spec no longer has passwords: members that were not restarted yet may accept nothing else.
+    let login = match stored(secrets).await {
+        Ok(login) => login,
+        Err(problem) => return (None, Some(problem)),
+    };
+    let Some(PasswordSource::Secret(reference)) = spec.passwords.as_ref().map(|passwords| &passwords.root) else {
+        return (login, None);
+    };
+    match password(secrets, reference, ROOT_FIELD).await {
+        Ok(password) => {
+            let mut login = login.unwrap_or_else(Login::root);
+            login.set_password(password);
+            (Some(login), None)
+        }
+        Err(problem) => (login, Some(problem)),
+    }
+}
+
+/// The stored login with the desired root password and token key. Those that are missing are generated.
+pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords) -> Result<Login, String> {
+    let mut login = stored(secrets).await?.unwrap_or_else(Login::root);
+    login.set_password(match &settings.root {
+        PasswordSource::Secret(reference) => password(secrets, reference, ROOT_FIELD).await?,
+        PasswordSource::Generated => published(secrets, Place::Root).await?.unwrap_or_else(Password::random),
+    });
+    let Some(tokens) = &settings.tokens else {
+        return Ok(login);
+    };
+    match &tokens.key {
+        Some(reference) => {
+            let key = TokenKey::new(tokens.method, entry(secrets, reference, KEY_FIELD).await?);
+            login.set_key(key.map_err(|why| unusable(reference, KEY_FIELD, &why))?);
+        }
+        None if login.keys.iter().any(|key| key.method() == tokens.method) => {}
+        None => login.set_key(TokenKey::generate()?),
+    }
+    Ok(login)
+}
+
+/// The entries of [`Place::Root`]; `None` if the user provides the password.
+pub fn root_entries(settings: &Passwords, login: &Login) -> Option<Entries> {
+    let password = login
+        .passwords
+        .first()
+        .filter(|_| settings.root == PasswordSource::Generated)?;
+    Some(user_entries(ROOT, password))
+}
+
+/// A user and its password, as in a Secret of type `kubernetes.io/basic-auth`.
+pub fn user_entries(user: &str, password: &Password) -> Entries {
+    let entries = [(USERNAME, user), (PASSWORD, password.expose())];
+    entries.map(|(key, text)| (key.to_owned(), text.to_owned())).into()
+}
+
+/// The passwords of the clients in the spec.
+#[derive(Debug, Default)]
+pub struct ClientPasswords {
+    /// Generated ones that are not published yet. They are set in etcd first.
+    unpublished: BTreeMap<String, Password>,
+}
+
+impl ClientPasswords {
+    /// `None` if the client has only a certificate.
+    pub async fn of(&mut self, secrets: &mut impl SecretReader, client: &Client) -> Result<Option<Password>, String> {
+        let password = match &client.password {
+            None => return Ok(None),
+            Some(PasswordSource::Secret(reference)) => password(secrets, reference, "password.secretRef").await?,
+            Some(PasswordSource::Generated) => match published(secrets, Place::Client(client)).await? {
+                Some(password) => {
+                    self.unpublished.remove(&client.name);
+                    password
+                }
+                None => self
+                    .unpublished
+                    .entry(client.name.clone())
+                    .or_insert_with(Password::random)
+                    .clone(),
+            },
+        };
+        Ok(Some(password))
+    }
+
+    /// Call it when a client's Secret was written, so that its deletion leads to a new password.
+    pub fn note_published(&mut self, client: &Client) {
+        self.unpublished.remove(&client.name);
+    }
+
+    /// The passwords by user, with that of root. One that cannot be read is left out: publishing the client's Secret reports it.
+    pub async fn all(
+        &mut self,
+        secrets: &mut impl SecretReader,
+        spec: &ClusterSpec,
+    ) -> Result<BTreeMap<String, Password>, String> {
+        let mut all = BTreeMap::new();
+        if spec.passwords.is_some() {
+            let root = stored(secrets)
+                .await?
+                .and_then(|login| login.passwords.into_iter().next());
+            all.insert(ROOT.to_owned(), root.ok_or("the root password is not stored yet")?);
+        }
+        for client in &spec.clients {
+            if let Ok(Some(password)) = self.of(secrets, client).await {
+                all.insert(client.name.clone(), password);
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// The stored login without its previous passwords, if it has any. Store it once etcd has the desired password.
+pub async fn without_previous(secrets: &mut impl SecretReader) -> Result<Option<Login>, String> {
+    let login = stored(secrets).await?.filter(|login| login.passwords.len() > 1);
+    Ok(login.map(|mut login| {
+        login.passwords.truncate(1);
+        login
+    }))
+}
+
+/// The password in a user's Secret, which `field` names.
+pub async fn password(secrets: &mut impl SecretReader, reference: &SecretKey, field: &str) -> Result<Password, String> {
+    let entries = secrets.entries(Place::User(&reference.name)).await?;
+    password_in(entries, reference, field)
+}
+
+/// As [`password`], for a Secret that was read.
+pub fn password_in(entries: Option<Entries>, reference: &SecretKey, field: &str) -> Result<Password, String> {
+    Password::new(&entry_in(entries, reference, field)?).map_err(|why| unusable(reference, field, why))
+}
+
+async fn stored(secrets: &mut impl SecretReader) -> Result<Option<Login>, String> {
+    let entries = secrets.entries(Place::Login).await?.unwrap_or_default();
+    Ok(Login::from_entries(|name| entries.get(name).cloned()))
+}
+
+async fn published(secrets: &mut impl SecretReader, place: Place<'_>) -> Result<Option<Password>, String> {
+    let entries = secrets.entries(place).await?.unwrap_or_default();
+    Ok(entries.get(PASSWORD).and_then(|text| Password::new(text).ok()))
+}
+
+async fn entry(secrets: &mut impl SecretReader, reference: &SecretKey, field: &str) -> Result<String, String> {
+    entry_in(secrets.entries(Place::User(&reference.name)).await?, reference, field)
+}
+
+fn entry_in(entries: Option<Entries>, SecretKey { name, key }: &SecretKey, field: &str) -> Result<String, String> {
+    let mut entries =
+        entries.ok_or_else(|| format!("{field}: Secret {name} does not exist: create it with the key {key}"))?;
+    entries
+        .remove(key)
+        .ok_or_else(|| format!("{field}: Secret {name} has no key {key}: add it, or name another key"))
+}
+
+fn unusable(SecretKey { name, key }: &SecretKey, field: &str, why: &str) -> String {
+    format!("{field}: {key} in Secret {name} {why}")
+}
+
+/// The entries of a Secret that are text.
+pub fn text_entries(data: impl IntoIterator<Item = (String, Vec<u8>)>) -> Entries {
+    let text = |(key, bytes)| Some((key, String::from_utf8(bytes).ok()?));
+    data.into_iter().filter_map(text).collect()
+}
