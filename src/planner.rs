@@ -21,6 +21,7 @@ mod bootstrap;
 pub mod cause;
 mod conditions;
 pub mod continuous;
+mod denied;
 pub mod estimate;
 mod external;
 pub mod forecast;
@@ -227,6 +228,7 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal:
     };
     None.or_else(|| power::paused(view))
         .or_else(|| power::delete(view, journal))
+        .or_else(|| denied::decide(view, journal))
         .or_else(|| migration::decide(view, journal))
         .or_else(|| power::hibernate(view))
         .or_else(|| rollout::restart_stuck_member(view))

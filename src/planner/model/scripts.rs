@@ -196,7 +196,7 @@ impl Script {
             }
             "recorder" => {
                 let revision = rest[0].parse().map_err(|_| "recorder REVISION")?;
-                let recorded = Some((revision, Timestamp(0)));
+                let recorded = Some((revision, crate::planner::Timestamp(0)));
                 for policy in &mut self.world.spec.backups {
                     policy.continuous = Some(crate::planner::continuous::Continuous {
                         recorded,

@@ -256,6 +256,10 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
                 Obstacle::SecretMissing(format!("spec.clientTLSSecretRef: {error}"))
             })?));
         }
+        if let Some(reference) = &object.spec.password_secret_ref {
+            let login = manifests.login(object.spec.user.as_deref(), &reference.into());
+            connections.log_in(Some(login.map_err(Obstacle::SecretMissing)?));
+        }
         let policy = object.labels().get(convert::SCHEDULED_BY_LABEL).cloned();
         return Ok(Source {
             cluster: policy.unwrap_or_else(|| object.name_any()),

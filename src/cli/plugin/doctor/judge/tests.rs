@@ -64,6 +64,7 @@ fn healthy() -> Facts {
             issuer: "CN=etcd".to_owned(),
             not_after: NOW + 300 * 86_400,
         }),
+        access_denied: false,
         anonymous: AnonymousAccess::Denied,
         hash: Some(HashKv {
             hash: 1,
@@ -91,6 +92,7 @@ fn healthy() -> Facts {
         shares_kubernetes_authority: Some(false),
         crashes: None,
         backups: Backups {
+            archives: Vec::new(),
             problem: None,
             visible: true,
             policies: vec![("daily".to_owned(), "0 3 * * *".to_owned(), false, "Hash".to_owned())],
@@ -377,6 +379,11 @@ const FAULTS: &[Fault] = &[
         "old backups",
         |f| f.backups.verified = Some(("x".to_owned(), NOW - 3 * 86_400)),
         &[("backups", Verdict::Fail, "EtcdBackup")],
+    ),
+    (
+        "a recorder that has stopped",
+        |f| f.backups.archives.push((false, "log: no report".to_owned())),
+        &[("backups", Verdict::Fail, "Archiving")],
     ),
     (
         "a suspended policy",
