@@ -153,9 +153,9 @@ fn operator_metrics() -> BTreeSet<String> {
          verified: {time: '2026-01-01T00:00:00Z', hash: x, revision: 1, keys: 1}}}",
     )
     .expect("a backup");
-    let continuous: {}, schedule: EtcdBackup = serde_yaml::from_str(
+    let schedule: EtcdBackup = serde_yaml::from_str(
         "{apiVersion: quorate.dev/v1alpha1, kind: EtcdBackup, metadata: {name: p, namespace: n}, spec: {clusterRef: {name: \
-         db}, schedule: '0 3 * * *', destination: {directory: {path: x}}}, status: {archive: {time: '2026-01-01T00:00:00Z', \
+         db}, continuous: {}, schedule: '0 3 * * *', destination: {directory: {path: x}}}, status: {archive: {time: '2026-01-01T00:00:00Z', \
          gaps: [{from: x, to: '2026-01-01T00:00:00Z', reason: x}]}, lastScheduleTime: \
          '2026-01-01T00:00:00Z'}}",
     )
