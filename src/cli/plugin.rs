@@ -3,6 +3,7 @@
 //! ```text
 //! target  selects a cluster and connects to it     status explain doctor top report     read only
 //! forward, fetch, exposition, table, events        backup restore request               write objects for the operator
+//! cluster_dns  finds the pod behind a name
 //! ```
 //! Invariants:
 //! 1. Commands never change a cluster directly. They write a request into an object, and the planner executes it when it is safe.
@@ -11,6 +12,7 @@
 
 mod backup;
 pub mod cause;
+mod cluster_dns;
 mod doctor;
 pub mod events;
 pub mod explain;

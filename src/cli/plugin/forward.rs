@@ -2,14 +2,14 @@
 //!
 //! Invariant: it listens on loopback only, and ends when [`Forward`] is dropped.
 
+use super::cluster_dns;
 use crate::environment::{DedicatedRuntime, Environment, SystemEnvironment};
 use crate::etcd_client::api::{Dialer, Dialing, Opening, Stream, TcpDialer};
 use crate::etcd_client::token::Authenticator;
 use crate::etcd_client::{self, Access};
 use anyhow::{Context, anyhow};
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::ListParams;
-use kube::{Api, ResourceExt};
+use kube::Api;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
@@ -109,30 +109,29 @@ impl std::fmt::Debug for ForwardDialer {
 }
 
 impl ForwardDialer {
-    /// Forwards a local port to the pod with this IP address.
-    async fn forward(&self, ip: &str, port: u16) -> anyhow::Result<SocketAddr> {
-        let ip = ip.trim_matches(['[', ']']);
-        let by_address = ListParams::default().fields(&format!("status.podIP={ip}"));
-        let pods = self.pods.list(&by_address).await.context("listing pods")?;
-        let pod = pods
-            .items
-            .first()
-            .with_context(|| format!("no pod has the address {ip}"))?;
-        let forward = open(self.pods.clone(), pod.name_any(), port).await?;
+    /// Forwards a local port to the pod behind this host. `None` if there is none: the host is then dialed directly.
+    async fn forward(&self, host: &str, port: u16) -> anyhow::Result<Option<SocketAddr>> {
+        let Some(backend) = cluster_dns::resolve(&self.pods, host, port).await? else {
+            return Ok(None);
+        };
+        let forward = open(backend.pods, backend.pod, backend.port).await?;
         let address = forward.address;
         self.forwards
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .push(forward);
-        Ok(address)
+        Ok(Some(address))
     }
 
-    async fn forward_url(&self, endpoint: &str) -> anyhow::Result<String> {
+    /// The URL to dial, and the host of `endpoint`.
+    async fn forward_url(&self, endpoint: &str) -> anyhow::Result<(String, String)> {
         let url: http::Uri = endpoint.parse()?;
         let (Some(scheme), Some(host), Some(port)) = (url.scheme_str(), url.host(), url.port_u16()) else {
             return Err(anyhow!("{endpoint} has no scheme, host or port"));
         };
-        Ok(format!("{scheme}://{}", self.forward(host, port).await?))
+        let forwarded = self.forward(host, port).await?;
+        let url = forwarded.map_or_else(|| endpoint.to_owned(), |address| format!("{scheme}://{address}"));
+        Ok((url, host.trim_matches(['[', ']']).to_owned()))
     }
 }
 
@@ -145,19 +144,21 @@ impl Dialer for ForwardDialer {
         login: Option<&'a Authenticator>,
     ) -> Dialing<'a> {
         Box::pin(async move {
-            let url = self
+            let (url, host) = self
                 .forward_url(endpoint)
                 .await
                 .map_err(|error| etcd_client::Error::unreachable(endpoint, format!("{error:#}")))?;
-            TcpDialer.dial(&url, name, access, login).await
+            TcpDialer.dial(&url, name.or(Some(&host)), access, login).await
         })
     }
 
     fn open<'a>(&'a self, address: &'a str, port: i32) -> Opening<'a> {
         Box::pin(async move {
-            let port = u16::try_from(port).map_err(std::io::Error::other)?;
-            let forwarded = self.forward(address, port).await.map_err(std::io::Error::other)?;
-            Ok(Box::new(TcpStream::connect(forwarded).await?) as Box<dyn Stream>)
+            let number = u16::try_from(port).map_err(std::io::Error::other)?;
+            match self.forward(address, number).await.map_err(std::io::Error::other)? {
+                Some(forwarded) => Ok(Box::new(TcpStream::connect(forwarded).await?) as Box<dyn Stream>),
+                None => TcpDialer.open(address, port).await,
+            }
         })
     }
 }
