@@ -1,10 +1,12 @@
 //! Creates CAs and certificates. The runtimes store them.
 //!
 //! Invariants:
-//! 1. Clients and peers have separate CAs: a client certificate is never accepted on a peer port, or vice versa.
+//! 1. Clients and peers have separate CAs: a client certificate is never accepted on a peer port, or vice versa. Only the CA of an
+//!    adopted cluster may serve both, until one side is rotated.
 //! 2. A certificate never outlives its CA.
 //! 3. The current time is passed in.
 
+mod key;
 mod rotation;
 
 use rcgen::{
@@ -32,6 +34,12 @@ pub enum Error {
     },
     #[error("the stored certificate of {what} cannot be parsed: {reason}; delete it to have it reissued")]
     Unreadable { what: String, reason: String },
+    #[error("tls.key is not an unencrypted RSA, ECDSA (P-256, P-384) or Ed25519 key: store the CA's key as PEM")]
+    UnsupportedKey,
+    #[error("tls.key is not the key of tls.crt: store the CA's certificate and its own key")]
+    WrongKey,
+    #[error("tls.crt is not a CA certificate: store the certificate of the CA, not one that it has issued")]
+    NotAuthority,
 }
 
 /// Lifetimes and renewal of certificates.
@@ -43,6 +51,18 @@ pub struct Policy {
     pub ca_validity: Duration,
     /// The rotation of a CA starts when less than this remains.
     pub ca_renew_before: Duration,
+    pub first_ca: FirstCa,
+}
+
+/// When the first CA of a cluster is rotated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FirstCa {
+    /// Like all later ones.
+    Own,
+    /// Only once it has expired: others have issued certificates from it, and clients have copies of it.
+    Kept,
+    /// At once.
+    Replaced,
 }
 
 impl Default for Policy {
@@ -53,6 +73,7 @@ impl Default for Policy {
             renew_before: HOUR * 2160,
             ca_validity: HOUR * 43800,
             ca_renew_before: HOUR * 8760,
+            first_ca: FirstCa::Own,
         }
     }
 }
@@ -130,10 +151,22 @@ impl CertificateAuthority {
         }
     }
 
-    /// Takes over a CA. Fails unless it can sign.
+    /// Takes over a CA, whose key may be PKCS#1, SEC 1 or PKCS#8. Fails unless it can sign.
     pub fn existing(current: Identity, policy: &Policy, now: SystemTime) -> Result<CertificateAuthority, Error> {
+        let key = key::to_pkcs8(&current.key).ok_or(Error::UnsupportedKey)?;
+        let pair = KeyPair::from_pem(&key).map_err(|_| Error::UnsupportedKey)?;
+        inspect(&current.certificate, "the CA", |parsed| {
+            // Certificates of version 1 have no extensions, and are accepted as roots.
+            if !parsed.is_ca() && !parsed.extensions().is_empty() {
+                return Err(Error::NotAuthority);
+            }
+            match *parsed.public_key().subject_public_key.data == *pair.public_key_raw() {
+                true => Ok(()),
+                false => Err(Error::WrongKey),
+            }
+        })??;
         let authority = CertificateAuthority {
-            current,
+            current: Identity { key, ..current },
             next: None,
             previous: None,
             generation: 1,
@@ -330,5 +363,44 @@ mod tests {
     fn rejects_malformed_pem() {
         let error = expiry("-----BEGIN NOTHING", "member a").expect_err("must not parse");
         assert!(error.to_string().contains("member a"), "{error}");
+    }
+
+    /// The key inside a PKCS#8 structure, which is its last field, as PEM.
+    fn sec1_key(pkcs8: &[u8]) -> String {
+        use base64::Engine;
+        let (_, parsed) = x509_parser::der_parser::parse_der(pkcs8).expect("it is DER");
+        let fields = parsed.as_sequence().expect("it is a sequence");
+        let mut key = fields[2].as_slice().expect("it is an octet string").to_vec();
+
+        // SEC 1 names the curve between the private and the public key.
+        key.splice(39..39, [0xa0, 10, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7]);
+        key[1] += 12;
+        let label = "EC";
+        let text = base64::engine::general_purpose::STANDARD.encode(key);
+        format!("-----BEGIN {label} PRIVATE KEY-----\n{text}\n-----END {label} PRIVATE KEY-----\n")
+    }
+
+    #[test]
+    fn adopts_a_ca_only_with_its_own_key() {
+        let (policy, now) = (Policy::default(), SystemTime::now());
+        let create = || CertificateAuthority::create("old", &policy, now).expect("create a CA");
+        let (old, other) = (create(), create());
+        let adopt = |certificate: &str, key: &str| {
+            let identity = Identity {
+                certificate: certificate.into(),
+                key: key.into(),
+            };
+            CertificateAuthority::existing(identity, &policy, now)
+        };
+        let Identity { certificate, key } = &old.current;
+        adopt(certificate, key).expect("PKCS#8");
+        let sec1 = sec1_key(&KeyPair::from_pem(key).expect("parse the key").serialize_der());
+        adopt(certificate, &sec1).expect("SEC 1");
+        assert!(matches!(adopt(certificate, &other.current.key), Err(Error::WrongKey)));
+        assert!(matches!(adopt(certificate, "secret"), Err(Error::UnsupportedKey)));
+        let leaf = old
+            .issue("a", &[], Usage::Client, &policy, now)
+            .expect("issue a certificate");
+        assert!(matches!(adopt(&leaf.certificate, &leaf.key), Err(Error::NotAuthority)));
     }
 }

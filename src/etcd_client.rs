@@ -222,6 +222,12 @@ impl Connections {
         state.access.clone()
     }
 
+    /// The TLS material for one member.
+    pub fn access_at(&self, endpoint: &str) -> Option<Access> {
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.access_for(endpoint)
+    }
+
     /// Changes the login (`None`: there is none), and drops connections that use another one.
     pub fn log_in(&self, login: Option<Login>) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);

@@ -55,7 +55,9 @@ pub use state::ClusterState;
 pub use status::Status;
 pub use step::{MemberRef, Step};
 
+use std::borrow::Cow;
 use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Milliseconds since the Unix epoch, by the runtime's clock.
@@ -137,6 +139,8 @@ pub struct Plan {
     pub next: Next,
     /// The server that members run. It differs from that of the spec while they could not run the latter.
     pub program: Program,
+    /// The spec that members are started with, if it is not the one that was planned for.
+    pub effective: Option<Arc<ClusterSpec>>,
     pub status: Status,
     /// Persist it **before** `next` is carried out, and return it in [`ClusterState::journal`].
     pub journal: Journal,
@@ -175,18 +179,16 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     let state = disowned.as_ref().unwrap_or(state);
     let view = view::ClusterView::new(spec, state, now);
     let selection = program::select(&view);
-    let kept;
-    let spec = match selection.program == spec.program() {
-        true => spec,
-        false => {
-            kept = spec.with_program(&selection.program);
-            &kept
-        }
-    };
+    let mut effective = migration::restrained(spec, &state.journal);
+    if selection.program != spec.program() {
+        effective = Cow::Owned(effective.with_program(&selection.program));
+    }
+    let spec = &*effective;
     let view = view.with_spec(spec);
     let mut journal = view.updated_journal();
     selection.note(&view, &mut journal);
     let next = decide(&view, &selection, &mut journal);
+    migration::note(&view, &mut journal, &next);
     // Before the back-off, so that a failing step counts as the same step throughout.
     journal.note_next(&next, now);
     let next = match (
@@ -204,6 +206,10 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
         status: status::status(&view, &mut journal, &next),
         next,
         program: selection.program,
+        effective: match effective {
+            Cow::Owned(spec) => Some(Arc::new(spec)),
+            Cow::Borrowed(_) => None,
+        },
         journal,
     }
 }
@@ -230,9 +236,11 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal:
         .or_else(|| recovery::decide(view, journal))
         .or_else(|| recovery::in_place::decide(view, journal))
         .or_else(|| selection.admit_new_member(view, journal))
+        .or_else(|| migration::point_service(view, journal))
         .or_else(|| membership::decide(view, journal))
         .or_else(|| selection.prepare(view, journal))
         .or_else(|| rollout(journal))
+        .or_else(|| migration::maintain(view, journal))
         .or_else(|| maintenance::decide(view, journal))
         .or_else(|| power::retry_start(view, journal))
         .or_else(|| rollout::retry_expansion(view, journal))

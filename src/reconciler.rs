@@ -8,6 +8,7 @@
 //! preview    all steps to come               backups    reconciles an EtcdBackup
 //! access     users and permissions in etcd   client_secret  credentials in the form that a platform reads
 //! external   observation of external members passwords  reads and generates passwords and token keys
+//! reported_quota  the quota of external members before etcd 3.6
 //! ```
 //! Invariants:
 //! 1. The journal is persisted before the step that it records is executed.
@@ -26,6 +27,7 @@ pub mod external;
 pub mod member_names;
 pub mod passwords;
 pub mod preview;
+mod reported_quota;
 pub mod runtime;
 pub mod steps;
 pub mod volume;
@@ -35,6 +37,7 @@ use crate::planner::Timestamp;
 use crate::planner::state::AlarmKind;
 use crate::planner::status::VOLUMES_LEFT;
 use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Reason, Step, backup, backup_search, forecast, plan};
+use std::sync::Arc;
 
 use runtime::{Error, Event, FoundBackup, MemberRuntime, Observer, Runtime};
 use std::collections::BTreeSet;
@@ -142,7 +145,9 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
         forecast::describe_migration(migration, &wanted, &observed, now);
     }
     runtime.persist(&plan.journal).await?;
-    runtime.run_program(&plan.program);
+    if let Some(spec) = &plan.effective {
+        runtime.use_spec(Arc::clone(spec));
+    }
     let mut complaints: BTreeSet<String> = observed.problems.iter().cloned().collect();
     if let Err(error) = runtime.publish(&plan).await {
         if let Next::Take {

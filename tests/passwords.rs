@@ -260,12 +260,18 @@ async fn looks_after_and_adopts_a_cluster_with_a_password() {
 
     let mut new = LocalCluster::new();
     let adopt = format!("bootstrap: {{adopt: {{endpoints: ['{endpoint}'], goal: Replace}}}}");
+    let signed = format!("auth: {{enabled: true, {ROOT_PASSWORD}}}");
+    new.write(&format!("replicas: 1, {PLAIN}, {signed}, {adopt}"), FIRST, "");
+    new.start_operator();
+    new.wait("the token types differ", async || {
+        new.log().contains("set auth.token.type to Simple").then_some(())
+    })
+    .await;
     new.write(
         &format!("replicas: 1, {PLAIN}, {auth}, {adopt}, updateStrategy: {{minReadySeconds: 0}}"),
         FIRST,
         "",
     );
-    new.start_operator();
     let is_adopted = |status: &EtcdClusterStatus| is_running(status, 1) && status.migration.is_none();
     let status = new.wait_until("the adoption", is_adopted).await;
     let mut client = new.client(&status.endpoints[0], "root", FIRST).await;

@@ -13,4 +13,5 @@ spec:
         name: orders-old-client
       caSecretRef:
         name: orders-old-ca
+      rotateCAs: [Peer]   # so that client certificates are not valid on the peer port
       goal: Join

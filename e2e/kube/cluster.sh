@@ -114,6 +114,12 @@ C
     cp "$BIN/etcd-3.6" "$d/"
     image etcd 3.6.8 $'FROM scratch\nCOPY etcd-3.6 /usr/local/bin/etcd\nENV PATH=/usr/local/bin\nENTRYPOINT ["/usr/local/bin/etcd"]'
   fi
+  # The intermediate versions of an adoption, with upstream's tags. The chart in bitnami/ needs a shell and etcdctl.
+  if [ -x "$BIN/etcd-3.5" ]; then
+    cp "$BIN/etcd-3.5" "$d/"
+    image etcd v3.5.37 $'FROM localhost/busybox:1\nCOPY etcd-3.5 /bin/etcd\nCOPY etcdctl /bin/\nENV PATH=/bin'
+    image etcd v3.6.8 'FROM localhost/etcd:3.6.8'
+  fi
   if [ -x "$BIN/versitygw" ]; then
     cp "$BIN/versitygw" "$d/"
     image versitygw 1 $'FROM scratch\nCOPY versitygw /versitygw\nENTRYPOINT ["/versitygw"]'

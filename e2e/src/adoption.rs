@@ -1,5 +1,10 @@
 //! Real etcd that Quorate takes over under load, and gives back. Every acknowledged write is checked.
 
+mod authorities;
+mod harm;
+mod old_cluster;
+mod older_versions;
+
 use crate::load::Load;
 use crate::local::{LocalCluster, Status};
 use crate::ports::ReservedPort;
@@ -23,6 +28,43 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
             let title = if with_tls { "with TLS" } else { "without TLS" };
             report.check::<String>(title, Err(error));
         }
+    }
+    // These cases have small clusters, and wait most of the time.
+    let (quota, owner, old_lost, new_lost, separate) = tokio::join!(
+        Box::pin(harm::quota(programs)),
+        Box::pin(harm::owner(programs)),
+        Box::pin(harm::old_side_lost(programs)),
+        Box::pin(harm::new_side_lost(programs)),
+        Box::pin(authorities::separate(programs))
+    );
+    report.check(
+        "a small quota stops no writes for good, and nothing is compacted",
+        quota,
+    );
+    report.check("an owner that removes a new member stops the adoption", owner);
+    report.check("the old side is lost, and the new one is recovered", old_lost);
+    report.check("the new side is lost, and the old one continues", new_lost);
+    report.check("separate CAs with PKCS#1 keys are adopted, and not rotated", separate);
+    // e2e/tools/build.sh builds these programs on request only.
+    if programs.upstream("kubeadm").is_ok() {
+        report.check(
+            "the runbook fits the files of kubeadm",
+            authorities::kubeadm(programs).await,
+        );
+    } else {
+        report.figure("kubeadm", "skipped: the program is missing");
+    }
+    if programs.upstream("etcd-3.5").is_ok() {
+        report.check(
+            "etcd 3.5 is adopted and upgraded",
+            older_versions::adopt(programs).await,
+        );
+        report.check(
+            "the quota of an external etcd 3.5 is read",
+            older_versions::quota(programs).await,
+        );
+    } else {
+        report.figure("etcd 3.5", "skipped: the program is missing");
     }
     Ok(report.finish())
 }
@@ -152,7 +194,7 @@ async fn refuse(local: &LocalCluster, servers: &mut Servers) -> anyhow::Result<S
             .migration
             .iter()
             .flat_map(|m| &m.checks)
-            .filter(|check| !check.passed);
+            .filter(|check| !check.passed && !check.unchecked);
         stage(status) == "Checking" && failed.count() > 0
     };
     local.wait_until("a failed check", TIMEOUT, is_reported).await?;
@@ -164,7 +206,7 @@ async fn refuse(local: &LocalCluster, servers: &mut Servers) -> anyhow::Result<S
     let status = local.status().context("no status")?;
     servers.start(2)?;
     let checks = status.migration.map(|migration| migration.checks).unwrap_or_default();
-    let failed = checks.into_iter().find(|check| !check.passed);
+    let failed = checks.into_iter().find(|check| !check.passed && !check.unchecked);
     Ok(failed.map(|check| check.message).unwrap_or_default())
 }
 

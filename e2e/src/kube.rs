@@ -12,6 +12,7 @@ mod api_clients;
 mod apiserver;
 mod backup;
 mod backup_retention;
+mod bitnami;
 mod certificates;
 mod clients;
 mod cluster;
@@ -173,6 +174,8 @@ enum Case {
     EngineChanged,
     /// etcd in a StatefulSet is taken over, changed to our server and back, and given to another StatefulSet
     Adoption,
+    /// etcd 3.5 with a root password, in a chart like Bitnami's, is taken over with the commands of docs/bitnami.md
+    Bitnami,
     /// The etcd of a control plane is taken over and given back below its API servers
     ControlPlane,
     /// The controllers of Argo CD, Flux and cert-manager manage clusters. `make e2e-gitops` runs it
@@ -352,6 +355,7 @@ impl Suite {
             }
             Case::EngineChanged => engine_etcd::change(k8s).await,
             Case::Adoption => self.with_kills(adoption::there_and_back(k8s)).await,
+            Case::Bitnami => self.with_kills(bitnami::take_over(k8s)).await,
             Case::ControlPlane => self.with_kills(control_plane::there_and_back(k8s)).await,
             Case::Gitops => gitops::gitops(k8s).await,
             Case::CaRotation => match self.ca_rotation.take() {

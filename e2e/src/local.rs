@@ -45,6 +45,7 @@ pub struct Status {
     pub plan: Option<StatusPlan>,
     pub conditions: Vec<StatusCondition>,
     pub revision: Option<i64>,
+    pub quota_percent: u32,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -76,6 +77,8 @@ pub struct StatusMember {
     pub role: String,
     /// Healthy, Unhealthy or Unknown.
     pub health: String,
+    pub version: String,
+    pub engine: String,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -107,6 +110,7 @@ pub struct StatusMigration {
 #[serde(rename_all = "camelCase", default)]
 pub struct StatusCheck {
     pub passed: bool,
+    pub unchecked: bool,
     pub message: String,
 }
 

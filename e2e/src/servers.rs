@@ -79,6 +79,11 @@ impl Tls {
         })
     }
 
+    /// Uses existing files: a CA and its key, and a certificate and its key.
+    pub fn from_files([ca, ca_key, cert, key]: [PathBuf; 4]) -> Tls {
+        Tls { ca, ca_key, cert, key }
+    }
+
     /// A Secret document of a manifest with the CA and the certificate.
     pub fn secret(&self, name: &str) -> anyhow::Result<String> {
         secret(
@@ -307,6 +312,11 @@ impl Servers {
             sum += value.trim().parse::<f64>()?;
         }
         Ok(sum)
+    }
+
+    /// Adds flags for the next start. They override earlier ones.
+    pub fn add_flags(&mut self, flags: impl IntoIterator<Item = String>) {
+        self.flags.extend(flags);
     }
 
     /// The program that the member is started with next.

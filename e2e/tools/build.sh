@@ -5,15 +5,16 @@
 #   etcd        etcd, etcdctl, etcdutl
 #   suite       etcd's own tests as bin/common.test and bin/e2e.test; DIR/etcd-fixtures names the directory of their certificates
 #   benchmark   etcd's benchmark tool
-#   previous    the server of etcd's previous minor version, as bin/etcd-3.6
+#   previous    the servers of etcd's previous minor versions, as bin/etcd-3.6 and bin/etcd-3.5
 #   kube        Kubernetes, CoreDNS and local-path-provisioner
+#   kubeadm     kubeadm, whose certificates and manifests the adoption suite uses
 #   clouds      fake-gcs-server and Azurite (needs Node.js 20, so it is not part of all)
 #   helm, s3 (versitygw), prom (promtool), all
 # Without caches on two cores, kube takes about 6 minutes, prom 4, the others 1 each. Go's caches make later calls quick, and a stamp of
 # the versions skips a target that is up to date.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|suite|benchmark|previous|kube|helm|s3|clouds|prom|all]...}" && cd "$1" && pwd)
+dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|suite|benchmark|previous|kube|kubeadm|helm|s3|clouds|prom|all]...}" && cd "$1" && pwd)
 shift
 bin=$dir/bin
 mkdir -p "$bin"
@@ -21,6 +22,7 @@ export CGO_ENABLED=0
 
 # The version of etcd is in etcd/go.mod.
 PREVIOUS=v3.6.8
+OLDEST=v3.5.37
 BENCHMARK=$PREVIOUS # the module of the benchmark tool has no installable 3.7 release
 KUBE=1.35.4
 COREDNS=v1.14.7
@@ -91,9 +93,10 @@ build_benchmark() {
 }
 
 build_previous() {
-  up_to_date previous "$PREVIOUS" && return
+  up_to_date previous "$PREVIOUS $OLDEST" && return
+  program etcd-3.5 go.etcd.io/etcd/server/v3 "go.etcd.io/etcd/server/v3@$OLDEST"
   program etcd-3.6 go.etcd.io/etcd/server/v3 "go.etcd.io/etcd/server/v3@$PREVIOUS"
-  finished previous "$PREVIOUS"
+  finished previous "$PREVIOUS $OLDEST"
 }
 
 build_kube() {
@@ -119,6 +122,16 @@ build_kube() {
   program local-path-provisioner github.com/rancher/local-path-provisioner \
     "github.com/rancher/local-path-provisioner@$LOCAL_PATH"
   finished kube "$versions"
+}
+
+# Uses the module of build_kube.
+build_kubeadm() {
+  up_to_date kubeadm "$KUBE" && return
+  build_kube
+  cd "$dir/kube"
+  go build -mod=mod -trimpath -o "$bin/kubeadm" -ldflags "-s -w -X k8s.io/component-base/version.gitVersion=v$KUBE" \
+    k8s.io/kubernetes/cmd/kubeadm
+  finished kubeadm "$KUBE"
 }
 
 # CoreDNS with the plugins that e2e/kube/services.yaml configures. The others need the clients of three clouds.
@@ -180,11 +193,11 @@ build_prom() {
 }
 
 [ $# -gt 0 ] || set -- etcd
-[ "$*" != all ] || set -- etcd suite benchmark previous kube helm s3 prom
+[ "$*" != all ] || set -- etcd suite benchmark previous kube kubeadm helm s3 prom
 for target in "$@"; do
   case $target in
-    etcd | suite | benchmark | previous | kube | helm | s3 | clouds | prom) "build_$target" ;;
-    *) echo "build.sh: unknown target $target: use etcd, suite, benchmark, previous, kube, helm, s3, clouds, prom or all" >&2; exit 2 ;;
+    etcd | suite | benchmark | previous | kube | kubeadm | helm | s3 | clouds | prom) "build_$target" ;;
+    *) echo "build.sh: unknown target $target: use etcd, suite, benchmark, previous, kube, kubeadm, helm, s3, clouds, prom or all" >&2; exit 2 ;;
   esac
 done
 ls "$bin"

@@ -37,8 +37,8 @@ pub struct External {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1m')").message(RETENTION_MESSAGE))]
     pub compaction_retention: Option<Duration>,
-    /// `--quota-backend-bytes` of the members. Only needed before etcd 3.6, which reports it. Defaults to etcd's default,
-    /// 2Gi.
+    /// `--quota-backend-bytes` of the members. Only needed before etcd 3.6, and only if their client URLs do not serve `/metrics`.
+    /// Defaults to etcd's default, 2Gi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota_backend_bytes: Option<Quantity>,
 }
@@ -55,16 +55,56 @@ pub struct Adopt {
     /// With etcd's authentication enabled, its common name must be `root`, or `auth.rootPasswordSecretRef` must be set.
     #[serde(default, rename = "clientTLSSecretRef", skip_serializing_if = "Option::is_none")]
     pub client_tls_secret_ref: Option<NameRef>,
-    /// Secret with the CA of the old cluster: its certificate in `tls.crt` and its PKCS#8 key in `tls.key`. The new members
-    /// get their certificates from it, so that old members and clients accept them. Required with TLS, unless
-    /// `tls.peer.secretRef` names a certificate that the old members accept.
+    /// Secret with the CA of the old cluster: its certificate in `tls.crt` and its key in `tls.key`. The new members get their
+    /// certificates from it, so that old members and clients accept them. Required with TLS, unless `tls.peer.secretRef` names
+    /// a certificate that the old members accept.
     #[serde(default, rename = "caSecretRef", skip_serializing_if = "Option::is_none")]
     pub ca_secret_ref: Option<NameRef>,
+    /// Secret with the CA of the old members' peer certificates, if it is not the one in `caSecretRef`.
+    #[serde(default, rename = "peerCASecretRef", skip_serializing_if = "Option::is_none")]
+    pub peer_ca_secret_ref: Option<NameRef>,
+    /// The adopted CAs that the operator replaces with its own as soon as the last old member is gone. The others are used until
+    /// they expire. `Peer` concerns members only. With `Client`, all clients must read the new CA and certificates from their Secrets.
+    #[serde(default, rename = "rotateCAs", skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 2))]
+    pub rotate_cas: Vec<AdoptedCa>,
+    /// Services in this namespace through which clients reach the old members. With the goal `Replace` they are pointed to the new
+    /// members, and with `Leave` back. One of them may have the name of this cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8), inner(length(min = 1, max = 63)))]
+    pub services: Vec<String>,
+    /// Versions of upstream etcd that the new members run on the way from an older cluster to the spec's version, one per minor
+    /// version. Defaults to 3.5.37 and 3.6.8.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8))]
+    pub via: Vec<IntermediateVersion>,
+    /// Raise it to continue an adoption that has stopped, once the cause in its status is removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub attempt: Option<i32>,
     /// `Join`: the new members join, and the old ones stay until all clients know the new endpoints. `Replace`: the old
     /// members are removed, one at a time. `Leave`: the new members leave again, which is possible until the last old one
     /// was removed.
     #[serde(default)]
     pub goal: AdoptGoal,
+}
+
+/// One of the CAs of an adopted cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum AdoptedCa {
+    Client,
+    Peer,
+}
+
+/// A version of upstream etcd that members run during an adoption.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct IntermediateVersion {
+    /// The version, e.g. `3.5.37`.
+    #[schemars(length(max = 64))]
+    pub version: String,
+    /// Its image. Defaults to the operator's repository for engine `etcd`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
 }
 
 /// What an adoption is about to reach.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::etcd_cluster as spec;
 use crate::planner::journal::{
     BootstrapDecision, Defragmentation, Downgrade, Failure, Journal, KnownMember, LastLeader, LearnerProgress,
-    RecoveryDecision, RecoverySource,
+    RecoveryDecision, RecoverySource, Setbacks,
 };
 use crate::planner::spec::{MinorVersion, Program};
 use crate::planner::{ClusterId, MemberId, Timestamp};
@@ -59,6 +59,12 @@ pub struct JournalRecord {
     /// Whether the last old member of an adopted cluster was removed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub adopted: bool,
+    /// Whether members compact only if the spec sets a retention.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_history: bool,
+    /// What has worked against the current attempt of an adoption.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub setbacks: Option<SetbacksRecord>,
     /// The last defragmentation of each member.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub defragmented: Vec<DefragmentationRecord>,
@@ -92,6 +98,53 @@ pub struct JournalRecord {
     /// Conditions with the time of their last change.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<ConditionRecord>,
+}
+
+/// What has worked against an attempt of an adoption.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SetbacksRecord {
+    /// The value of `bootstrap.adopt.attempt`.
+    pub attempt: i64,
+    /// Members that the operator removes, or whose removal it has noticed.
+    pub removed: Vec<String>,
+    /// Learners that were given up since the last promotion.
+    pub failed_learners: Vec<String>,
+    /// Whether the operator has started to remove old members.
+    pub is_replacing: bool,
+    /// How many old members were added since then.
+    pub returns: i64,
+    /// Why the adoption has stopped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<String>,
+}
+
+impl From<&Setbacks> for SetbacksRecord {
+    fn from(setbacks: &Setbacks) -> Self {
+        let texts = |ids: &[MemberId]| ids.iter().map(MemberId::to_string).collect();
+        SetbacksRecord {
+            attempt: setbacks.attempt.into(),
+            removed: texts(&setbacks.removed),
+            failed_learners: texts(&setbacks.failed_learners),
+            is_replacing: setbacks.is_replacing,
+            returns: setbacks.returns.into(),
+            stopped: setbacks.stopped.clone(),
+        }
+    }
+}
+
+impl From<&SetbacksRecord> for Setbacks {
+    fn from(record: &SetbacksRecord) -> Self {
+        let parse = |text: &String| u64::from_str_radix(text, 16).ok().map(MemberId);
+        Setbacks {
+            attempt: record.attempt.try_into().unwrap_or(0),
+            removed: record.removed.iter().filter_map(parse).collect(),
+            failed_learners: record.failed_learners.iter().filter_map(parse).collect(),
+            is_replacing: record.is_replacing,
+            returns: record.returns.try_into().unwrap_or(0),
+            stopped: record.stopped.clone(),
+        }
+    }
 }
 
 /// The initial members of the cluster.
@@ -287,6 +340,8 @@ impl From<&Journal> for JournalRecord {
             compacted: j.compacted.map(compaction),
             compact_next: j.compact_next.map(compaction),
             adopted: j.adopted,
+            keeps_history: j.keeps_history,
+            setbacks: (j.setbacks != Setbacks::default()).then(|| (&j.setbacks).into()),
             defragmented: j
                 .defragmented
                 .iter()
@@ -380,6 +435,8 @@ impl From<&JournalRecord> for Journal {
             compacted: t.compacted.as_ref().map(|c| (c.revision, moment(c.at))),
             compact_next: t.compact_next.as_ref().map(|c| (c.revision, moment(c.at))),
             adopted: t.adopted,
+            keeps_history: t.keeps_history,
+            setbacks: t.setbacks.as_ref().map(Setbacks::from).unwrap_or_default(),
             defragmented: t
                 .defragmented
                 .iter()
@@ -597,6 +654,15 @@ mod tests {
             compacted: Some((5, at)),
             compact_next: Some((7, at)),
             adopted: true,
+            keeps_history: true,
+            setbacks: Setbacks {
+                attempt: 1,
+                removed: vec![MemberId(10)],
+                failed_learners: vec![MemberId(11)],
+                is_replacing: true,
+                returns: 2,
+                stopped: Some("why".into()),
+            },
             defragmented: vec![Defragmentation {
                 member: "a".into(),
                 at,

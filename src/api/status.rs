@@ -2,6 +2,7 @@
 //!
 //! Invariant: made from one plan; only the journal is carried over from an older status.
 
+use crate::planner::migration::Outcome;
 use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -211,9 +212,12 @@ pub struct MigrationStatus {
 pub struct MigrationCheck {
     /// What is checked.
     pub name: String,
-    /// Whether the migration may start.
+    /// Whether it was checked, and holds.
     pub passed: bool,
-    /// What is wrong, and the remedy.
+    /// Whether it could not be checked. That alone does not stop the migration.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchecked: bool,
+    /// What is wrong and the remedy, or why it could not be checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }
@@ -300,8 +304,12 @@ impl From<&Plan> for EtcdClusterStatus {
                     .iter()
                     .map(|check| MigrationCheck {
                         name: check.name.into(),
-                        passed: check.problem.is_none(),
-                        message: check.problem.clone(),
+                        passed: check.outcome == Outcome::Passed,
+                        unchecked: matches!(check.outcome, Outcome::Unchecked(_)),
+                        message: match &check.outcome {
+                            Outcome::Passed => None,
+                            Outcome::Failed(text) | Outcome::Unchecked(text) => Some(text.clone()),
+                        },
                     })
                     .collect(),
                 steps: m.steps.clone(),

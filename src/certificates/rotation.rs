@@ -5,7 +5,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::{CertificateAuthority, Error, Identity, Policy, create_ca, expiry, names_in, parse, timestamp};
+use super::{CertificateAuthority, Error, FirstCa, Identity, Policy, create_ca, expiry, names_in, parse, timestamp};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RotationStage {
@@ -46,7 +46,13 @@ impl CertificateAuthority {
     pub fn advance(&mut self, name: &str, policy: &Policy, now: SystemTime, ready: bool) -> Result<bool, Error> {
         match self.stage() {
             RotationStage::Stable => {
-                if now + policy.ca_renew_before < expiry(&self.current.certificate, name)? {
+                let end = expiry(&self.current.certificate, name)?;
+                let is_due = match policy.first_ca {
+                    FirstCa::Replaced if self.generation == 1 => true,
+                    FirstCa::Kept if self.generation == 1 => now >= end,
+                    FirstCa::Own | FirstCa::Kept | FirstCa::Replaced => now + policy.ca_renew_before >= end,
+                };
+                if !is_due {
                     return Ok(false);
                 }
                 self.next = Some(create_ca(name, policy.ca_validity, now)?);
@@ -217,5 +223,36 @@ mod tests {
         assert!(trust.advance("ca", &policy, late, true).expect("advance the rotation"));
         assert_eq!((trust.stage(), trust.generation), (RotationStage::Stable, 3));
         assert!(!trust.bundle().contains(&old));
+    }
+
+    #[test]
+    fn adopted_ca_is_rotated_only_on_request() {
+        let policy = |first_ca| Policy {
+            first_ca,
+            ..Policy::default()
+        };
+        let short = Policy {
+            ca_validity: DAY * 100,
+            ..Policy::default()
+        };
+        let now = SystemTime::now();
+        let mut kept = CertificateAuthority::create("old", &short, now).expect("create a CA");
+        assert!(
+            !kept
+                .advance("ca", &policy(FirstCa::Kept), now + DAY * 99, true)
+                .expect("advance")
+        );
+        assert!(
+            kept.advance("ca", &policy(FirstCa::Kept), now + DAY * 101, true)
+                .expect("advance")
+        );
+
+        let mut replaced = CertificateAuthority::create("old", &Policy::default(), now).expect("create a CA");
+        let changes = (0..5).filter(|_| {
+            replaced
+                .advance("ca", &policy(FirstCa::Replaced), now, true)
+                .expect("advance")
+        });
+        assert_eq!(changes.count(), 3, "only the adopted CA is rotated");
     }
 }

@@ -215,7 +215,12 @@ fn degraded(view: &ClusterView<'_>, next: &Next, planned: Option<&Reason>, stuck
 /// Also between two restarts: otherwise tools would take the cluster for ready after the first one.
 fn upgrading(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
     let kind = "Upgrading";
-    let is_upgrade = |reason: &Reason| matches!(reason, Reason::Outdated { .. } | Reason::Downgrade { .. });
+    let is_upgrade = |reason: &Reason| {
+        matches!(
+            reason,
+            Reason::Outdated { .. } | Reason::Downgrade { .. } | Reason::ChangeUnfinished { .. }
+        )
+    };
     let rolling = match planned {
         Some(Reason::LeaderFirst { goal, .. }) => is_upgrade(goal),
         planned => planned.is_some_and(is_upgrade),

@@ -3,6 +3,7 @@
 //! The durations are typical for a small cluster on Kubernetes whose nodes have the images. A copy of the database takes longer with its
 //! size.
 
+use super::spec::ClusterSpec;
 use std::time::Duration;
 
 use super::forecast::ExpectedStep;
@@ -43,6 +44,7 @@ pub(super) fn duration(step: &Step, state: &ClusterState) -> Duration {
         | Step::Defragment { .. }
         | Step::DisarmAlarm { .. }
         | Step::CancelDowngrade { .. }
+        | Step::PointService { .. }
         | Step::ExpandVolume { .. } => 1,
     };
     Duration::from_secs(fixed + copied)
@@ -84,7 +86,7 @@ pub fn effects<'a>(steps: impl Iterator<Item = &'a ExpectedStep>) -> Vec<String>
 }
 
 /// What clients and users notice of a migration, besides the effects of its steps.
-pub fn migration_notes(state: &ClusterState, replaces: bool) -> Vec<String> {
+pub fn migration_notes(spec: &ClusterSpec, state: &ClusterState, replaces: bool) -> Vec<String> {
     let mib = largest_database(state) >> 20;
     let copy = format!(
         "the leader sends a copy of the database ({} MiB) to each new member",
@@ -92,8 +94,33 @@ pub fn migration_notes(state: &ClusterState, replaces: bool) -> Vec<String> {
     );
     let endpoints =
         "clients may use the endpoints of both sides until the goal is Replace, and must use the new ones afterwards";
-    let endpoints = replaces.then(|| endpoints.to_owned());
-    [copy].into_iter().chain(endpoints).collect()
+    let mut notes = vec![copy];
+    notes.extend((replaces && state.services.is_empty()).then(|| endpoints.to_owned()));
+    if !spec.adopts() {
+        return notes;
+    }
+    if !state.services.is_empty() && spec.network_policy {
+        notes.push(
+            "the new members admit clients of other namespaces only through networkPolicy.clientSelectors".into(),
+        );
+    }
+    if !spec.options.compaction_is_explicit {
+        notes.push(
+            "the new members do not compact the history: set options.autoCompactionRetention unless a client compacts it".into(),
+        );
+    }
+    if let (Some(client), Some(peer)) = (&spec.tls.client, &spec.tls.peer)
+        && peer.first_ca.is_some()
+        && client.first_ca == peer.first_ca
+        && !peer.rotates_first_ca
+        && !client.rotates_first_ca
+    {
+        notes.push(
+            "clients and peers share a CA, so client certificates are valid on the peer port: add Peer to bootstrap.adopt.rotateCAs"
+                .into(),
+        );
+    }
+    notes
 }
 
 #[cfg(test)]

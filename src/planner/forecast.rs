@@ -11,7 +11,7 @@ use super::migration::MigrationStatus;
 use super::reason::Reason;
 use super::spec::{ClusterSpec, Goal, MinorVersion, Program};
 use super::state::{
-    Alarm, ClusterState, Data, Health, HealthStatus, ListedMember, Member, MemberReport, Process, RetiredVolume,
+    Alarm, ClusterState, Data, Health, HealthStatus, ListedMember, Member, MemberReport, Process, RetiredVolume, Route,
 };
 use super::step::{CreateMode, MemberRef, StartMode, Step};
 use super::view::ClusterView;
@@ -107,7 +107,7 @@ pub fn describe_migration(status: &mut MigrationStatus, spec: &ClusterSpec, stat
     let all = || first.iter().chain(&later);
     let wait = (!later.is_empty()).then(|| "wait until bootstrap.adopt.goal is Replace".to_owned());
     status.expected_duration = Some(estimate::about(all().map(|expected| expected.duration).sum()));
-    status.notes = estimate::migration_notes(state, !later.is_empty());
+    status.notes = estimate::migration_notes(&spec, state, !later.is_empty());
     status.notes.extend(estimate::effects(all()));
     let text = ExpectedStep::text;
     status.steps = first
@@ -130,6 +130,8 @@ struct Expected<'a> {
     created: u64,
     /// The server that members are started with.
     program: Program,
+    /// Hash of the settings that members are started with.
+    template: String,
 }
 
 impl Expected<'_> {
@@ -147,6 +149,7 @@ impl Expected<'_> {
             cluster: cluster.unwrap_or(ClusterId(1)),
             created: 0,
             program: spec.program(),
+            template: resources::template(spec),
         }
     }
 
@@ -158,6 +161,7 @@ impl Expected<'_> {
             let plan = plan(self.spec, &self.state, self.now);
             self.state.journal = plan.journal;
             self.program = plan.program;
+            self.template = resources::template(plan.effective.as_deref().unwrap_or(self.spec));
             self.take_backups(&plan.background);
             match plan.next {
                 Next::Settled => return (steps, End::Settled),
@@ -272,6 +276,15 @@ impl Expected<'_> {
                 }
             }
             Step::CancelDowngrade { .. } => self.end_downgrade(),
+            Step::PointService { name, to_new_members } => {
+                for service in self.state.services.iter_mut().filter(|service| service.name == *name) {
+                    service.route = if *to_new_members {
+                        Route::NewMembers
+                    } else {
+                        Route::OldMembers
+                    };
+                }
+            }
             Step::ExpandVolume { member, bytes } => self.change(member, |member| {
                 member.disk_full = false;
                 member.volume.requested_bytes = *bytes;
@@ -346,8 +359,8 @@ impl Expected<'_> {
                 .collect();
         }
         let id = self.list.iter().find(|l| l.name == member.name).map(|l| l.id);
-        let spec = self.spec.with_program(&self.program);
-        let (now, cluster, template) = (self.now, self.cluster, resources::template(&spec));
+
+        let (now, cluster, template) = (self.now, self.cluster, self.template.clone());
         self.change(member, |started| {
             run(started, now);
             started.data = Data::Present;
@@ -393,8 +406,17 @@ impl Expected<'_> {
             let target = report.downgrade.as_deref().and_then(MinorVersion::parse);
             target.is_some() && target == MinorVersion::parse(&report.version)
         };
+        let oldest = reports()
+            .filter_map(|report| MinorVersion::parse(&report.version))
+            .min();
         if reports().all(is_downgraded) {
             self.end_downgrade();
+        }
+        // Without a downgrade, the data has the version of the oldest server.
+        for report in self.state.members.iter_mut().filter_map(|m| m.report.as_mut()) {
+            if let Some(oldest) = oldest.filter(|_| report.downgrade.is_none()) {
+                report.storage_version = oldest.to_string();
+            }
         }
         for member in &mut self.state.members {
             member.health.at = now;

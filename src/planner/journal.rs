@@ -40,6 +40,9 @@ pub struct Journal {
     pub compact_next: Option<(i64, Timestamp)>,
     /// The last old member of an adopted cluster was removed.
     pub adopted: bool,
+    /// The cluster is adopted, so its members compact only if the spec sets a retention.
+    pub keeps_history: bool,
+    pub setbacks: Setbacks,
     pub defragmented: Vec<Defragmentation>,
     /// The server that members run.
     pub program: Option<Program>,
@@ -60,6 +63,23 @@ pub struct Journal {
     pub next_since: Option<(String, Timestamp)>,
     /// Conditions with the time of their last change: type, status, since.
     pub conditions: Vec<(String, String, Timestamp)>,
+}
+
+/// What has worked against the current attempt of an adoption.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Setbacks {
+    /// `bootstrap.adopt.attempt`.
+    pub attempt: u32,
+    /// Members that the operator removes, or whose removal it has noticed.
+    pub removed: Vec<MemberId>,
+    /// Learners that were given up since the last promotion.
+    pub failed_learners: Vec<MemberId>,
+    /// The operator has started to remove old members.
+    pub is_replacing: bool,
+    /// How many old members were added since then.
+    pub returns: u32,
+    /// Why the adoption has stopped.
+    pub stopped: Option<String>,
 }
 
 /// The initial members of the cluster; decided once.
@@ -214,6 +234,7 @@ impl Journal {
             | Step::DisarmAlarm { .. }
             | Step::EnableDowngrade { .. }
             | Step::CancelDowngrade { .. }
+            | Step::PointService { .. }
             | Step::ExpandVolume { .. }
             | Step::Release { .. } => {}
         }

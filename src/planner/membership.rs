@@ -38,7 +38,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return None;
     }
     placement::end_pause_without_room(view, journal);
-    let voter_set = VoterSet::new(view);
+    let voter_set = VoterSet::new(view, journal);
     if mutant::planted(Bug::AddMemberBeforeLastJoined) {
         return unlisted(view, &voter_set).or_else(|| start_next_change(view, journal, &voter_set));
     }
@@ -55,10 +55,12 @@ struct VoterSet<'a> {
     to_replace: Vec<(&'a ListedMember, Cause)>,
     remaining: usize,
     desired: usize,
+    /// An adoption may add no member, and remove no voter.
+    is_on_hold: bool,
 }
 
 impl<'a> VoterSet<'a> {
-    fn new(view: &'a ClusterView<'_>) -> VoterSet<'a> {
+    fn new(view: &'a ClusterView<'_>, journal: &Journal) -> VoterSet<'a> {
         let mut to_replace: Vec<(&ListedMember, Cause)> = view
             .voters()
             .filter_map(|l| cause(view, l).map(|c| (l, c)))
@@ -79,11 +81,12 @@ impl<'a> VoterSet<'a> {
             to_replace,
             remaining,
             desired: migration::desired_voters(view).unwrap_or(view.spec.replicas as usize),
+            is_on_hold: migration::hold(view, journal).is_some(),
         }
     }
 
     fn needs_voter(&self) -> bool {
-        self.remaining < self.desired
+        self.remaining < self.desired && !self.is_on_hold
     }
 
     fn addition_reason(&self, view: &ClusterView<'_>) -> Reason {
@@ -180,10 +183,11 @@ fn learner(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'
             });
         }
         Some(_) => {
-            let reason = Reason::Starting {
-                member: name,
-                detail: bootstrap::detail(member),
-            };
+            let mut detail = bootstrap::detail(member);
+            if let Some(hint) = migration::contact_problem(view, member) {
+                detail = format!("{detail}; {hint}");
+            }
+            let reason = Reason::Starting { member: name, detail };
             return Some(Next::Wait {
                 reason,
                 requeue_after: Duration::from_secs(1),
@@ -256,6 +260,9 @@ fn unlisted(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
 
 /// All listed members have volumes and there is no learner: start the next change.
 fn start_next_change(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'_>) -> Option<Next> {
+    if voter_set.is_on_hold {
+        return None;
+    }
     let voters = view.voters().count();
     if voters > voter_set.desired
         && let Some((leaving, reason)) = migration::next_to_leave(view)

@@ -7,29 +7,28 @@
 //! - Nothing joins before all checks have passed.
 //! - External members are removed only once all of the operator's are healthy voters. The operator's members leave only if the external
 //!   ones keep a quorum.
-//! - While both sides are members, no recovery is started: the other side may still run.
+//! - While both sides are members, no recovery starts without approval: the other side may still run.
+//! - Services select the side that stays before a member of the other side is removed.
+//! - An adopted cluster keeps its history unless the spec sets a retention.
 
-use super::spec::Mode;
+mod alarms;
+mod checks;
+mod setbacks;
+
+use std::borrow::Cow;
 use std::time::Duration;
 
-use super::journal::Journal;
+use super::journal::{Journal, Setbacks};
 use super::reason::Reason;
-use super::spec::{Engine, Goal, Migration, MinorVersion};
-use super::state::{ListedMember, Member};
+use super::spec::{AutoCompaction, ClusterSpec, Goal, Migration, Mode};
+use super::state::{ListedMember, Member, Process, Route};
 use super::step::Step;
 use super::view::ClusterView;
-use super::{Next, program, safety};
+use super::{Next, failure_backoff, program, safety};
+pub use checks::{Check, Outcome};
 
-/// The oldest version whose members the bundled server can join.
-const OLDEST: MinorVersion = MinorVersion { major: 3, minor: 6 };
-
-/// A precondition of an adoption.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Check {
-    pub name: &'static str,
-    /// What is wrong, and the remedy.
-    pub problem: Option<String>,
-}
+/// A learner that has run for this long without a leader is probably not reached by the old members.
+const CONTACT_TIME: Duration = Duration::from_secs(30);
 
 /// The progress of a migration.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -70,63 +69,173 @@ fn sides<'a>(view: &'a ClusterView<'_>) -> (Vec<&'a ListedMember>, Vec<&'a Liste
     view.voters().partition(|listed| !view.is_external(listed))
 }
 
+/// The spec without what would harm an adopted cluster: compaction that was not requested, and until the last old member is gone,
+/// automatic maintenance.
+pub fn restrained<'a>(spec: &'a ClusterSpec, journal: &Journal) -> Cow<'a, ClusterSpec> {
+    let mut spec = Cow::Borrowed(spec);
+    let is_adopting = spec.adopts() && !journal.adopted;
+    if (is_adopting || journal.keeps_history) && !spec.options.compaction_is_explicit {
+        spec.to_mut().options.auto_compaction = AutoCompaction::Off;
+    }
+    if is_adopting {
+        let maintenance = &mut spec.to_mut().maintenance;
+        maintenance.nospace_auto = false;
+        maintenance.defrag.free_above_bytes = u64::MAX;
+        maintenance.defrag.min_reclaim_bytes = u64::MAX;
+    }
+    spec
+}
+
+/// The adoption, until the last old member was removed.
+pub(super) fn adoption<'a>(view: &'a ClusterView<'_>) -> Option<&'a Migration> {
+    let (own, external) = sides(view);
+    let is_finished = view.quorate && external.is_empty() && !own.is_empty();
+    active(view).filter(|_| view.spec.adopts() && !is_finished)
+}
+
 /// Stops or prepares a migration before anything else is decided.
 pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     let goal = goal(view)?;
-    let (own, external) = sides(view);
-    let adopts = view.spec.adopts();
-    if adopts && view.quorate && external.is_empty() && !own.is_empty() {
-        journal.adopted = true;
-        return None;
+    let blocked = |problems| {
+        let reason = Reason::MigrationBlocked { problems };
+        Some(Next::Blocked { reason })
+    };
+    if view.spec.adopts() {
+        journal.keeps_history = true;
+        let Some(adoption) = adoption(view) else {
+            journal.adopted = true;
+            journal.setbacks = Setbacks::default();
+            return None;
+        };
+        setbacks::observe(view, journal, goal, adoption.attempt);
     }
-    let has_members = view.state.members.iter().any(|m| m.external_url.is_none());
-    if goal == Goal::Leave && !has_members {
+    if let Some(next) = alarms::disarm_leftover(view) {
+        return Some(next);
+    }
+    if let Some(next) = point_service(view, journal).filter(|_| goal == Goal::Leave) {
+        return Some(next);
+    }
+    let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
+    if goal == Goal::Leave && own().next().is_none() {
         return Some(Next::Settled);
     }
     if view.spec.replicas == 0 && view.spec.deleting.is_none() {
-        let reason = Reason::MigrationBlocked {
-            problems: vec!["spec.replicas is 0: set the number of members".into()],
-        };
-        return Some(Next::Blocked { reason });
+        return blocked(vec!["spec.replicas is 0: set the number of members".into()]);
     }
     if goal == Goal::Leave {
-        // Nobody would be left.
-        let reason = Reason::MigrationBlocked {
-            problems: vec!["no external member is a voter yet: let them join first".into()],
-        };
-        return (view.quorate && external.is_empty() && view.spec.deleting.is_none())
-            .then_some(Next::Blocked { reason });
+        let nobody_stays = view.quorate && sides(view).1.is_empty() && view.spec.deleting.is_none();
+        return blocked(vec!["no external member is a voter yet: let them join first".into()]).filter(|_| nobody_stays);
     }
-    if !adopts || !own.is_empty() || view.learners().any(|listed| !view.is_external(listed)) {
+    let has_joined = view.list.iter().any(|listed| !view.is_external(listed)) || own().any(|m| m.id().is_some());
+    if !view.spec.adopts() || has_joined {
         return None;
     }
-    let problems: Vec<String> = checks(view).into_iter().filter_map(|check| check.problem).collect();
-    (!problems.is_empty()).then_some(Next::Blocked {
-        reason: Reason::MigrationBlocked { problems },
+    let problems = setbacks::problem(journal).map_or_else(|| checks::problems(view), |problem| vec![problem]);
+    match problems.is_empty() {
+        true => None,
+        false => blocked(problems),
+    }
+}
+
+/// Records what an adoption is about to do.
+pub(super) fn note(view: &ClusterView<'_>, journal: &mut Journal, next: &Next) {
+    if adoption(view).is_some() {
+        setbacks::note(view, journal, next);
+    }
+}
+
+/// Why an adoption that has started may neither add a member nor remove an old one.
+pub(super) fn hold(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {
+    adoption(view).filter(|_| goal(view) != Some(Goal::Leave))?;
+    None.or_else(|| setbacks::problem(journal))
+        .or_else(|| checks::size(view))
+        .or_else(|| checks::services(view))
+}
+
+/// Handles NOSPACE during an adoption, and reports why it is on hold.
+pub(super) fn maintain(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    adoption(view).filter(|_| view.quorate)?;
+    alarms::nospace(view).or_else(|| {
+        let problems = vec![hold(view, journal)?];
+        let reason = Reason::MigrationBlocked { problems };
+        Some(Next::Blocked { reason })
     })
 }
 
-/// Waits for a quorum. The members of the other side may run although they do not respond.
+/// Points a Service of the old cluster to the side that stays, also if its owner has changed it back.
+pub(super) fn point_service(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    let is_adopting = adoption(view).is_some();
+    let to_new_members = match goal(view).filter(|_| is_adopting) {
+        None => true,
+        Some(Goal::Replace) if is_complete(view) && hold(view, journal).is_none() => true,
+        Some(Goal::Leave) => false,
+        Some(Goal::Join | Goal::Replace) => return None,
+    };
+    let (wrong, reason) = match to_new_members {
+        true => (Route::OldMembers, Reason::Adopting),
+        false => (Route::NewMembers, Reason::HandingOver),
+    };
+    let service = view.state.services.iter().find(|service| service.route == wrong)?;
+    let step = Step::PointService {
+        name: service.name.clone(),
+        to_new_members,
+    };
+    // After the adoption, a failure must not delay repairs.
+    (is_adopting || failure_backoff(&step, journal, view.now).is_none()).then_some(Next::Take { step, reason })
+}
+
+/// Waits for a quorum. The members of the other side may run although they do not respond, so a recovery from the operator's members is
+/// offered only if these are meant to stay and no other member responds.
 pub(super) fn wait_for_quorum(view: &ClusterView<'_>) -> Option<Next> {
-    goal(view)?;
-    let (_, external) = sides(view);
-    if view.quorate || external.is_empty() {
+    let goal = goal(view)?;
+    let (own, external) = sides(view);
+    let journal = &view.state.journal;
+    if view.quorate || external.is_empty() || journal.recovery.is_some() {
         return None;
     }
-    let is_down = |listed: &&ListedMember| !view.member_for(listed).is_some_and(Member::healthy);
-    let missing: Vec<String> = view
-        .voters()
-        .filter(is_down)
-        .map(|listed| view.name_of(listed.id))
-        .collect();
+    let responds = |listed: &&ListedMember| view.member_for(listed).is_some_and(|m| m.report.is_some());
+    let missing = view.voters().filter(|listed| !responds(listed));
+    let missing: Vec<String> = missing.map(|listed| view.name_of(listed.id)).collect();
     let reason = Reason::QuorumLost {
         alive: view.voters().count() - missing.len(),
         quorum: view.quorum(),
         missing,
     };
-    Some(Next::Wait {
-        reason,
-        requeue_after: Duration::from_secs(1),
+    let lost_for = journal.quorum_lost_since.map(|since| view.now.since(since));
+    if own.is_empty() || lost_for.is_none_or(|time| time < view.spec.repair.after) {
+        return Some(Next::Wait {
+            reason,
+            requeue_after: Duration::from_secs(1),
+        });
+    }
+    if goal == Goal::Replace && !external.iter().any(responds) {
+        return None;
+    }
+    let stay = match view.spec.adopts() {
+        true => "set bootstrap.adopt.goal to Replace",
+        false => "annotate the cluster with quorate.dev/handover=Cancel",
+    };
+    let problem = format!(
+        "{reason}. Bring the missing members back if you can. To continue with the operator's members alone, stop all others and \
+         {stay}: a recovery plan is then offered. To continue with the others alone, see \"One side is lost\" in \
+         docs/runbooks/move.md"
+    );
+    let reason = Reason::MigrationBlocked {
+        problems: vec![problem],
+    };
+    Some(Next::Blocked { reason })
+}
+
+/// The likely cause if a new member runs, but hears nothing of the old ones.
+pub(super) fn contact_problem(view: &ClusterView<'_>, learner: &Member) -> Option<String> {
+    adoption(view)?;
+    let has_waited = matches!(learner.process, Process::Running { since } if view.now.since(since) >= CONTACT_TIME);
+    let is_leaderless = learner.report.as_ref().is_none_or(|report| report.leader.is_none());
+    (has_waited && is_leaderless).then(|| {
+        format!(
+            "check that the old members resolve and reach {}, and that their logs show no rejected connection",
+            learner.peer_url
+        )
     })
 }
 
@@ -155,14 +264,19 @@ pub(super) fn external_learner(view: &ClusterView<'_>) -> Option<Next> {
     )
 }
 
+/// Whether all of the operator's members are healthy voters.
+fn is_complete(view: &ClusterView<'_>) -> bool {
+    let (own, _) = sides(view);
+    let is_healthy = |listed: &&ListedMember| view.member_for(listed).is_some_and(Member::healthy);
+    own.len() == view.spec.replicas as usize && own.iter().all(is_healthy)
+}
+
 /// How many voters there should be; `None` without a migration.
 pub(super) fn desired_voters(view: &ClusterView<'_>) -> Option<usize> {
-    let (own, external) = sides(view);
+    let (_, external) = sides(view);
     let replicas = view.spec.replicas as usize;
-    let is_healthy = |listed: &&&ListedMember| view.member_for(listed).is_some_and(Member::healthy);
-    let complete = own.len() == replicas && own.iter().filter(is_healthy).count() == replicas;
     Some(match goal(view)? {
-        Goal::Replace if complete => replicas,
+        Goal::Replace if is_complete(view) => replicas,
         Goal::Join | Goal::Replace => replicas + external.len(),
         Goal::Leave => external.len(),
     })
@@ -192,94 +306,13 @@ pub(super) fn leaves(view: &ClusterView<'_>, listed: &ListedMember) -> bool {
     }
 }
 
-/// Whether members of a deleted cluster still have to leave the external ones.
+/// Whether a deleted cluster still has to restore the external one: its members, their alarms, or a Service.
 pub(super) fn must_leave_first(view: &ClusterView<'_>) -> bool {
     let (own, external) = sides(view);
-    goal(view) == Some(Goal::Leave) && !own.is_empty() && !external.is_empty()
-}
-
-/// The preconditions of an adoption.
-fn checks(view: &ClusterView<'_>) -> Vec<Check> {
-    let members: Vec<&Member> = view.state.members.iter().filter(|m| m.external_url.is_some()).collect();
-    let all = |problem: &dyn Fn(&Member) -> Option<String>| {
-        let problems: Vec<String> = members.iter().filter_map(|m| problem(m)).collect();
-        (!problems.is_empty()).then(|| problems.join("; "))
-    };
-    let check = |name, problem| Check { name, problem };
-    let unhealthy = all(&|m| (!m.healthy()).then(|| format!("{} does not respond ({})", m.name, m.health.message)));
-    let quorum = (!view.quorate).then(|| match members.is_empty() {
-        true => format!("no member was found: {}", view.state.problems.join("; ")),
-        false => match (super::denied::reason(view), members.iter().find(|m| m.report.is_some())) {
-            (Some(denied), _) => denied.to_string(),
-            (None, Some(_)) => "the old cluster has no quorum: repair it first".to_owned(),
-            (None, None) => format!(
-                "no old member can be reached from here ({}): check bootstrap.adopt.endpoints and the network",
-                all(&|m| Some(m.health.message.clone())).unwrap_or_default()
-            ),
-        },
-    });
-    let scheme = if view.spec.tls.peer.is_some() {
-        "https://"
-    } else {
-        "http://"
-    };
-    let wrong_scheme = all(&|m| {
-        let wrong = !m.peer_url.is_empty() && !m.peer_url.starts_with(scheme);
-        wrong.then(|| {
-            format!(
-                "{} has the peer URL {}, but the new members have {scheme}...: set tls.insecure accordingly",
-                m.name, m.peer_url
-            )
-        })
-    });
-    let learner = view.learners().next().map(|listed| {
-        let name = view.name_of(listed.id);
-        format!("{name} is a learner: promote or remove it first")
-    });
-    let alarms: Vec<String> = view
-        .alarms()
-        .map(|a| format!("alarm {:?} of {}", a.kind, view.name_of(a.member)))
-        .collect();
-    let alarms = (!alarms.is_empty()).then(|| format!("{}: clear it first", alarms.join(", ")));
-    let policies = &view.spec.backups;
-    let backup = (!policies.is_empty() && view.newest_backup().is_none())
-        .then(|| "waiting for the first verified backup of an EtcdBackup of this cluster".to_owned());
-    vec![
-        check("old members respond", quorum.or(unhealthy)),
-        check("versions", versions(view, &members)),
-        check("peer URLs", wrong_scheme),
-        check(
-            "TLS between old and new members",
-            all(&|m| m.peer_problem.as_ref().map(|problem| format!("{}: {problem}", m.name))),
-        ),
-        check("no member is joining", learner),
-        check("no alarm", alarms),
-        check("verified backup", backup),
-    ]
-}
-
-fn versions(view: &ClusterView<'_>, members: &[&Member]) -> Option<String> {
-    let minor = MinorVersion::parse;
-    let reported: Vec<(&Member, &str)> = members
-        .iter()
-        .filter_map(|m| Some((*m, m.report.as_ref()?.version.as_str())))
-        .collect();
-    let (first, version) = reported.first()?;
-    if let Some((other, different)) = reported.iter().find(|(_, other)| minor(other) != minor(version)) {
-        return Some(format!(
-            "{} runs {version} and {} runs {different}: finish the upgrade first",
-            first.name, other.name
-        ));
-    }
-    match (view.spec.engine, view.spec.version.as_deref()) {
-        (Engine::Quorate, _) if minor(version) < Some(OLDEST) => Some(format!(
-            "the old members run {version}: upgrade them to {OLDEST} first, or set engine: etcd with their version"
-        )),
-        (Engine::Etcd, Some(wanted)) if minor(version) != minor(wanted) => Some(format!(
-            "the old members run {version}: set spec.version to a version of that minor, and upgrade later"
-        )),
-        _ => None,
-    }
+    let has_learner = view.quorate && view.learners().any(|listed| !view.is_external(listed));
+    let has_service = (view.state.services.iter()).any(|service| service.route == Route::NewMembers);
+    let is_changed = !own.is_empty() || has_learner || has_service || alarms::disarm_leftover(view).is_some();
+    goal(view) == Some(Goal::Leave) && !external.is_empty() && is_changed
 }
 
 /// The published progress; `None` without a migration, and once it is finished.
@@ -309,6 +342,14 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<Migrat
             format!("{} of {replicas} new members are voters; {leave}", own.len()),
         ),
         Goal::Replace => ("Replacing", format!("{} old members are left; {leave}", external.len())),
+        Goal::Join if adopts && !view.state.services.is_empty() => (
+            "Joined",
+            format!(
+                "the new members serve beside the {} old ones. Set bootstrap.adopt.goal to Replace: clients of \
+                 bootstrap.adopt.services then follow, others must use the new endpoints first; {leave}",
+                external.len()
+            ),
+        ),
         Goal::Join if adopts => (
             "Joined",
             format!(
@@ -326,7 +367,11 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<Migrat
         kind: if adopts { "Adoption" } else { "Handover" }.into(),
         stage: stage.into(),
         message,
-        checks: if stage == "Checking" { checks(view) } else { Vec::new() },
+        checks: if stage == "Checking" {
+            checks::all(view)
+        } else {
+            Vec::new()
+        },
         steps: Vec::new(),
         expected_duration: None,
         notes: Vec::new(),

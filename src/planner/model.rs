@@ -15,6 +15,7 @@ mod seeds;
 mod steps;
 mod versions;
 
+use super::state::AdoptedService;
 use super::state::Salvage;
 use std::time::Duration;
 
@@ -150,6 +151,9 @@ struct World {
     nodes: Vec<String>,
     /// The server that members are started with.
     program: Program,
+    /// Hash of the settings that members are started with.
+    template: String,
+    services: Vec<AdoptedService>,
     cluster_version: MinorVersion,
     /// The version that the cluster is being downgraded to.
     downgrade: Option<MinorVersion>,
@@ -196,6 +200,8 @@ impl World {
             predecessor: Predecessor::default(),
             nodes: Vec::new(),
             program,
+            template: String::new(),
+            services: Vec::new(),
             cluster_version: MinorVersion::SERVER,
             downgrade: None,
             salvageable: None,
@@ -423,6 +429,7 @@ impl World {
         }
         self.journal = plan.journal.clone();
         self.program = plan.program.clone();
+        self.template = super::resources::template(plan.effective.as_deref().unwrap_or(&self.spec));
         if faulty && self.random.one_in(20) {
             return plan.next;
         }

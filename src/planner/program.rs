@@ -6,6 +6,7 @@
 //! - Members run at most two successive minor versions at a time.
 //! - No member starts with a version that cannot read its data: until the data is converted, members keep the previous
 //!   program, also after a crash.
+//! - Members that adopt an older cluster join with its minor version, and are upgraded only after its members are gone.
 //! - If a policy takes verified backups, the data is converted only after one that is newer than the request.
 
 use std::time::Duration;
@@ -13,14 +14,17 @@ use std::time::Duration;
 use super::backup::{self, Policy, Request};
 use super::journal::{Downgrade, Journal};
 use super::reason::Reason;
-use super::spec::{ClusterSpec, Engine, MinorVersion, Program};
+use super::spec::{ClusterSpec, Engine, MinorVersion, Mode, Program};
 use super::state::{Member, MemberReport};
 use super::step::Step;
 use super::view::ClusterView;
-use super::{Next, resources};
+use super::{Next, migration, resources};
 
 /// The oldest version that etcd can be downgraded to.
 const OLDEST_TARGET: MinorVersion = MinorVersion { major: 3, minor: 5 };
+
+/// The first version that reports the version of its data.
+const REPORTS_STORAGE: MinorVersion = MinorVersion { major: 3, minor: 6 };
 
 /// The server that members run now.
 pub(super) struct Selection {
@@ -28,6 +32,8 @@ pub(super) struct Selection {
     /// What keeps them from running that of the spec.
     pending: Option<Pending>,
     data_version: Option<MinorVersion>,
+    /// `program` is a stage between the version of an adopted cluster and that of the spec.
+    is_intermediate: bool,
 }
 
 enum Pending {
@@ -43,7 +49,9 @@ enum Pending {
 
 /// Selects the program of the spec, or the current one as long as a member could not run the other.
 pub(super) fn select(view: &ClusterView<'_>) -> Selection {
-    let (wanted, data_version) = (view.spec.program(), data_version(view));
+    let data_version = data_version(view);
+    let intermediate = data_version.and_then(|data| intermediate(view, data));
+    let wanted = intermediate.cloned().unwrap_or_else(|| view.spec.program());
     let journal = &view.state.journal;
     let (pending, program) = match (&journal.program, data_version) {
         (Some(current), Some(data)) => match obstacle(view, current, &wanted, data) {
@@ -56,7 +64,34 @@ pub(super) fn select(view: &ClusterView<'_>) -> Selection {
         program,
         pending,
         data_version,
+        is_intermediate: intermediate.is_some(),
     }
+}
+
+/// Whether members with this program are added to a cluster of that version.
+pub(super) fn can_join(program: &Program, cluster: MinorVersion) -> bool {
+    let own = program.minor_version();
+    own == cluster || (program.engine == Engine::Quorate && Some(own) == next(cluster))
+}
+
+/// The version in `bootstrap.adopt.via` that members run while the spec's is too far from that of the data.
+fn intermediate<'a>(view: &'a ClusterView<'_>, data: MinorVersion) -> Option<&'a Program> {
+    let Mode::Migrating(migration) = &view.spec.mode else {
+        return None;
+    };
+    let target = view.spec.program();
+    let stage = |minor: MinorVersion| {
+        let mut stages = migration.via.iter();
+        stages.find(|stage| stage.minor_version() == minor && minor < target.minor_version())
+    };
+    if migration::adoption(view).is_some() {
+        return stage(data).filter(|_| !can_join(&target, data));
+    }
+    // etcd converts the data a few seconds after the last member was upgraded.
+    let is_converted = |report: &MemberReport| MinorVersion::parse(&report.storage_version) >= Some(data);
+    let is_unfinished = data >= REPORTS_STORAGE && !(view.quorate && reports(view).all(is_converted));
+    let current = stage(data).filter(|stage| is_unfinished && view.state.journal.program.as_ref() == Some(stage));
+    current.or_else(|| stage(next(data)?))
 }
 
 fn obstacle(view: &ClusterView<'_>, current: &Program, wanted: &Program, data: MinorVersion) -> Option<Pending> {
@@ -189,7 +224,9 @@ impl Selection {
         if !view.quorate {
             return None;
         }
-        let reason = match self.pending.as_ref()? {
+        let is_upgrading = self.is_intermediate && migration::adoption(view).is_none();
+        let pending = self.pending.as_ref().or(is_upgrading.then_some(&Pending::Unfinished))?;
+        let reason = match pending {
             Pending::TooFar { from, to } => {
                 let reason = Reason::VersionTooFar { from: *from, to: *to };
                 return Some(Next::Blocked { reason });

@@ -404,7 +404,7 @@ impl fmt::Display for Cause {
 }
 
 /// A size as a manifest has it.
-fn in_units(bytes: u64) -> String {
+pub(super) fn in_units(bytes: u64) -> String {
     match bytes % (1 << 30) {
         0 => format!("{}Gi", bytes >> 30),
         _ => format!("{}Mi", bytes >> 20),

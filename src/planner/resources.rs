@@ -83,12 +83,15 @@ pub fn ensure(spec: &ClusterSpec, state: &ClusterState, journal: &Journal) -> Ve
         },
         Ensure::UnboundVolumes,
         Ensure::PeerService,
-        Ensure::ClientService(spec.client_service.clone()),
     ];
+    // An adopted Service with the cluster's name serves as its client Service.
+    if state.services.iter().all(|service| service.name != spec.name) {
+        all.push(Ensure::ClientService(spec.client_service.clone()));
+    }
     all.extend(spec.passwords.clone().map(Ensure::Login));
     // A change of users or passwords would end the sessions of an adopted cluster's clients, and could not be undone.
     let is_adopting = spec.adopts() && spec.has_external_members(journal);
-    let auth = spec.auth.filter(|_| !is_adopting || spec.passwords.is_none());
+    let auth = spec.auth.filter(|_| !is_adopting);
     // Users are written through a quorum. They come first, so that new credentials work at once.
     let mut reports = state.members.iter().filter_map(|m| m.report.as_ref());
     let confirmed = reports.find(|report| report.linearizable);
@@ -136,6 +139,7 @@ fn tls(spec: &ClusterSpec, state: &ClusterState) -> Tls {
     if spec.has_external_members(&state.journal) {
         for side in [&mut tls.client, &mut tls.peer].into_iter().flatten() {
             side.ca_renew_before = Duration::ZERO;
+            side.rotates_first_ca = false;
         }
     }
     tls

@@ -92,6 +92,21 @@ pub struct Migration {
     pub goal: Goal,
     /// The cluster to take over; `None` if the operator's own is given away.
     pub from: Option<External>,
+    /// Versions of upstream etcd that lead from that of the old members to the spec's.
+    pub via: Vec<Program>,
+    /// A change continues an adoption that has stopped.
+    pub attempt: u32,
+}
+
+impl Migration {
+    pub fn new(goal: Goal, from: Option<External>) -> Migration {
+        Migration {
+            goal,
+            from,
+            via: Vec::new(),
+            attempt: 0,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -219,6 +234,8 @@ pub struct TlsSide {
     pub ca_renew_before: Duration,
     /// Name of the Secret with the CA that a self-signed side starts with.
     pub first_ca: Option<String>,
+    /// The CA in `first_ca` is rotated at once. Otherwise it is used until it expires.
+    pub rotates_first_ca: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -249,6 +266,8 @@ pub struct Options {
     pub quota_bytes: u64,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`.
     pub auto_compaction: AutoCompaction,
+    /// The user has chosen `auto_compaction`; it is not a default.
+    pub compaction_is_explicit: bool,
     /// `--snapshot-count`.
     pub snapshot_count: u64,
     /// `--heartbeat-interval`.
@@ -290,6 +309,8 @@ pub struct ClientService {
     pub traffic_distribution: Option<String>,
     pub ip_family_policy: Option<String>,
     pub external_addresses: Vec<ExternalAddress>,
+    /// Names of the Services of an adopted cluster that are pointed to the new members.
+    pub adopted: Vec<String>,
 }
 
 /// Where clients outside reach the members.
@@ -508,6 +529,7 @@ impl ClusterSpec {
             ca_validity: HOUR * 43800,
             ca_renew_before: HOUR * 8760,
             first_ca: None,
+            rotates_first_ca: false,
         };
         ClusterSpec {
             namespace: "default".into(),
@@ -539,6 +561,7 @@ impl ClusterSpec {
             options: Options {
                 quota_bytes: 8 * GIB,
                 auto_compaction: AutoCompaction::Periodic(HOUR),
+                compaction_is_explicit: false,
                 snapshot_count: 10_000,
                 heartbeat: Duration::from_millis(100),
                 election: Duration::from_millis(1000),

@@ -34,6 +34,40 @@ pub struct ClusterState {
     pub usable_nodes: Vec<String>,
     /// What is left of an earlier cluster with the same name.
     pub predecessor: Predecessor,
+    /// The Services in `bootstrap.adopt.services`.
+    pub services: Vec<AdoptedService>,
+}
+
+/// A Service through which clients reach an adopted cluster.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AdoptedService {
+    pub name: String,
+    pub route: Route,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Route {
+    OldMembers,
+    NewMembers,
+    /// Why it cannot be pointed to other members.
+    Unusable(String),
+}
+
+/// The type of the tokens that a member issues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tokens {
+    Simple,
+    Signed,
+    /// Authentication is disabled.
+    Unused,
+}
+
+/// The result of a TLS handshake with the peer port of an external member, unless it succeeded.
+#[derive(Clone, Debug, PartialEq)]
+pub enum PeerProblem {
+    Rejected(String),
+    /// Why only a member that joins can find out.
+    Unchecked(String),
 }
 
 /// What is left of an earlier cluster with the same name. This cluster uses nothing of it.
@@ -80,7 +114,9 @@ pub struct Member {
     /// Client URL of an external member. It has no volume and no process here.
     pub external_url: Option<String>,
     /// Why a member of the operator could not connect to its peer URL. Determined only before the first one joins.
-    pub peer_problem: Option<String>,
+    pub peer_problem: Option<PeerProblem>,
+    /// What a login at this external member returns. Determined for one of them, and only before the first member joins.
+    pub tokens: Option<Tokens>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -391,6 +427,7 @@ impl Member {
             certificate: None,
             external_url: None,
             peer_problem: None,
+            tokens: None,
         }
     }
 

@@ -204,6 +204,12 @@ pub enum Step {
     CancelDowngrade {
         to: MinorVersion,
     },
+    /// Changes the selector of a Service in `bootstrap.adopt.services`.
+    PointService {
+        name: String,
+        /// Otherwise its previous selector is restored.
+        to_new_members: bool,
+    },
     /// Expands a volume in place.
     ExpandVolume {
         member: MemberRef,
@@ -239,6 +245,7 @@ impl Step {
             Step::DisarmAlarm { member, kind } => format!("DisarmAlarm {kind:?} {member}"),
             Step::EnableDowngrade { to } => format!("EnableDowngrade {to}"),
             Step::CancelDowngrade { to } => format!("CancelDowngrade {to}"),
+            Step::PointService { name, .. } => format!("PointService {name}"),
             Step::ExpandVolume { member, .. } => format!("ExpandVolume {member}"),
             Step::Release { .. } => "Release".into(),
         }
@@ -266,6 +273,7 @@ impl Step {
             Step::DisarmAlarm { .. } => "DisarmAlarm",
             Step::EnableDowngrade { .. } => "EnableDowngrade",
             Step::CancelDowngrade { .. } => "CancelDowngrade",
+            Step::PointService { .. } => "PointService",
             Step::ExpandVolume { .. } => "ExpandVolume",
             Step::Release { .. } => "Release",
         }
@@ -320,6 +328,11 @@ impl fmt::Display for Step {
             Step::DisarmAlarm { member, kind } => write!(f, "disarm alarm {kind:?} of member {member}"),
             Step::EnableDowngrade { to } => write!(f, "prepare the data of all members for etcd {to}"),
             Step::CancelDowngrade { to } => write!(f, "cancel the downgrade to etcd {to}"),
+            Step::PointService {
+                name,
+                to_new_members: true,
+            } => write!(f, "point Service {name} to the new members"),
+            Step::PointService { name, .. } => write!(f, "point Service {name} back to the old members"),
             Step::ExpandVolume { member, bytes } => write!(f, "expand the volume of {member} to {bytes} bytes"),
             Step::Release { delete_data: true } => f.write_str("delete the volumes and remove the finalizer"),
             Step::Release { delete_data: false } => f.write_str("remove the finalizer without deleting the volumes"),

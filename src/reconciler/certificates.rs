@@ -1,6 +1,6 @@
 //! The certificates of a cluster, however a runtime stores them.
 
-use crate::certificates::{Policy, expiry};
+use crate::certificates::{FirstCa, Policy, expiry};
 use crate::planner::resources::short_hash;
 use crate::planner::spec::TlsSide;
 use crate::planner::state::Certificate;
@@ -26,12 +26,28 @@ pub const PEER: Side = Side {
     bundle: "peer-ca.crt",
 };
 
+/// File name of the certificate that a member of an adopted cluster presents when it connects to a peer, without its extension.
+pub const PEER_CLIENT: &str = "peer-client";
+
+/// The field that names the Secret with the adopted CA of a side.
+pub fn first_ca_field(side: Side) -> &'static str {
+    match side == PEER {
+        true => "spec.bootstrap.adopt.peerCASecretRef or caSecretRef",
+        false => "spec.bootstrap.adopt.caSecretRef",
+    }
+}
+
 pub fn policy(side: &TlsSide) -> Policy {
     Policy {
         validity: side.validity,
         renew_before: side.renew_before,
         ca_validity: side.ca_validity,
         ca_renew_before: side.ca_renew_before,
+        first_ca: match (&side.first_ca, side.rotates_first_ca) {
+            (None, _) => FirstCa::Own,
+            (Some(_), false) => FirstCa::Kept,
+            (Some(_), true) => FirstCa::Replaced,
+        },
     }
 }
 

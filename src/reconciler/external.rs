@@ -6,10 +6,12 @@
 //! 2. Names are unique. etcd's are not: the default name of every member is `default`.
 
 use crate::certificates::expiry;
+use crate::etcd_client::token::AUTH_DISABLED;
 use crate::etcd_client::{self, Access, Connections, Listed, Status, handshake};
-use crate::planner::state::{Certificate, Data, Health, HealthStatus, Member, Origin, Process};
+use crate::planner::state::{Certificate, Data, Health, HealthStatus, Member, Origin, PeerProblem, Process, Tokens};
 use crate::planner::{ClusterId, MemberId, Timestamp};
 use crate::reconciler::etcd;
+use crate::reconciler::reported_quota::ReportedQuotas;
 use crate::reconciler::runtime::MemberVolume;
 use crate::reconciler::volume::{OriginRecord, VolumeState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +34,19 @@ pub struct Source<'a> {
     pub own: &'a [Member],
     /// Their client URLs.
     pub own_endpoints: Vec<String>,
-    /// A peer certificate of the operator's members, to check whether the others accept it, or why there is none.
-    pub peer: Option<Result<Access, String>>,
+    /// Checks whether the external members accept the operator's as peers, or why that is not possible.
+    pub peer: Option<Result<PeerProbe, PeerProblem>>,
+    /// Whether to log in to find out which type of token they issue.
+    pub checks_tokens: bool,
+}
+
+/// The certificate that the operator's members present to their peers.
+#[derive(Debug)]
+pub struct PeerProbe {
+    pub access: Access,
+    /// etcd compares the names in a peer's certificate with its address. The certificate has names, and the operator does not connect
+    /// from the address of a member.
+    pub is_bound_to_members: bool,
 }
 
 /// How the external members know the operator.
@@ -65,6 +78,7 @@ impl Source<'_> {
 pub struct ExternalMembers {
     known: Vec<Known>,
     health: BTreeMap<String, Health>,
+    quotas: ReportedQuotas,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,6 +129,10 @@ impl ExternalMembers {
                 member.health.continue_from(before);
             }
         }
+        if let Some(member) = members.iter_mut().find(|m| source.checks_tokens && m.healthy()) {
+            member.tokens = tokens(connections, member).await;
+        }
+        self.quotas.complete(connections, &mut members, at).await;
         self.health = members.iter().map(|m| (m.name.clone(), m.health.clone())).collect();
         members
     }
@@ -242,7 +260,7 @@ impl ExternalMembers {
 }
 
 /// Why the member at a peer URL refuses a peer certificate, or presents an unknown one.
-async fn peer_problem(connections: &Connections, url: &str, peer: &Access, at: Timestamp) -> Option<String> {
+async fn peer_problem(connections: &Connections, url: &str, peer: &PeerProbe, at: Timestamp) -> Option<PeerProblem> {
     let uri: http::Uri = url.parse().ok()?;
     let (host, port) = (uri.host()?.trim_matches(['[', ']']), uri.port_u16()?);
     let now = UNIX_EPOCH + Duration::from_millis(at.0);
@@ -253,10 +271,36 @@ async fn peer_problem(connections: &Connections, url: &str, peer: &Access, at: T
         host,
         i32::from(port),
         host,
-        &peer.authorities,
-        &peer.identity,
+        &peer.access.authorities,
+        &peer.access.identity,
     );
-    shaken.await.err()
+    let error = shaken.await.err()?;
+    // etcd checks the address after the handshake, and closes the connection without an alert.
+    let is_closed = ["closed", "reset", "Broken pipe"]
+        .iter()
+        .any(|word| error.contains(word));
+    Some(match is_closed && peer.is_bound_to_members {
+        true => PeerProblem::Unchecked(
+            "the old members accept the certificate only from addresses that match its names, so the first learner will show it".into(),
+        ),
+        false => PeerProblem::Rejected(error),
+    })
+}
+
+/// The type of the token that a login at a member returns.
+async fn tokens(connections: &Connections, member: &Member) -> Option<Tokens> {
+    let login = connections.login()?;
+    let password = login.passwords.first()?.expose().to_owned();
+    let member = connections.member(member.external_url.as_ref()?).await.ok()?;
+    let response = member.auth("login", |mut auth| async move {
+        auth.authenticate(login.user, password).await
+    });
+    match response.await {
+        // A JSON Web Token has three parts, and a simple token two.
+        Ok(response) if response.token().split('.').count() == 3 => Some(Tokens::Signed),
+        Ok(_) => Some(Tokens::Simple),
+        Err(error) => etcd::error_contains(&error, AUTH_DISABLED).then_some(Tokens::Unused),
+    }
 }
 
 fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {

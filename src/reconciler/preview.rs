@@ -88,7 +88,7 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
     };
     let later = &forecast.once_replacing;
     let mut notes = match &current.status.migration {
-        Some(_) => estimate::migration_notes(&state, !later.is_empty()),
+        Some(_) => estimate::migration_notes(&spec, &state, !later.is_empty()),
         None => Vec::new(),
     };
     notes.extend(estimate::effects(forecast.steps.iter().chain(later)));

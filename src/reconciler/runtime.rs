@@ -15,7 +15,7 @@ use crate::etcd_client::{self, Connections};
 use crate::planner::backup::Fingerprint;
 use crate::planner::backup::{Request, Run, Search};
 use crate::planner::step::{CreateMode, StartMode};
-use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Plan, Program, Timestamp};
+use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Plan, Timestamp};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
@@ -160,8 +160,11 @@ pub trait Runtime: Send + Sync {
 
 /// Runs the members of one cluster.
 pub trait MemberRuntime: Runtime {
-    /// Starts members with this server, whatever [`Observer::wanted`] returns, until the cluster's next spec is set.
-    fn run_program(&mut self, program: &Program);
+    /// Until the next observation, members are started with this spec: see [`Plan::effective`].
+    fn use_spec(&mut self, spec: Arc<ClusterSpec>);
+
+    /// Points a Service of an adopted cluster to the operator's members, or back to the old ones.
+    fn route_clients(&mut self, service: &str, to_new_members: bool) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Refuses when the members' server cannot be started. Called before a member is stopped to restart it.
     fn check_program(&mut self) -> impl Future<Output = Result<(), Error>> + Send;

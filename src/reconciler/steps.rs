@@ -102,6 +102,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
             }
             recover_quorum(runtime, &survivor.name, volume, *above_revision, hash).await
         }
+        Step::PointService { name, to_new_members } => runtime.route_clients(name, *to_new_members).await,
         Step::ExpandVolume { member, bytes } => {
             volume(runtime, member)?;
             runtime.check_volume(&member.name).await?;

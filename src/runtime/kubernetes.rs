@@ -18,6 +18,7 @@
 //! network_policy  who may connect (pure)           copies         copied client credentials (pure)
 //! containers  our container among others (pure)    pod_security   the user of pods; creates pods
 //! eviction  marks for cluster-autoscaler (pure)    passwords      the root password and the token key
+//! adopted_services  Services of an adopted cluster
 //! ```
 //! Invariants:
 //! 1. An object belongs to a cluster if its owner reference has the cluster's uid. Volumes have no owner reference (no deletion
@@ -27,6 +28,7 @@
 //! 4. The spec of an `EtcdCluster` is never written.
 
 pub mod account;
+mod adopted_services;
 mod apply;
 mod backup_search;
 pub mod backups;
@@ -66,11 +68,13 @@ use self::apply::Creation;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::clock::{self, Instant};
 use crate::environment::Environment;
+use crate::planner::ClusterSpec;
 use crate::planner::backup::Request;
+use crate::planner::migration::restrained;
 use crate::planner::resources::template;
 use crate::planner::state::Member;
 use crate::planner::step::{CreateMode, StartMode};
-use crate::planner::{ClusterState, Ensure, Journal, Plan, Program};
+use crate::planner::{ClusterState, Ensure, Journal, Plan};
 use crate::reconciler::access::AccessSync;
 use crate::reconciler::passwords::ClientPasswords;
 use crate::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
@@ -85,7 +89,6 @@ use kube::{Client, Resource, ResourceExt};
 use names::FINALIZER;
 pub use observer::KubernetesObserver;
 pub use releases::ManagedElsewhere;
-use render::Render;
 use serde_json::json;
 pub use settings::Settings;
 use std::collections::BTreeMap;
@@ -265,12 +268,12 @@ impl KubernetesRuntime {
     }
 
     /// Reserves one of the concurrent restarts if a member is out of date. Returns whether the limit is reached.
-    fn reserve_restart(&mut self, members: &[Member]) -> bool {
+    fn reserve_restart(&mut self, state: &ClusterState) -> bool {
         self.restart_permit = None;
-        let template = template(&self.observer.render.wanted);
+        let template = template(&restrained(&self.observer.render.wanted, &state.journal));
         let is_outdated =
             |member: &Member| member.healthy() && member.template.as_ref().is_some_and(|used| *used != template);
-        if !self.observer.render.wanted.update.rolling || !members.iter().any(is_outdated) {
+        if !self.observer.render.wanted.update.rolling || !state.members.iter().any(is_outdated) {
             return false;
         }
         self.restart_permit = Arc::clone(&self.shared.restarts).try_acquire_owned().ok();
@@ -320,7 +323,7 @@ impl Runtime for KubernetesRuntime {
         self.must_be_managed_here().await?;
         state.problems.extend(self.do_chores().await?);
         state.problems.extend(self.ensure_errors.values().cloned());
-        state.restart_limit_reached = self.reserve_restart(&state.members);
+        state.restart_limit_reached = self.reserve_restart(state);
         Ok(())
     }
 
@@ -405,12 +408,12 @@ impl Runtime for KubernetesRuntime {
 }
 
 impl MemberRuntime for KubernetesRuntime {
-    fn run_program(&mut self, program: &Program) {
-        if self.observer.render.wanted.program() != *program {
-            let mut render = Render::clone(&self.observer.render);
-            render.wanted = Arc::new(render.wanted.with_program(program));
-            self.observer.render = Arc::new(render);
-        }
+    fn use_spec(&mut self, spec: Arc<ClusterSpec>) {
+        Arc::make_mut(&mut self.observer.render).wanted = spec;
+    }
+
+    async fn route_clients(&mut self, service: &str, to_new_members: bool) -> Result<(), Error> {
+        Ok(self.point_service(service, to_new_members).await?)
     }
 
     /// The kubelet pulls the image when it starts the pod.

@@ -42,7 +42,7 @@ use crate::planner::backup::Request;
 use crate::planner::resources::template;
 use crate::planner::spec::Engine;
 use crate::planner::step::{CreateMode, StartMode};
-use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan, Program, Step, Timestamp};
+use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan, Step, Timestamp};
 use crate::process::Programs;
 use crate::reconciler::access::AccessSync;
 use crate::reconciler::passwords::ClientPasswords;
@@ -197,10 +197,12 @@ impl Runtime for LocalRuntime {
 }
 
 impl MemberRuntime for LocalRuntime {
-    fn run_program(&mut self, program: &Program) {
-        if self.observer.wanted.program() != *program {
-            self.observer.wanted = Arc::new(self.observer.wanted.with_program(program));
-        }
+    fn use_spec(&mut self, spec: Arc<ClusterSpec>) {
+        self.observer.wanted = spec;
+    }
+
+    async fn route_clients(&mut self, _service: &str, _to_new_members: bool) -> Result<(), Error> {
+        Err(Error::refused("Services exist only on Kubernetes"))
     }
 
     async fn check_program(&mut self) -> Result<(), Error> {
@@ -210,7 +212,8 @@ impl MemberRuntime for LocalRuntime {
     async fn ensure(&mut self, ensure: &Ensure) -> Result<(), Error> {
         match ensure {
             Ensure::Certificates { tls, members } => {
-                self.store_first_authorities(tls).map_err(Error::runtime)?;
+                self.store_first_authorities(tls, !members.is_empty())
+                    .map_err(Error::runtime)?;
                 let running: Vec<Timestamp> = self.observer.start_times();
                 let mut wanted = ClusterSpec::clone(&self.observer.wanted);
                 // While the engine changes, some members may still run upstream etcd.

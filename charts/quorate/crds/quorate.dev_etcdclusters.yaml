@@ -139,8 +139,13 @@ spec:
                   adopt:
                     description: Take over a running etcd cluster.
                     properties:
+                      attempt:
+                        description: Raise it to continue an adoption that has stopped, once the cause in its status is removed.
+                        format: int32
+                        minimum: 0.0
+                        type: integer
                       caSecretRef:
-                        description: 'Secret with the CA of the old cluster: its certificate in `tls.crt` and its PKCS#8 key in `tls.key`. The new members get their certificates from it, so that old members and clients accept them. Required with TLS, unless `tls.peer.secretRef` names a certificate that the old members accept.'
+                        description: 'Secret with the CA of the old cluster: its certificate in `tls.crt` and its key in `tls.key`. The new members get their certificates from it, so that old members and clients accept them. Required with TLS, unless `tls.peer.secretRef` names a certificate that the old members accept.'
                         properties:
                           name:
                             description: Name of the object.
@@ -177,6 +182,52 @@ spec:
                         - Replace
                         - Leave
                         type: string
+                      peerCASecretRef:
+                        description: Secret with the CA of the old members' peer certificates, if it is not the one in `caSecretRef`.
+                        properties:
+                          name:
+                            description: Name of the object.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      rotateCAs:
+                        description: The adopted CAs that the operator replaces with its own as soon as the last old member is gone. The others are used until they expire. `Peer` concerns members only. With `Client`, all clients must read the new CA and certificates from their Secrets.
+                        items:
+                          description: One of the CAs of an adopted cluster.
+                          enum:
+                          - Client
+                          - Peer
+                          type: string
+                        maxItems: 2
+                        type: array
+                      services:
+                        description: Services in this namespace through which clients reach the old members. With the goal `Replace` they are pointed to the new members, and with `Leave` back. One of them may have the name of this cluster.
+                        items:
+                          maxLength: 63
+                          minLength: 1
+                          type: string
+                        maxItems: 8
+                        type: array
+                      via:
+                        description: Versions of upstream etcd that the new members run on the way from an older cluster to the spec's version, one per minor version. Defaults to 3.5.37 and 3.6.8.
+                        items:
+                          description: A version of upstream etcd that members run during an adoption.
+                          properties:
+                            image:
+                              description: Its image. Defaults to the operator's repository for engine `etcd`.
+                              type: string
+                            version:
+                              description: The version, e.g. `3.5.37`.
+                              maxLength: 64
+                              type: string
+                          required:
+                          - version
+                          type: object
+                        maxItems: 8
+                        type: array
                     required:
                     - endpoints
                     type: object
@@ -679,7 +730,7 @@ spec:
                     - name
                     type: object
                   quotaBackendBytes:
-                    description: '`--quota-backend-bytes` of the members. Only needed before etcd 3.6, which reports it. Defaults to etcd''s default, 2Gi.'
+                    description: '`--quota-backend-bytes` of the members. Only needed before etcd 3.6, and only if their client URLs do not serve `/metrics`. Defaults to etcd''s default, 2Gi.'
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
@@ -2639,6 +2690,9 @@ spec:
                       - member
                       type: object
                     type: array
+                  keepsHistory:
+                    description: Whether members compact only if the spec sets a retention.
+                    type: boolean
                   lastLed:
                     description: The last leader observed with a quorum.
                     properties:
@@ -2824,6 +2878,40 @@ spec:
                     description: Time of the last revision observed with a quorum.
                     format: int64
                     type: integer
+                  setbacks:
+                    description: What has worked against the current attempt of an adoption.
+                    properties:
+                      attempt:
+                        description: The value of `bootstrap.adopt.attempt`.
+                        format: int64
+                        type: integer
+                      failedLearners:
+                        description: Learners that were given up since the last promotion.
+                        items:
+                          type: string
+                        type: array
+                      isReplacing:
+                        description: Whether the operator has started to remove old members.
+                        type: boolean
+                      removed:
+                        description: Members that the operator removes, or whose removal it has noticed.
+                        items:
+                          type: string
+                        type: array
+                      returns:
+                        description: How many old members were added since then.
+                        format: int64
+                        type: integer
+                      stopped:
+                        description: Why the adoption has stopped.
+                        type: string
+                    required:
+                    - attempt
+                    - failedLearners
+                    - isReplacing
+                    - removed
+                    - returns
+                    type: object
                 type: object
               lastBackup:
                 description: Name of the newest verified backup.
@@ -2915,13 +3003,16 @@ spec:
                       description: A precondition of a migration.
                       properties:
                         message:
-                          description: What is wrong, and the remedy.
+                          description: What is wrong and the remedy, or why it could not be checked.
                           type: string
                         name:
                           description: What is checked.
                           type: string
                         passed:
-                          description: Whether the migration may start.
+                          description: Whether it was checked, and holds.
+                          type: boolean
+                        unchecked:
+                          description: Whether it could not be checked. That alone does not stop the migration.
                           type: boolean
                       required:
                       - name

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 /// Namespace of the operator.
 pub const NAMESPACE: &str = "quorate-system";
 /// Values for images that are loaded into the nodes. The operator runs on the only node that no case removes.
-const VALUES: [&str; 10] = [
+const VALUES: [&str; 12] = [
+    "--set",
+    "etcdRepository=localhost/etcd",
     "--set",
     "nodeSelector.kubernetes\\.io/hostname=n1",
     "--set",

@@ -284,7 +284,7 @@ fn is_domain(text: &str) -> bool {
     text.starts_with(edge) && text.ends_with(edge) && text.chars().all(|c| edge(c) || c == '-' || c == '.')
 }
 
-fn is_version(text: &str) -> bool {
+pub(super) fn is_version(text: &str) -> bool {
     let (numbers, _) = text.split_once('-').unwrap_or((text, ""));
     let parts: Vec<&str> = numbers.split('.').collect();
     parts.len() == 3
@@ -341,6 +341,7 @@ fn client_service(check: &mut Checker, service: &spec::ServiceSettings) -> plan:
             .into()
         }),
         external_addresses: external_addresses(check, &service.external_addresses),
+        adopted: Vec::new(),
     }
 }
 

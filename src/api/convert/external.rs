@@ -3,8 +3,11 @@
 use serde_json::Value;
 
 use super::Checker;
+use super::cluster::is_version;
 use crate::api::etcd_cluster::EtcdClusterSpec;
-use crate::api::external::{ADOPT_ENDPOINTS_MESSAGE, AdoptGoal, ENDPOINTS_MESSAGE, RETENTION_MESSAGE, USER_MESSAGE};
+use crate::api::external::{
+    ADOPT_ENDPOINTS_MESSAGE, Adopt, AdoptGoal, AdoptedCa, ENDPOINTS_MESSAGE, RETENTION_MESSAGE, USER_MESSAGE,
+};
 use crate::planner::access::ROOT;
 use crate::planner::spec as plan;
 
@@ -18,6 +21,9 @@ const APPLICABLE: [&str; 5] = [
 ];
 /// etcd's default quota (server/storage/quota.go, `DefaultQuotaBytes`).
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+
+/// The default of `adopt.via`. Late releases of 3.5 repair the stale member records of earlier ones, with which 3.6 does not start.
+const DEFAULT_VIA: [&str; 2] = ["3.5.37", "3.6.8"];
 
 /// Adapts the converted spec to an external cluster, if it is one.
 pub(super) fn external(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut plan::ClusterSpec) {
@@ -84,39 +90,95 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
         &format!("{path}.endpoints"),
         ADOPT_ENDPOINTS_MESSAGE,
     );
-    let ca = adopt.ca_secret_ref.as_ref().map(|secret| secret.name.clone());
-    let issues_own = |side: &Option<plan::TlsSide>| {
-        side.as_ref()
-            .is_some_and(|side| side.issuer == plan::Issuer::SelfSigned)
+    authorities(check, adopt, &mut converted.tls);
+    converted.client_service.adopted.clone_from(&adopt.services);
+    let is_name = |name: &String| {
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        !name.is_empty() && name.chars().all(is_allowed)
     };
     check.require(
-        ca.is_some() || !issues_own(&converted.tls.peer),
-        &format!("{path}.caSecretRef"),
-        "the old members accept only certificates of their own CA: name a Secret with its certificate and key, or set tls.peer.secretRef, or tls.insecure: true if the old cluster has no TLS",
+        adopt.services.iter().all(is_name),
+        &format!("{path}.services"),
+        "are names of Services in this namespace: write them without a domain or port, e.g. app-etcd",
     );
-    check.require(
-        ca.is_none() || converted.tls.peer.is_some(),
-        &format!("{path}.caSecretRef"),
-        "has no effect with tls.insecure: remove one of them",
-    );
-    for side in [&mut converted.tls.client, &mut converted.tls.peer]
-        .into_iter()
-        .flatten()
-    {
-        side.first_ca.clone_from(&ca);
-    }
     converted.mode = plan::Mode::Migrating(plan::Migration {
         goal: match adopt.goal {
             AdoptGoal::Join => plan::Goal::Join,
             AdoptGoal::Replace => plan::Goal::Replace,
             AdoptGoal::Leave => plan::Goal::Leave,
         },
+        via: via(check, adopt),
+        attempt: check.count(&format!("{path}.attempt"), adopt.attempt.unwrap_or(0)),
         from: Some(plan::External {
             login: None,
             endpoints: without_slash(&adopt.endpoints),
             secret: adopt.client_tls_secret_ref.as_ref().map(|secret| secret.name.clone()),
         }),
     });
+}
+
+/// Lets each side start with the CA that the old cluster has for it.
+fn authorities(check: &mut Checker, adopt: &Adopt, tls: &mut plan::Tls) {
+    let path = |field: &str| format!("spec.bootstrap.adopt.{field}");
+    let (client, peer) = (adopt.ca_secret_ref.as_ref(), adopt.peer_ca_secret_ref.as_ref());
+    let issues_own = (tls.peer.as_ref()).is_some_and(|side| side.issuer == plan::Issuer::SelfSigned);
+    check.require(
+        client.is_some() || peer.is_some() || !issues_own,
+        &path("caSecretRef"),
+        "the old members accept only certificates of their own CA: name a Secret with its certificate and key, or set tls.peer.secretRef, or tls.insecure: true if the old cluster has no TLS",
+    );
+    for (field, is_used) in [
+        ("caSecretRef", client.is_none() || tls.client.is_some()),
+        ("peerCASecretRef", peer.is_none() || tls.peer.is_some()),
+    ] {
+        check.require(
+            is_used,
+            &path(field),
+            "has no effect with tls.insecure: remove one of them",
+        );
+    }
+    for (kind, side, secret) in [
+        (AdoptedCa::Client, &mut tls.client, client),
+        (AdoptedCa::Peer, &mut tls.peer, peer.or(client)),
+    ] {
+        let rotates = adopt.rotate_cas.contains(&kind);
+        let side = side.as_mut().filter(|side| side.issuer == plan::Issuer::SelfSigned);
+        match side.zip(secret) {
+            Some((side, secret)) => (side.first_ca, side.rotates_first_ca) = (Some(secret.name.clone()), rotates),
+            None => check.require(
+                !rotates,
+                &path("rotateCAs"),
+                &format!("the operator does not issue {kind:?} certificates from an adopted CA: remove {kind:?}"),
+            ),
+        }
+    }
+}
+
+/// The versions in `adopt.via`, followed by the defaults for other minor versions.
+fn via(check: &mut Checker, adopt: &Adopt) -> Vec<plan::Program> {
+    let program = |version: &str, image: Option<&String>| plan::Program {
+        engine: plan::Engine::Etcd,
+        version: Some(version.to_owned()),
+        image: image.cloned(),
+    };
+    let mut stages: Vec<plan::Program> = Vec::new();
+    for stage in &adopt.via {
+        let added = program(&stage.version, stage.image.as_ref());
+        check.require(
+            is_version(&stage.version)
+                && stages
+                    .iter()
+                    .all(|other| other.minor_version() != added.minor_version()),
+            "spec.bootstrap.adopt.via",
+            &format!(
+                "cannot use {:?}: write one version per minor version, as in 3.5.37",
+                stage.version
+            ),
+        );
+        stages.push(added);
+    }
+    stages.extend(DEFAULT_VIA.map(|version| program(version, None)));
+    stages
 }
 
 /// Converts the annotation `quorate.dev/handover`.
@@ -130,7 +192,7 @@ pub(super) fn handover(check: &mut Checker, goal: &str, converted: &mut plan::Cl
             return check.reject("metadata.annotations[quorate.dev/handover]", problem);
         }
     };
-    converted.mode = plan::Mode::Migrating(plan::Migration { goal, from: None });
+    converted.mode = plan::Mode::Migrating(plan::Migration::new(goal, None));
 }
 
 fn without_slash(urls: &[String]) -> Vec<String> {
@@ -234,5 +296,29 @@ mod tests {
         )
         .unwrap_err();
         assert!(error.contains("tls.insecure"), "{error}");
+    }
+
+    #[test]
+    fn clients_and_peers_can_have_separate_cas() {
+        let adopt = |rest: &str| {
+            let https = "endpoints: ['https://a:2379'], clientTLSSecretRef: {name: client}";
+            converted(&format!("{{bootstrap: {{adopt: {{{https}, {rest}}}}}}}"))
+        };
+        let spec = adopt("caSecretRef: {name: a}, peerCASecretRef: {name: b}, rotateCAs: [Peer]").unwrap();
+        let sides =
+            [spec.tls.client, spec.tls.peer].map(|side| side.map(|side| (side.first_ca, side.rotates_first_ca)));
+        assert_eq!(sides, [Some((Some("a".into()), false)), Some((Some("b".into()), true))]);
+        for (rest, field) in [
+            ("peerCASecretRef: {name: b}, rotateCAs: [Client]", "rotateCAs"),
+            ("caSecretRef: {name: a}, via: [{version: '3.5'}]", "via"),
+            (
+                "caSecretRef: {name: a}, via: [{version: 3.5.1}, {version: 3.5.2}]",
+                "via",
+            ),
+            ("caSecretRef: {name: a}, services: [etcd.default.svc]", "services"),
+        ] {
+            let error = adopt(rest).unwrap_err();
+            assert!(error.contains(&format!("adopt.{field}")), "{rest}: {error}");
+        }
     }
 }

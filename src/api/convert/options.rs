@@ -117,6 +117,8 @@ pub(super) fn options(check: &mut Checker, spec: &spec::EtcdClusterSpec) -> plan
     plan::Options {
         quota_bytes,
         auto_compaction: auto_compaction(check, options),
+        compaction_is_explicit: options.auto_compaction_retention.is_some()
+            || options.auto_compaction_mode != AutoCompactionMode::Periodic,
         snapshot_count,
         heartbeat,
         election,

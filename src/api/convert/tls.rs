@@ -94,5 +94,6 @@ fn tls_side(check: &mut Checker, path: &str, side: &spec::TlsSide) -> plan::TlsS
         ca_validity,
         ca_renew_before,
         first_ca: None,
+        rotates_first_ca: false,
     }
 }

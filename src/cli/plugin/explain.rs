@@ -206,6 +206,7 @@ fn write_migration(text: &mut String, migration: &MigrationStatus) {
     for check in &migration.checks {
         let _ = match &check.message {
             None => writeln!(text, "    ok    {}", check.name),
+            Some(why) if check.unchecked => writeln!(text, "    ?     {}: not checked: {why}", check.name),
             Some(problem) => writeln!(text, "    FAIL  {}: {problem}", check.name),
         };
     }

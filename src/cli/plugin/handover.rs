@@ -375,6 +375,7 @@ async fn issue(target: &Target, known: &KnownCluster, new: &NewMember, directory
         renew_before: DAY * 90,
         ca_validity: DAY * 365,
         ca_renew_before: DAY,
+        ..Policy::default()
     };
     let now = SystemTime::now();
     // etcd compares addresses in the certificate of a peer with the caller's.

@@ -144,6 +144,11 @@ impl<'a> Facts<'a> {
                 | Step::Release { delete_data: false }
         );
         must(!external || api_only, "the members are external");
+        let is_adopting = self.spec.adopts() && !self.state.journal.adopted;
+        must(
+            !is_adopting || !matches!(step, Step::Compact { .. }),
+            "the history belongs to the old cluster",
+        );
         match step {
             Step::Record { .. } => {}
             Step::CreateMember { name, create } => {
@@ -284,7 +289,9 @@ impl<'a> Facts<'a> {
                     m.data == Data::Present && m.copied.is_some() && m.log.is_some(),
                     "it was not copied and read first",
                 );
-                let visible = |m: &&Member| m.may_run() && !matches!(m.process, Process::Unknown { .. });
+                let visible = |m: &&Member| {
+                    m.external_url.is_none() && m.may_run() && !matches!(m.process, Process::Unknown { .. })
+                };
                 must(
                     !self.state.members.iter().any(|m| visible(&m)),
                     "a process of the cluster may be running",
@@ -298,6 +305,11 @@ impl<'a> Facts<'a> {
                 must(self.voters().all(|l| self.healthy(l)), "a voter is not healthy");
                 must(self.learners() == 0, "a member is joining");
                 must(self.member(member).is_some(), "there is no such member");
+            }
+            Step::PointService { to_new_members, .. } => {
+                let is_own_voter = |m: &Member| m.external_url.is_none() && self.listed(m).is_some_and(|l| !l.learner);
+                let has_voters = self.state.members.iter().any(is_own_voter) || self.state.journal.adopted;
+                must(!to_new_members || has_voters, "no new member is a voter");
             }
             Step::EnableDowngrade { .. } => {
                 must(quorate, "no quorum");

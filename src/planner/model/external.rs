@@ -4,6 +4,7 @@ use super::{Database, Disk, Faults, World};
 use crate::planner::MemberId;
 use crate::planner::journal::Journal;
 use crate::planner::spec::Mode;
+use crate::planner::spec::Program;
 use crate::planner::spec::{AutoCompaction, Bootstrap, Engine, External, Goal, Migration, MinorVersion};
 use crate::planner::state::{Alarm, AlarmKind, ListedMember};
 use crate::planner::step::CreateMode;
@@ -25,7 +26,16 @@ impl World {
             secret: None,
             login: None,
         });
-        self.spec.mode = Mode::Migrating(Migration { goal, from });
+        let stage = |version: &str| Program {
+            engine: Engine::Etcd,
+            version: Some(version.into()),
+            image: Some(format!("etcd:v{version}")),
+        };
+        let via = vec![stage("3.5.3"), stage("3.6.3")];
+        self.spec.mode = Mode::Migrating(Migration {
+            via,
+            ..Migration::new(goal, from)
+        });
     }
 
     pub(super) fn adopt_goal(&mut self, goal: Goal) {
@@ -72,6 +82,16 @@ impl World {
         member.server_version = version;
         member.volume.member_id = Some(id);
         Ok(())
+    }
+
+    /// The owner of the external members removes one of the operator's.
+    pub(super) fn expel(&mut self, index: usize) {
+        let id = self.members[index].disk.as_ref().map(|disk| disk.id);
+        let removed = self.change_membership(|config| {
+            config.retain(|listed| Some(listed.id) != id);
+            Ok(())
+        });
+        removed.expect("there is a leader");
     }
 
     pub(super) fn start_joining_members(&mut self) {

@@ -31,6 +31,7 @@ impl World {
             problems: Vec::new(),
             usable_nodes: self.nodes.clone(),
             predecessor: self.predecessor.clone(),
+            services: self.services.clone(),
         }
     }
 
@@ -98,6 +99,7 @@ impl World {
             certificate: None,
             external_url: None,
             peer_problem: None,
+            tokens: None,
             access_denied: false,
         }
     }

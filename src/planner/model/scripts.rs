@@ -9,6 +9,9 @@
 //! - `external`: from now on, the members are external, and the operator sees the cluster for the first time. `restart` starts
 //!   members that were killed
 //! - `adopt`: the same, but the operator is about to take over the cluster; `adopt GOAL` changes the goal
+//! - `expel NAME..`: the owner of the external members removes these; `service NAME` adds a Service that selects the old members, or
+//!   points it back to them; `cluster-version VERSION` precedes the bootstrap of an older etcd;
+//!   `flags` prints the compaction flags that members are started with
 //! - `handover GOAL` gives the operator's own cluster away; `join NAME [VERSION]` adds an
 //!   external learner
 //! - `nodes NAME..`: those that can run members; `placement` prints which do
@@ -33,8 +36,10 @@
 //! - `status` prints phase, members and the conditions that differ from a healthy cluster
 
 use crate::planner::ClusterId;
+use crate::planner::migration::Outcome;
 use crate::planner::spec::Mode;
 use crate::planner::spec::RestoreRequest;
+use crate::planner::state::{AdoptedService, Route};
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
@@ -79,11 +84,24 @@ impl Script {
             "adopt" if rest.is_empty() => self.world.adopt(Goal::Join),
             "adopt" => self.world.adopt_goal(goal(rest[0])?),
             "handover" => {
-                self.world.spec.mode = Mode::Migrating(Migration {
-                    goal: goal(rest[0])?,
-                    from: None,
-                });
+                self.world.spec.mode = Mode::Migrating(Migration::new(goal(rest[0])?, None));
             }
+            "expel" => self.each(rest, super::World::expel)?,
+            "service" => {
+                let (name, route) = (rest[0].into(), Route::OldMembers);
+                self.world.services = vec![AdoptedService { name, route }];
+            }
+            "flags" => {
+                let plan = plan(&self.world.spec.clone(), &self.world.observe(), self.world.now);
+                let flags =
+                    crate::planner::resources::member_flags(plan.effective.as_deref().unwrap_or(&self.world.spec));
+                let compaction: Vec<_> = flags
+                    .iter()
+                    .filter(|(flag, _)| flag.starts_with("auto-compaction"))
+                    .collect();
+                let _ = writeln!(out, "compaction flags: {compaction:?}");
+            }
+            "cluster-version" => self.world.cluster_version = MinorVersion::parse(rest[0]).ok_or("not a version")?,
             "join" => {
                 let version = rest.get(1).and_then(|version| MinorVersion::parse(version));
                 self.world
@@ -310,7 +328,15 @@ impl Script {
                 let gib: u64 = gib.parse().map_err(|_| "quota".to_string())?;
                 spec.options.quota_bytes = gib << 30;
             }
-            ["compaction", n] => spec.options.auto_compaction = AutoCompaction::Periodic(seconds(n)?),
+            ["compaction", n] => {
+                spec.options.auto_compaction = AutoCompaction::Periodic(seconds(n)?);
+                spec.options.compaction_is_explicit = true;
+            }
+            ["attempt", n] => {
+                if let Mode::Migrating(migration) = &mut spec.mode {
+                    migration.attempt = n.parse().map_err(|_| "attempt".to_string())?;
+                }
+            }
             ["update", "onDelete"] => spec.update.rolling = false,
             ["paused", on] => spec.paused = *on == "true",
             ["replace", name] => spec.replace_member = Some((*name).into()),
@@ -392,7 +418,12 @@ impl Script {
         if let Some(migration) = &status.migration {
             let _ = writeln!(out, "{}: {}", migration.stage, migration.message);
             for check in &migration.checks {
-                let _ = writeln!(out, "- {}: {}", check.name, check.problem.as_deref().unwrap_or("ok"));
+                let outcome = match &check.outcome {
+                    Outcome::Passed => "ok".to_owned(),
+                    Outcome::Failed(problem) => problem.clone(),
+                    Outcome::Unchecked(why) => format!("not checked: {why}"),
+                };
+                let _ = writeln!(out, "- {}: {outcome}", check.name);
             }
         }
         let good = [

@@ -2,6 +2,7 @@
 
 use crate::planner::backup::Fingerprint;
 use crate::planner::spec::BackupSource;
+use crate::planner::state::Route;
 use crate::planner::state::Salvage;
 use crate::planner::state::{HealthStatus, ListedMember, Member, Node, RetiredVolume};
 use crate::planner::step::{CreateMode, MemberRef, Placement, StartMode, Step};
@@ -74,6 +75,15 @@ impl World {
             Step::DisarmAlarm { member, kind } => self.alarms.retain(|a| a.member != *member || a.kind != *kind),
             Step::EnableDowngrade { to } => self.enable_downgrade(*to)?,
             Step::CancelDowngrade { .. } => self.downgrade = None,
+            Step::PointService { name, to_new_members } => {
+                for service in self.services.iter_mut().filter(|service| service.name == *name) {
+                    service.route = if *to_new_members {
+                        Route::NewMembers
+                    } else {
+                        Route::OldMembers
+                    };
+                }
+            }
             Step::ExpandVolume { .. } if self.no_expansion => {
                 return Err("the storage class does not allow expansion".into());
             }
@@ -164,7 +174,7 @@ impl World {
 
     fn start(&mut self, reference: &MemberRef, start: &StartMode) -> Result<(), String> {
         let (now, unschedulable) = (self.now, self.unschedulable);
-        let template = resources::template(&self.spec.with_program(&self.program));
+        let template = self.template.clone();
         let found = self.find(reference)?.clone();
         let server_version = self.started_version(&found);
         let is_admitted = self.admits(server_version);

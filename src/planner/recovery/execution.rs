@@ -192,6 +192,7 @@ fn next_stop(view: &ClusterView<'_>, journal: &Journal, decision: &RecoveryDecis
         .state
         .members
         .iter()
+        .filter(|m| m.external_url.is_none())
         .filter(|m| m.name != except && m.may_run() && !matches!(m.process, Process::Unknown { .. }));
     let mut steps = running.map(|m| {
         (

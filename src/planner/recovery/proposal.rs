@@ -44,7 +44,10 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
     let RecoveryDecision {
         hash, plan, loss_bound, ..
     } = decision.clone();
-    match approval_reason {
+    let has_external = view.list.iter().any(|listed| view.is_external(listed));
+    let external =
+        has_external.then(|| "external members may still serve clients: make sure that they stay stopped".to_owned());
+    match external.or(approval_reason) {
         Some(approval_reason) if !acknowledged => Next::Blocked {
             reason: Reason::RecoveryRequired {
                 hash,

@@ -25,7 +25,7 @@ use crate::etcd_client::Access;
 use crate::planner::access::SecretFormat;
 use crate::planner::spec::{Issuer, Tls, TlsSide};
 use crate::planner::state::Certificate;
-use crate::reconciler::certificates::{CLIENT, PEER, Side, summary};
+use crate::reconciler::certificates::{CLIENT, PEER, PEER_CLIENT, Side, summary};
 use crate::reconciler::client_secret::{self, Credentials};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -99,6 +99,13 @@ impl KubernetesRuntime {
                     (key.clone(), bytes(&material.identity.key)),
                     (side.bundle.to_owned(), bytes(&material.authorities)),
                 ]);
+                if side == PEER && self.observer.render.has_peer_client_certificate() {
+                    let (certificate, key) = (format!("{PEER_CLIENT}.crt"), format!("{PEER_CLIENT}.key"));
+                    let old = self.pair(&Names::member_secret(member), &certificate, &key).await?;
+                    let identity = source.leaf(member, member, &[], Usage::Client, old)?.identity;
+                    let files = [(certificate, bytes(&identity.certificate)), (key, bytes(&identity.key))];
+                    parts.entry(member).or_default().extend(files);
+                }
             }
             if side == CLIENT {
                 self.client_secrets(&source).await?;

@@ -1,11 +1,7 @@
 //! The writes that follow from an observation. They come before the plan is made, and disrupt no member.
 
 use super::{Failure, KubernetesRuntime, apply};
-use crate::certificates::Usage;
-use crate::etcd_client::Access;
-use crate::planner::spec::TlsSide;
 use crate::planner::step::StartMode;
-use crate::reconciler::certificates::PEER;
 use crate::reconciler::volume::VolumeState;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -26,8 +22,7 @@ pub(super) enum Chore {
         state: Box<VolumeState>,
     },
     RemoveInstanceLabel(Box<PersistentVolumeClaim>),
-    /// Issue the certificate with which the peers of an adopted cluster are checked.
-    IssuePeerCertificate(TlsSide),
+
     /// Find out whether the namespace is being deleted.
     ProbeNamespace,
 }
@@ -59,12 +54,6 @@ impl KubernetesRuntime {
                     let removed = self.remove_instance_label(&claim).await;
                     report("remove an outdated label of volume", claim.name_any(), removed);
                 }
-                // Nothing is created before the finalizer is set.
-                Chore::IssuePeerCertificate(_) if !self.has_finalizer => {}
-                Chore::IssuePeerCertificate(settings) => {
-                    let issued = self.peer_access(&settings).await;
-                    self.observer.peer_access = Some(issued.map_err(|error| error.to_string()));
-                }
                 Chore::ProbeNamespace => {
                     self.observer.namespace_terminating = self.is_namespace_terminating().await;
                     if self.observer.namespace_terminating {
@@ -92,11 +81,6 @@ impl KubernetesRuntime {
             .patch(&pod.name_any(), &apply::merge(), &Patch::Merge(&body))
             .await?;
         Ok(())
-    }
-
-    async fn peer_access(&mut self, settings: &TlsSide) -> Result<Access, Failure> {
-        let source = self.source(PEER, settings, &[]).await?;
-        source.leaf("", "migration-check", &[], Usage::Member, None)
     }
 
     /// Whether the namespace is being deleted, so that the API server creates nothing in it.

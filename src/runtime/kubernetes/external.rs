@@ -2,16 +2,21 @@
 //!
 //! Invariant: addresses of the operator's node are never called, whoever wrote them.
 
-use super::chores::Chore;
 use super::{Failure, KubernetesObserver, pods};
 use crate::backup::address;
+use crate::certificates::Usage;
 use crate::etcd_client::Access;
 use crate::planner::Timestamp;
 use crate::planner::spec::External;
+use crate::planner::spec::{Issuer, TlsSide};
 use crate::planner::state::Member;
+use crate::planner::state::PeerProblem;
+use crate::reconciler::certificates::{PEER, policy};
+use crate::reconciler::external::PeerProbe;
 use crate::reconciler::external::{Credentials, Source};
 use crate::reconciler::passwords::{Place, SecretReader};
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 impl KubernetesObserver {
     /// The external members of this cluster, beside the operator's `own`.
@@ -36,18 +41,11 @@ impl KubernetesObserver {
             Some(external) => Credentials::Other(self.external_access(external, field).await?),
             None => Credentials::Own,
         };
-        let checks_peers = render.wanted.adopts() && own.is_empty();
-        let peer = render
-            .wanted
-            .tls
-            .peer
-            .as_ref()
-            .filter(|_| checks_peers)
-            .map(|settings| {
-                self.chores.push(Chore::IssuePeerCertificate(settings.clone()));
-                let pending = || Err("the certificate for the check is not issued yet".to_owned());
-                self.peer_access.clone().unwrap_or_else(pending)
-            });
+        let is_checking = render.wanted.adopts() && own.iter().all(|m| m.id().is_none());
+        let peer = match &render.wanted.tls.peer {
+            Some(side) if is_checking => Some(self.peer_probe(side, at).await),
+            _ => None,
+        };
         let source = Source {
             endpoints,
             known_endpoints: journal.external_urls().cloned().collect(),
@@ -57,11 +55,42 @@ impl KubernetesObserver {
             own,
             own_endpoints: self.endpoints.values().cloned().collect(),
             peer,
+            checks_tokens: is_checking,
         };
         self.external.continue_from(self.published_health_of_all(at));
         let members = self.external.observe(&self.connections, &source, at).await;
         self.endpoints.extend(self.external.endpoints());
         Ok(members)
+    }
+
+    /// The certificate that the members will present to the old ones.
+    async fn peer_probe(&mut self, side: &TlsSide, at: Timestamp) -> Result<PeerProbe, PeerProblem> {
+        let rejected = |failure: Failure| PeerProblem::Rejected(failure.to_string());
+        match (&side.issuer, &side.first_ca) {
+            (Issuer::Secret { name, .. }, _) => Ok(PeerProbe {
+                access: (self.user_material(name, "spec.tls.peer.secretRef", Some(PEER)).await).map_err(rejected)?,
+                is_bound_to_members: true,
+            }),
+            (Issuer::SelfSigned, Some(secret)) => {
+                let (policy, now) = (policy(side), UNIX_EPOCH + Duration::from_millis(at.0));
+                let authority = self
+                    .adopted_authority(PEER, secret, &policy, now)
+                    .await
+                    .map_err(rejected)?;
+                let identity = authority.issue(&self.render.names.member(0), &[], Usage::Client, &policy, now);
+                let access = Access {
+                    authorities: authority.bundle(),
+                    identity: identity.map_err(|error| rejected(error.into()))?,
+                };
+                Ok(PeerProbe {
+                    access,
+                    is_bound_to_members: false,
+                })
+            }
+            (Issuer::SelfSigned, None) | (Issuer::CertManager { .. }, _) => Err(PeerProblem::Unchecked(
+                "certificates are issued only for members, so the first learner will show it".into(),
+            )),
+        }
     }
 
     async fn external_access(&mut self, external: &External, field: &str) -> Result<Option<Access>, Failure> {

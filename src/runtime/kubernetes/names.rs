@@ -172,24 +172,28 @@ impl Names {
         format!("{}-issued-client-{client}", self.own)
     }
 
+    /// All DNS names of a Service in the cluster's namespace.
+    pub fn service_hosts(&self, service: &str) -> [String; 4] {
+        let namespace = &self.namespace;
+        [
+            service.to_owned(),
+            format!("{service}.{namespace}"),
+            format!("{service}.{namespace}.svc"),
+            format!("{service}.{namespace}.svc.{}", self.domain),
+        ]
+    }
+
     /// Subject alternative names of a member's certificate. `external` are those for clients outside.
     pub fn alternative_names(&self, side: Side, member: &str, external: &[String]) -> Vec<String> {
-        let (service, namespace) = (&self.cluster, &self.namespace);
+        let namespace = &self.namespace;
         let short = format!("{member}.{}.{namespace}.svc", self.peer_service());
         let mut names = vec![self.member_host(member), short];
         if side == PEER {
             // No addresses: etcd would compare them with the caller's.
             return names;
         }
-        names.extend([
-            service.clone(),
-            format!("{service}.{namespace}"),
-            format!("{service}.{namespace}.svc"),
-            format!("{service}.{namespace}.svc.{}", self.domain),
-            "localhost".to_owned(),
-            "127.0.0.1".to_owned(),
-            "::1".to_owned(),
-        ]);
+        names.extend(self.service_hosts(&self.cluster));
+        names.extend(["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()]);
         for name in external {
             if !names.contains(name) {
                 names.push(name.clone());

@@ -13,6 +13,7 @@ use super::{Failure, KubernetesObserver, pods};
 use crate::api::convert;
 use crate::api::schedule::parse_rfc3339;
 use crate::planner::ClusterId;
+use crate::planner::migration::restrained;
 use crate::planner::resources::template;
 use crate::planner::spec::DeletionPolicy;
 use crate::planner::state::{ClusterState, Data, Health, HealthStatus, Member, Node, Process, RetiredVolume, Volume};
@@ -127,6 +128,7 @@ impl KubernetesObserver {
         for member in &mut members {
             self.update_volume(member, claims.get(&member.name), pods.get(&member.name));
         }
+        let services = self.observe_adopted_services(record.journal.adopted).await?;
         let usable_nodes = self.usable_nodes(&members).await;
         match self.observe_external(&members, at).await {
             Ok(external) => members.extend(external),
@@ -134,7 +136,7 @@ impl KubernetesObserver {
         }
         complaints.extend(self.nodes.error.clone());
 
-        complaints.extend(version_mismatch(&render.wanted, &members));
+        complaints.extend(version_mismatch(&restrained(&render.wanted, &record.journal), &members));
         let schedule = convert::schedule_problem(&render.object.spec);
         complaints.extend(schedule.map(|problem| problem.to_string()));
         let needs_backup = render.wanted.deletion_policy == DeletionPolicy::SnapshotThenDelete;
@@ -168,6 +170,7 @@ impl KubernetesObserver {
             problems: complaints,
             usable_nodes,
             predecessor,
+            services,
         })
     }
 
@@ -270,6 +273,7 @@ impl KubernetesObserver {
             certificate,
             external_url: None,
             peer_problem: None,
+            tokens: None,
             access_denied: false,
             volume: Volume {
                 bound_to_node: host.is_some(),

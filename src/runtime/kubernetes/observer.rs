@@ -1,6 +1,7 @@
 //! The part of the runtime that reads. It has no client that can write: changes that an observation calls for are left as
 //! [`Chore`]s, which a preview drops.
 
+use super::adopted_services::AdoptedServices;
 use super::backup_search::SearchResult;
 use super::certificates::Secrets;
 use super::chores::Chore;
@@ -12,7 +13,7 @@ use super::render::Render;
 use super::{Failure, Settings, apply};
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::environment::Environment;
-use crate::etcd_client::{Access, Connections};
+use crate::etcd_client::Connections;
 use crate::planner::backup::Search;
 use crate::planner::spec::DeletionPolicy;
 use crate::planner::state::Health;
@@ -44,8 +45,7 @@ pub struct KubernetesObserver {
     /// Client URLs of the members that were running when they were last observed.
     pub(super) endpoints: BTreeMap<String, String>,
     pub(super) external: ExternalMembers,
-    /// A certificate as the operator's members will present it to the peers of an adopted cluster.
-    pub(super) peer_access: Option<Result<Access, String>>,
+    pub(super) adopted_services: AdoptedServices,
     /// Members that may be running, with the addresses of those that can be called.
     pub(super) running: BTreeMap<String, Option<String>>,
     pub(super) nodes: NodeCache,
@@ -81,7 +81,7 @@ impl KubernetesObserver {
             fresh_names: FreshNames::default(),
             endpoints: BTreeMap::new(),
             external: ExternalMembers::default(),
-            peer_access: None,
+            adopted_services: AdoptedServices::default(),
             running: BTreeMap::new(),
             nodes: NodeCache::default(),
             client_service: ObservedService::default(),

@@ -50,11 +50,17 @@ impl KubernetesObserver {
 
     pub(super) fn reach(&self) -> Reach {
         let wanted = &self.render.wanted;
-        reach(
+        let mut reach = reach(
             &wanted.client_service,
             self.client_service.service.as_ref(),
             wanted.tls.client.is_some(),
-        )
+        );
+        // Clients of an adopted Service verify its name.
+        let adopted = wanted.client_service.adopted.iter();
+        reach
+            .names
+            .extend(adopted.flat_map(|service| self.render.names.service_hosts(service)));
+        reach
     }
 }
 

@@ -19,7 +19,9 @@ use crate::backup::mounts;
 use crate::planner::ClusterSpec;
 use crate::planner::resources::{member_flags, short_hash, template};
 use crate::planner::spec::{ClientService, Engine, Issuer};
+use crate::planner::spec::{Mode, Program};
 use crate::planner::step::{Placement, StartMode};
+use crate::reconciler::certificates::PEER_CLIENT;
 use crate::reconciler::volume::VolumeState;
 use k8s_openapi::api::core::v1::{
     Affinity, Capabilities, Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction, KeyToPath, Lifecycle,
@@ -64,7 +66,12 @@ pub struct Render {
 impl Render {
     pub fn new(mut wanted: ClusterSpec, object: Arc<EtcdCluster>, settings: Arc<Settings>) -> Render {
         // Members follow the operator's default images too.
-        wanted.image = Some(image(&wanted, &settings));
+        wanted.image = Some(image(&wanted.program(), &settings));
+        if let Mode::Migrating(migration) = &mut wanted.mode {
+            for stage in &mut migration.via {
+                stage.image = Some(image(stage, &settings));
+            }
+        }
         let domain = object.spec.cluster_domain.as_deref();
         Render {
             names: Names::new(&wanted, domain.unwrap_or(&settings.cluster_domain)),
@@ -434,11 +441,30 @@ impl Render {
             if self.trusts_peers_alone() {
                 all.push("--peer-skip-client-san-verification=true".to_owned());
             }
+            if self.has_peer_client_certificate() {
+                all.push(format!("--peer-client-cert-file={TLS}/{PEER_CLIENT}.crt"));
+                all.push(format!("--peer-client-key-file={TLS}/{PEER_CLIENT}.key"));
+                if !self.trusts_peers_alone() {
+                    all.push("--experimental-peer-skip-client-san-verification=true".to_owned());
+                }
+            }
         }
         all.extend(self.wanted.signed_tokens().map(|tokens| tokens.flag(TOKEN_KEY)));
         let flags = member_flags(&self.wanted);
         all.extend(flags.into_iter().map(|(flag, value)| format!("--{flag}={value}")));
         all
+    }
+
+    /// Whether members connect to their peers with a certificate without names. etcd compares the names in a peer's certificate with
+    /// its source address, which NAT between the old and the new members changes. (etcd has the flags since 3.5.)
+    pub(super) fn has_peer_client_certificate(&self) -> bool {
+        let is_adopted = self
+            .wanted
+            .tls
+            .peer
+            .as_ref()
+            .is_some_and(|side| side.first_ca.is_some());
+        is_adopted && self.wanted.runs((3, 5, 0))
     }
 
     /// Whether members can skip the DNS check of peer certificates. The peer authority signs certificates of this cluster only, and a
@@ -643,7 +669,7 @@ fn one_less(others: LabelSelector) -> TopologySpreadConstraint {
 }
 
 /// The image of members.
-fn image(wanted: &ClusterSpec, settings: &Settings) -> String {
+fn image(wanted: &Program, settings: &Settings) -> String {
     match (&wanted.image, wanted.engine, &wanted.version) {
         (Some(image), _, _) => image.clone(),
         (None, Engine::Etcd, Some(version)) => format!("{}:v{version}", settings.etcd_repository),
@@ -890,5 +916,34 @@ spec:
         );
         let shape = |render: &Render| render.pod("m", &StartMode::Resume).metadata.annotations.unwrap()[SHAPE].clone();
         assert_eq!(shape(&render), shape(&bigger), "resources alone are no other shape");
+    }
+
+    #[test]
+    fn adopting_members_connect_to_peers_with_a_certificate_without_names() {
+        let manifest = "{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {name: db}, spec: {bootstrap: {adopt: \
+            {endpoints: ['https://a:2379'], clientTLSSecretRef: {name: client}, caSecretRef: {name: ca}}}}}";
+        let object: EtcdCluster = serde_yaml::from_str(manifest).expect("reads");
+        let wanted = convert::cluster_spec(&object, &[], Timestamp(0)).expect("is valid");
+        let mut render = Render::new(wanted, Arc::new(object), Arc::default());
+        let Mode::Migrating(migration) = render.wanted.mode.clone() else {
+            panic!("it adopts")
+        };
+        assert_eq!(
+            migration.via[0].image,
+            Some(format!("{}:v3.5.37", render.settings.etcd_repository))
+        );
+        for (program, skip) in [
+            (render.wanted.program(), "--peer-skip"),
+            (migration.via[0].clone(), "--experimental-peer-skip"),
+        ] {
+            render.wanted = Arc::new(render.wanted.with_program(&program));
+            let arguments = render.arguments("a", &StartMode::Resume);
+            for flag in ["--peer-client-cert-file=", "--peer-client-key-file=", skip] {
+                assert!(
+                    arguments.iter().any(|argument| argument.starts_with(flag)),
+                    "{arguments:?}"
+                );
+            }
+        }
     }
 }

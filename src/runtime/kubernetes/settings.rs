@@ -44,7 +44,13 @@ impl Settings {
             return settings;
         };
         if let Some(image) = container.image.as_ref().filter(|_| cluster.spec.image.is_none()) {
-            match (cluster.spec.engine, image.rsplit_once(":v")) {
+            // Members of an adopted cluster may run upstream etcd whatever the spec's engine is.
+            let engine = if container.command.is_some() {
+                Engine::Etcd
+            } else {
+                cluster.spec.engine
+            };
+            match (engine, image.rsplit_once(":v")) {
                 (Engine::Etcd, Some((repository, _))) => repository.clone_into(&mut settings.etcd_repository),
                 (Engine::Etcd | Engine::Quorate, _) => settings.server_image.clone_from(image),
             }

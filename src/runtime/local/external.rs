@@ -7,8 +7,11 @@ use crate::etcd_client::Access;
 use crate::files;
 use crate::planner::spec::{Issuer, Tls, TlsSide};
 use crate::planner::state::Member;
+use crate::planner::state::PeerProblem;
 use crate::planner::{Journal, Timestamp};
 use crate::reconciler::certificates::{CLIENT, PEER, policy};
+use crate::reconciler::certificates::{Side, first_ca_field};
+use crate::reconciler::external::PeerProbe;
 use crate::reconciler::external::{Credentials, Source};
 use std::path::Path;
 use std::sync::Arc;
@@ -20,8 +23,12 @@ pub enum Error {
     File(#[from] files::Error),
     #[error("{0}")]
     Secret(String),
-    #[error("spec.bootstrap.adopt.caSecretRef: Secret {secret}: {error}")]
-    Authority { secret: String, error: certificates::Error },
+    #[error("{field}: Secret {secret}: {error}")]
+    Authority {
+        field: &'static str,
+        secret: String,
+        error: certificates::Error,
+    },
 }
 
 impl LocalRuntime {
@@ -49,12 +56,16 @@ impl LocalRuntime {
         }
     }
 
-    /// Stores the initial CAs, before any other CA is created.
-    pub(super) fn store_first_authorities(&self, tls: &Tls) -> Result<(), Error> {
-        for (name, side) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
-            let file = secure::authority_file(&self.observer.layout, name);
-            if let Some(side) = side.as_ref().filter(|_| !file.exists())
-                && let Some(authority) = self.observer.first_authority(side)?
+    /// Stores the adopted CAs, before any other CA is created. Until the first member exists, a wrong one can be corrected.
+    pub(super) fn store_first_authorities(&self, tls: &Tls, has_members: bool) -> Result<(), Error> {
+        for (side, settings) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
+            let Some(settings) = settings.as_ref().filter(|settings| settings.first_ca.is_some()) else {
+                continue;
+            };
+            let file = secure::authority_file(&self.observer.layout, side);
+            let stored = files::read_json::<CertificateAuthority>(&file)?;
+            if stored.is_none_or(|stored| !has_members && stored.generation == 1)
+                && let Some(authority) = self.observer.first_authority(side, settings)?
             {
                 files::write_json(&file, &authority)?;
             }
@@ -76,7 +87,9 @@ impl LocalObserver {
             .map(|name| self.manifests.access(name));
         let access = access.transpose().map_err(Error::Secret)?;
         let credentials = external.map_or(Credentials::Own, |_| Credentials::Other(access));
+        let is_checking = wanted.adopts() && own.iter().all(|m| m.id().is_none());
         let source = Source {
+            checks_tokens: is_checking,
             endpoints: external.map_or(&[][..], |external| &external.endpoints),
             known_endpoints: journal.external_urls().cloned().collect(),
             credentials,
@@ -85,7 +98,14 @@ impl LocalObserver {
             own,
             own_endpoints: self.endpoints.values().cloned().collect(),
             peer: match &wanted.tls.peer {
-                Some(side) if wanted.adopts() && own.is_empty() => Some(self.peer_access(side)),
+                Some(side) if is_checking => {
+                    // The members connect from this machine too.
+                    let probe = |access| PeerProbe {
+                        access,
+                        is_bound_to_members: false,
+                    };
+                    Some(self.peer_access(side).map(probe).map_err(PeerProblem::Rejected))
+                }
                 _ => None,
             },
         };
@@ -95,11 +115,12 @@ impl LocalObserver {
     }
 
     /// The authority that the certificates of one side start with: that of the cluster that is taken over.
-    fn first_authority(&self, side: &TlsSide) -> Result<Option<CertificateAuthority>, Error> {
+    fn first_authority(&self, of: Side, side: &TlsSide) -> Result<Option<CertificateAuthority>, Error> {
         let Some(name) = &side.first_ca else { return Ok(None) };
         let identity = self.manifests.identity(name).map_err(Error::Secret)?;
         let authority = CertificateAuthority::existing(identity, &policy(side), SystemTime::now());
         authority.map(Some).map_err(|error| Error::Authority {
+            field: first_ca_field(of),
             secret: name.clone(),
             error,
         })
@@ -108,11 +129,18 @@ impl LocalObserver {
     /// A certificate as the members of this directory will present it to their peers.
     fn peer_access(&self, side: &TlsSide) -> Result<Access, String> {
         let issue = |authority: CertificateAuthority| {
-            let identity = authority.issue("migration-check", &[], Usage::Member, &policy(side), SystemTime::now());
+            let names = secure::server_names(&self.wanted, PEER);
+            let identity = authority.issue(
+                "migration-check",
+                &names,
+                Usage::Member,
+                &policy(side),
+                SystemTime::now(),
+            );
             let authorities = authority.bundle();
             identity.map(|identity| Access { authorities, identity })
         };
-        match (&side.issuer, self.first_authority(side)) {
+        match (&side.issuer, self.first_authority(PEER, side)) {
             (_, Err(error)) => Err(error.to_string()),
             (_, Ok(Some(authority))) => issue(authority).map_err(|error| error.to_string()),
             (Issuer::Secret { name, .. }, Ok(None)) => {

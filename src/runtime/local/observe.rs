@@ -135,6 +135,7 @@ impl LocalObserver {
             certificate: secure::certificate_of(&self.layout, name),
             external_url: None,
             peer_problem: None,
+            tokens: None,
             access_denied: false,
             volume: Volume {
                 deleted: !directory && presence == Presence::Absent,

@@ -12,6 +12,7 @@ use crate::files;
 use crate::planner::backup::Search;
 use crate::planner::resources::short_hash;
 use crate::planner::spec::Engine;
+use crate::planner::spec::Mode;
 use crate::planner::state::Health;
 use crate::planner::{ClusterSpec, ClusterState, Timestamp};
 use crate::process::{self, Programs, RunningProcess};
@@ -121,6 +122,11 @@ impl LocalObserver {
         // On one machine, the version alone selects the program of upstream etcd.
         if wanted.engine == Engine::Etcd {
             wanted.image = Some(wanted.program().to_string());
+        }
+        if let Mode::Migrating(migration) = &mut wanted.mode {
+            for stage in &mut migration.via {
+                stage.image = Some(stage.to_string());
+            }
         }
         (self.wanted, self.manifests) = (Arc::new(wanted), manifests);
         Ok(())

@@ -32,7 +32,7 @@ pub enum Error {
 }
 
 /// Subject alternative names of members. Clients outside come through a tunnel or proxy.
-fn server_names(wanted: &ClusterSpec, side: Side) -> Vec<String> {
+pub(super) fn server_names(wanted: &ClusterSpec, side: Side) -> Vec<String> {
     let external = wanted
         .client_service
         .external_addresses

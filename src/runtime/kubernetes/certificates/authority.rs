@@ -2,8 +2,8 @@
 
 use super::super::names::{CLIENT_PORT, Names, PEER_PORT, TRUST};
 use super::super::{Failure, KubernetesRuntime, apply};
-use super::{bytes, identity, pem_blocks, text};
-use crate::certificates::{CertificateAuthority, Policy, RotationStage, Signer, Usage, has_issued};
+use super::{bytes, pem_blocks, text};
+use crate::certificates::{CertificateAuthority, RotationStage, Signer, Usage, has_issued};
 use crate::etcd_client::handshake;
 use crate::planner::Timestamp;
 use crate::planner::spec::TlsSide;
@@ -39,7 +39,7 @@ impl KubernetesRuntime {
                 None => self.trusted_authority(side).await?,
             };
             let authority = match (&settings.first_ca, lost.clone()) {
-                (Some(name), _) => self.adopted_authority(name, &policy, now).await?,
+                (Some(name), _) => self.observer.adopted_authority(side, name, &policy, now).await?,
                 (None, Some(lost)) => CertificateAuthority::succeed(lost, &title, &policy, now)?,
                 (None, None) => CertificateAuthority::create(&title, &policy, now)?,
             };
@@ -65,6 +65,19 @@ impl KubernetesRuntime {
             ))
         })?;
         let mut signer = Signer { authority, policy, now };
+        // Until the first member exists, a wrong CA can be corrected.
+        if let Some(first) = &settings.first_ca
+            && self.observer.secrets.members.is_empty()
+            && signer.authority.generation == 1
+            && let Ok(named) = self.observer.adopted_authority(side, first, &signer.policy, now).await
+            && named.current.certificate != signer.authority.current.certificate
+        {
+            let secret = self.authority_secret(&name, &named, now, secret.resource_version());
+            api.replace(&name, &apply::post(), &secret).await?;
+            self.observer.secrets.known.remove(&name);
+            signer.authority = named;
+            return Ok(signer);
+        }
         let waits_for_copies = side == CLIENT && self.waits_for_copies(&signer);
         let ready = is_due(&signer, &secret) && !waits_for_copies && self.have_followed(side, &signer).await;
         if signer.authority.advance(&title, &signer.policy, now, ready)? {
@@ -91,33 +104,6 @@ impl KubernetesRuntime {
             }
         }
         Ok(None)
-    }
-
-    /// The authority of a cluster that is taken over, from a Secret of the user.
-    async fn adopted_authority(
-        &mut self,
-        name: &str,
-        policy: &Policy,
-        now: SystemTime,
-    ) -> Result<CertificateAuthority, Failure> {
-        let field = "spec.bootstrap.adopt.caSecretRef";
-        let data = self
-            .observer
-            .secret(name)
-            .await?
-            .and_then(|secret| secret.data)
-            .unwrap_or_default();
-        let identity = identity(&data, "tls.crt", "tls.key").ok_or_else(|| {
-            Failure::Other(format!(
-                "{field}: Secret {name} does not exist or has no tls.crt and tls.key: create it from the certificate and the key of \
-                 the CA"
-            ))
-        })?;
-        CertificateAuthority::existing(identity, policy, now).map_err(|error| {
-            Failure::Other(format!(
-                "{field}: the CA in Secret {name} cannot sign ({error}): convert its key with openssl pkcs8 -topk8 -nocrypt"
-            ))
-        })
     }
 
     fn authority_secret(

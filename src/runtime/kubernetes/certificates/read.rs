@@ -1,16 +1,19 @@
 //! Reads the Secrets with certificates, through a cache.
 
 use super::{identity, text};
+use crate::certificates::{CertificateAuthority, Policy};
 use crate::certificates::{Identity, is_valid_for};
 use crate::clock;
 use crate::etcd_client::Access;
 use crate::planner::state::Certificate;
+use crate::reconciler::certificates::first_ca_field;
 use crate::reconciler::certificates::{CLIENT, Side, summary};
 use crate::runtime::kubernetes::names::Names;
 use crate::runtime::kubernetes::{Failure, KubernetesObserver, apply};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use std::time::Duration;
+use std::time::SystemTime;
 
 /// Users' Secrets are not watched, so they are read again after this long. Changes of our own are watched (see
 /// [`super::Secrets::invalidate`]).
@@ -62,6 +65,26 @@ impl KubernetesObserver {
             authorities: part("ca.crt")?,
             identity,
         })
+    }
+
+    /// The CA of a cluster that is taken over, from a user's Secret.
+    pub(in crate::runtime::kubernetes) async fn adopted_authority(
+        &mut self,
+        side: Side,
+        name: &str,
+        policy: &Policy,
+        now: SystemTime,
+    ) -> Result<CertificateAuthority, Failure> {
+        let field = first_ca_field(side);
+        let data = self.secret(name).await?.and_then(|secret| secret.data);
+        let identity = identity(&data.unwrap_or_default(), "tls.crt", "tls.key").ok_or_else(|| {
+            Failure::Other(format!(
+                "{field}: Secret {name} does not exist or has no tls.crt and tls.key: create it from the certificate and the key of \
+                 the CA"
+            ))
+        })?;
+        CertificateAuthority::existing(identity, policy, now)
+            .map_err(|error| Failure::Other(format!("{field}: Secret {name}: {error}")))
     }
 
     /// Uses the operator's certificate for connections to members.

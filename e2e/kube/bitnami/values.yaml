@@ -1,0 +1,5 @@
+image: localhost/etcd:v3.5.37
+password: ""
+commonAnnotations: {}
+preUpgradeJob:
+  enabled: true

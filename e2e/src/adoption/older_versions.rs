@@ -1,0 +1,50 @@
+//! etcd 3.5, which our server cannot join and which does not report its quota.
+
+use super::old_cluster::{Adoption, PLAIN};
+use super::{INTERVAL, TIMEOUT, quiet, wait};
+use crate::load::Load;
+use crate::local::Status;
+use crate::process::Programs;
+use crate::servers::Tls;
+use anyhow::{Context, ensure};
+use std::time::Duration;
+
+pub async fn adopt(programs: &Programs) -> anyhow::Result<String> {
+    let mut adoption = Adoption::prepare(programs, "etcd-3.5", 3, None)?;
+    adoption.start(PLAIN, "goal: Join").await?;
+    wait(&adoption.local, "Joined", 6).await?;
+    let members = adoption.local.status().context("no status")?.members;
+    ensure!(members.iter().all(|m| m.version.starts_with("3.5.")), "{members:?}");
+    let load = Load::start(adoption.local.target(), "load/", INTERVAL, Duration::from_secs(3))?;
+    load.wait_for_write(TIMEOUT).await?;
+    adoption.write(PLAIN, "goal: Replace")?;
+    adoption.finished().await?;
+    let noticed = quiet(&load, "3.5, 3.6, quorate".to_owned())?;
+    let writes = load.stop().await.check(&adoption.local.access()?).await?;
+    adoption.old.stop_all().await?;
+    Ok(format!("{noticed}; {writes}"))
+}
+
+/// A quarter of the quota is used. With the assumed 2Gi, it would be 0%.
+pub async fn quota(programs: &Programs) -> anyhow::Result<String> {
+    let directory = tempfile::tempdir()?;
+    let tls = Tls::generate(directory.path())?;
+    let Adoption { mut old, mut local } = Adoption::prepare(programs, "etcd-3.5", 1, Some(tls.clone()))?;
+    old.add_flags([format!("--quota-backend-bytes={}", 16 << 20)]);
+    old.start_all().await?;
+    let mut client = old.access().client().await?;
+    for _ in 0..4 {
+        client.put("big", vec![b'x'; 1 << 20], None).await?;
+    }
+    local.extra_documents = tls.secret("client")?;
+    let endpoint = &old.members[0].client_url;
+    local.write_spec(&format!(
+        "external: {{endpoints: ['{endpoint}'], clientTLSSecretRef: {{name: client}}}}"
+    ))?;
+    local.start_operator()?;
+    let is_read = |status: &Status| status.quota_percent >= 20;
+    local.wait_until("the quota is known", TIMEOUT, is_read).await?;
+    let used = local.status().context("no status")?.quota_percent;
+    old.stop_all().await?;
+    Ok(format!("{used}% used"))
+}
