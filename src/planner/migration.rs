@@ -164,6 +164,10 @@ pub(super) fn maintain(view: &ClusterView<'_>, journal: &Journal) -> Option<Next
 
 /// Points a Service of the old cluster to the side that stays, also if its owner has changed it back.
 pub(super) fn point_service(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    // During a handover, the user points the Services to the next members.
+    if !view.spec.adopts() {
+        return None;
+    }
     let is_adopting = adoption(view).is_some();
     let to_new_members = match goal(view).filter(|_| is_adopting) {
         None => true,
