@@ -4,6 +4,7 @@
 //! target  selects a cluster and connects to it     status explain doctor top report     read only
 //! forward, fetch, exposition, table, events        backup restore request               write objects for the operator
 //! keys    history, get, diff and undelete
+//! cluster_dns  finds the pod behind a name
 //! ```
 //! Invariants:
 //! 1. Commands never change members directly. They write a request into an object, and the planner executes it when it is safe.
@@ -13,6 +14,7 @@
 
 mod backup;
 pub mod cause;
+mod cluster_dns;
 mod doctor;
 pub mod events;
 pub mod explain;
