@@ -30,9 +30,10 @@ pub fn problem(policy: &EtcdBackup, now: Timestamp) -> Option<String> {
 /// The lag, then the newest windows and gaps in the order of time.
 pub fn lines(policy: &EtcdBackup, now: Timestamp) -> Vec<String> {
     let archive = policy.archive().cloned().unwrap_or_default();
-    let lag = archive
-        .lag_seconds
-        .map(|lag| rounded(Duration::from_secs(lag.unsigned_abs())));
+    let lag = archive.lag_seconds.map(|lag| match lag.unsigned_abs() {
+        seconds @ ..60 => format!("{seconds} s"),
+        seconds => rounded(Duration::from_secs(seconds)),
+    });
     let mut state: Vec<String> = problem(policy, now).into_iter().collect();
     state.extend(
         archive
