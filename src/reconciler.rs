@@ -55,6 +55,7 @@ const REQUEUE_IN_PROGRESS: Duration = Duration::from_millis(300);
 const REQUEUE_SETTLED: Duration = Duration::from_secs(1);
 /// Requeue interval of a cluster that needs manual action: it may be an edit, or members may come back.
 const REQUEUE_BLOCKED: Duration = Duration::from_secs(5);
+const SPACE_REPORT_WAIT: Duration = Duration::from_secs(2);
 
 /// The result of one reconciliation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -286,8 +287,9 @@ impl EventDeduplicator {
         self.blocked = identity;
     }
 
-    /// Reports what fills the database while its quota is exceeded. Measuring takes time, and the remedy does not wait for it.
+    /// Reports what fills the database while its quota is exceeded. The remedy erases the history, so it waits briefly for the result.
     async fn space<R: Runtime>(&mut self, runtime: &mut R, next: &Next) {
+        let mut patience = Duration::ZERO;
         if !out_of_space(next) {
             // A running measurement is still reported: the remedy may be faster.
             if matches!(self.space, SpaceReport::Emitted) {
@@ -295,17 +297,17 @@ impl EventDeduplicator {
             }
         } else if matches!(self.space, SpaceReport::NotNeeded) {
             let endpoints: Vec<String> = runtime.observer().endpoints().values().cloned().collect();
+            patience = SPACE_REPORT_WAIT;
             self.space = match endpoints.is_empty() {
                 true => SpaceReport::Emitted,
                 false => SpaceReport::Measuring(usage::measure(runtime.observer().connections(), endpoints)),
             };
         }
         if let SpaceReport::Measuring(task) = &mut self.space
-            && task.is_finished()
+            && let Ok(usage) = crate::clock::timeout(patience, task).await
         {
-            let usage = task.await.ok().flatten();
             self.space = SpaceReport::Emitted;
-            if let Some(usage) = usage {
+            if let Some(usage) = usage.ok().flatten() {
                 runtime.emit(&Event::warning("SpaceUsed", usage.summary())).await;
             }
         }

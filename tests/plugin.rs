@@ -175,6 +175,44 @@ fn commands_show_and_change_cluster() {
     assert_eq!(cluster.plugin_json(&["top"])["keys"], 151);
 
     check_exceeded_quota(&cluster);
+    check_history_in_top(&cluster);
+}
+
+/// Old versions and deleted keys count, but only those since the last compaction.
+fn check_history_in_top(cluster: &LocalCluster) {
+    let run = |arguments: &[&str]| {
+        let (succeeded, output) = cluster.etcdctl(arguments);
+        assert!(succeeded, "{output}");
+    };
+    let value = "h".repeat(100_000);
+    (0..3).for_each(|_| run(&["put", "/flood/hot/key", &value]));
+    run(&["compact", &cluster.plugin_json(&["top"])["revision"].to_string()]);
+    (0..8).for_each(|_| run(&["put", "/flood/hot/key", &value]));
+    (0..6).for_each(|number| run(&["put", &format!("/flood/queue/{number}"), &value]));
+    run(&["del", "--prefix", "/flood/queue/"]);
+    (0..2).for_each(|number| run(&["put", &format!("/flood/innocent/{number}"), &value]));
+    // The member reports its size in use only after its next commit.
+    let end = Instant::now() + TIMEOUT;
+    let top = loop {
+        let top = cluster.plugin_json(&["top", "--prefix", "/flood/"]);
+        if top["historyBytes"].as_u64() > Some(1_400_000) || Instant::now() > end {
+            break top;
+        }
+    };
+    let rows = top["prefixes"].as_array().expect("prefixes").iter();
+    let rows = rows.map(|row| {
+        (
+            row["prefix"].as_str(),
+            row["historyBytes"].as_u64().map(|bytes| bytes / 100_000),
+        )
+    });
+    let expected = [("/flood/hot/", 8), ("/flood/queue/", 6), ("/flood/innocent/", 0)];
+    assert!(
+        rows.eq(expected.map(|(prefix, values)| (Some(prefix), Some(values)))),
+        "{top}"
+    );
+    assert_eq!(top["hotKeys"][0]["key"], "/flood/hot/key");
+    assert_eq!(top["hotKeys"][0]["oldVersions"], 8);
 }
 
 /// All checks pass that do not depend on the speed of this machine.
@@ -229,6 +267,12 @@ fn check_exceeded_quota(cluster: &LocalCluster) {
     };
     println!("{event}");
     assert!(event.contains("largest prefixes: /registry/secrets/"), "{event}");
+    // A loaded machine may compact before the history is counted. Then the event must say so.
+    let is_named = event.contains("most history: /registry/secrets/default/big");
+    assert!(
+        is_named || event.contains("could not be counted") || event.contains("about 0.0 MiB"),
+        "{event}"
+    );
     cluster.wait_until("the alarm is disarmed", |status| {
         let conditions = status["conditions"].as_array().expect("conditions");
         let clear = conditions.iter().find(|condition| condition["type"] == "AlarmsClear");

@@ -289,8 +289,15 @@ impl EtcdApi for Connection {
             let header = answer.header().ok_or(CallError::Missing("header"))?;
             let (revision, more) = (header.revision(), answer.more());
             let pairs = answer.take_kvs().into_iter().map(|pair| {
+                let (version, created, modified) = (pair.version(), pair.create_revision(), pair.mod_revision());
                 let (key, value) = pair.into_key_value();
-                Entry { key, value }
+                Entry {
+                    key,
+                    value,
+                    version,
+                    created,
+                    modified,
+                }
             });
             Ok(Page {
                 entries: pairs.collect(),

@@ -16,6 +16,16 @@ const PAGE_KEYS_MAX: i64 = 4096;
 pub struct Entry {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
+    pub version: i64,
+    /// The revisions of the first and of the latest version.
+    pub created: i64,
+    pub modified: i64,
+}
+
+impl Entry {
+    pub fn size(&self) -> u64 {
+        (self.key.len() + self.value.len()) as u64
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

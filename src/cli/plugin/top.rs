@@ -1,4 +1,4 @@
-//! `kubectl quorate top`: the largest key prefixes.
+//! `kubectl quorate top`: the key prefixes that use the most space, with their history.
 //!
 //! Invariant: it reads one member's own store at one revision, page by page, and keeps only the counts.
 
@@ -50,7 +50,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     let (started, mut printed) = (Instant::now(), Instant::now());
     let depth = usize::try_from(options.depth)?;
     let mut usage = member
-        .usage(options.prefix.as_bytes(), depth, |keys, read| {
+        .usage(&options.prefix, depth, |keys, read| {
             if printed.elapsed() >= Duration::from_secs(1) {
                 printed = Instant::now();
                 eprintln!(
@@ -63,12 +63,8 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         .await?;
     if usage.prefixes.len() > options.count {
         let rest = usage.prefixes.split_off(options.count);
-        let others = rest.iter().fold(Prefix::default(), |mut all, prefix| {
-            all.keys += prefix.keys;
-            all.bytes += prefix.bytes;
-            all.largest_bytes = all.largest_bytes.max(prefix.largest_bytes);
-            all
-        });
+        let mut others = Prefix::default();
+        rest.iter().for_each(|prefix| others.add(prefix));
         usage.prefixes.push(others);
     }
     let shown = TopOutput { member: name, usage };
@@ -131,28 +127,33 @@ fn text(shown: &TopOutput, colors: bool) -> String {
         .prefixes
         .iter()
         .map(|prefix| {
-            let name = if prefix.prefix.is_empty() {
-                "(others)"
-            } else {
-                &prefix.prefix
-            };
+            let share = prefix.total_bytes() as f64 * 100.0 / (usage.bytes + usage.history_bytes).max(1) as f64;
             [
-                plain(name.escape_debug().to_string()),
+                plain(prefix.name()),
                 plain(prefix.keys.to_string()),
                 plain(bytes(prefix.bytes)),
-                plain(format!(
-                    "{:.1}%",
-                    prefix.bytes as f64 * 100.0 / usage.bytes.max(1) as f64
-                )),
-                plain(bytes(prefix.bytes / prefix.keys.max(1))),
+                plain(bytes(prefix.history_bytes)),
+                plain(format!("{share:.1}%")),
+                plain(bytes(prefix.average_bytes())),
                 plain(bytes(prefix.largest_bytes)),
             ]
         })
         .collect();
-    text.push_str(&table::table(
-        ["PREFIX", "KEYS", "BYTES", "SHARE", "AVERAGE", "LARGEST"],
-        &rows,
-        colors,
-    ));
+    let columns = ["PREFIX", "KEYS", "BYTES", "HISTORY", "SHARE", "AVERAGE", "LARGEST"];
+    text.push_str(&table::table(columns, &rows, colors));
+    let hot = usage.hot_keys.iter().map(|hot| {
+        [
+            plain(hot.key.escape_debug().to_string()),
+            plain(hot.old_versions.to_string()),
+            plain(bytes(hot.history_bytes)),
+        ]
+    });
+    if !usage.hot_keys.is_empty() {
+        let columns = ["KEY WITH THE MOST HISTORY", "OLD VERSIONS", "HISTORY"];
+        let _ = write!(text, "\n{}", table::table(columns, &hot.collect::<Vec<_>>(), colors));
+    }
+    if let Some(problem) = &usage.history_problem {
+        let _ = writeln!(text, "the history is incomplete: {problem}");
+    }
     text
 }

@@ -195,8 +195,11 @@ function sizes({ samples, quotaBytes }) {
 }
 
 function prefixes(usage) {
-  const { problem, largest, keys, measured } = usage;
-  const total = largest.reduce((sum, prefix) => sum + prefix.bytes, 0);
+  const { problem, largest, keys, measured, history } = usage;
+  const size = (prefix) => prefix.bytes + prefix.historyBytes;
+  const total = largest.reduce((sum, prefix) => sum + size(prefix), 0);
+  const describe = (prefix) => `${bytes(prefix.bytes)} in ${plural(prefix.keys, "key")}`
+    + (prefix.historyBytes > 0 ? `, ${bytes(prefix.historyBytes)} of history` : "");
   const bar = (share) => {
     const filled = h("span");
     filled.style.width = `${share * 100}%`;
@@ -207,8 +210,9 @@ function prefixes(usage) {
     problem ? h("p", { class: "quiet" }, problem)
       : h("p", { class: "quiet" }, `${plural(keys, "key")}, counted `, moment(measured)),
     h("ul", {}, largest.map((prefix) => h("li", {},
-      h("div", {}, h("code", {}, prefix.prefix), h("span", {}, `${bytes(prefix.bytes)} in ${plural(prefix.keys, "key")}`)),
-      bar(total === 0 ? 0 : prefix.bytes / total)))));
+      h("div", {}, h("code", {}, prefix.prefix), h("span", {}, describe(prefix))),
+      bar(total === 0 ? 0 : size(prefix) / total)))),
+    history && h("p", { class: "quiet" }, history));
 }
 
 function backups(list) {

@@ -152,13 +152,18 @@ pub struct UsageData {
     pub measured: Option<Milliseconds>,
     pub keys: u64,
     pub largest: Vec<PrefixData>,
+    /// A sentence on the key with the most history, or on why the history is incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct PrefixData {
     prefix: String,
     keys: u64,
     bytes: u64,
+    history_bytes: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -428,12 +433,21 @@ pub fn usage(usage: &Usage, measured: Timestamp) -> UsageData {
         },
         keys: prefix.keys,
         bytes: prefix.bytes,
+        history_bytes: prefix.history_bytes,
+    });
+    let incomplete = usage.history_problem.as_ref();
+    let hottest = usage.hot_keys.first().map(|hot| {
+        let key = hot.key.escape_debug();
+        format!("The key {key} has the most history: {} old versions", hot.old_versions)
     });
     UsageData {
         problem: None,
         measured: Some(measured.0),
         keys: usage.keys,
         largest: largest.collect(),
+        history: incomplete
+            .map(|why| format!("The history is incomplete: {why}"))
+            .or(hottest),
     }
 }
 
