@@ -14,7 +14,7 @@ COUNT ?= 2000
 KUBE_SHORT = crds invalid-manifests samples kustomize install quick-start pod-deleted container-killed volume-deleted \
   all-pods-deleted flag-changed scale certificates no-space plugin operator-killed hibernate bad-specs acknowledged quorum-lost rbac
 
-.PHONY: help release images dist package tools kube-tools test-images simulate simulate-operator mutants fuzz powercuts \
+.PHONY: help site release images dist package tools kube-tools test-images simulate simulate-operator mutants fuzz powercuts \
   e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bench bench-size conformance
 
 help: ## list the targets
@@ -27,6 +27,9 @@ endif
 
 images: ## build both images, fully optimised, as localhost/quorate:dev and localhost/quorate-server:dev
 	images/build.sh target/images
+
+site: ## build the manual, with search, into target/site/book (needs mdbook)
+	release/site.sh target/site
 
 dist: ## build the files of a release into target/release-files (needs helm)
 	release/build.sh
@@ -59,11 +62,14 @@ fuzz: ## fuzz every decoder of external input (SECONDS=60 for each, TARGETS= sel
 powercuts: release ## cut the power of a disk under load (COUNT=2000; needs root and xfsprogs)
 	$(E2E) power-cuts --cuts $(COUNT)
 
-e2e-local: release tools ## run every suite that needs only local processes
+e2e-local: release tools ## run the functional suites that need only local processes
 	$(E2E) etcdctl
 	$(E2E) exchange
 	$(E2E) mixed
 	$(E2E) engines
+	$(E2E) external
+	$(E2E) adoption
+	$(E2E) doctor
 	$(E2E) repair
 	$(E2E) recovery
 	$(E2E) rotation

@@ -8,64 +8,138 @@ use std::fmt::Write;
 
 const HEADER: &str = "# API reference
 
-Generated from the CRDs; `kubectl explain etcdcluster.spec` prints the same descriptions. Fields in bold are required.
+Generated from the CRDs; `kubectl explain etcdcluster.spec` prints the same descriptions. Fields in bold are required. The validation rules of a
+field are listed as the messages with which the API server rejects a manifest. See also the [conditions](conditions.md).
 ";
+const TABLE: &str = "| Field | Type | Default | Description |\n|---|---|---|---|";
+const UPSTREAM: &str = "https://kubernetes.io/docs/reference/generated/kubernetes-api/v1.34/";
+
+/// The most used fields, in the order in which they are listed before all others.
+const FIRST: &[&str] = &[
+    "replicas",
+    "engine",
+    "version",
+    "storage",
+    "resources",
+    "options",
+    "tls",
+    "auth",
+    "bootstrap",
+    "clusterRef",
+    "schedule",
+    "destination",
+    "retention",
+    "continuous",
+    "verify",
+    "phase",
+    "conditions",
+];
+/// The operator's own state.
+const INTERNAL: &[&str] = &["journal"];
+/// Fields with a type of Kubernetes, by the end of their path.
+const UPSTREAM_TYPES: &[(&str, &str, &str)] = &[
+    ("resources", "ResourceRequirements", "core"),
+    ("affinity", "Affinity", "core"),
+    ("tolerations", "Toleration", "core"),
+    ("topologySpreadConstraints", "TopologySpreadConstraint", "core"),
+    ("spec.securityContext", "PodSecurityContext", "core"),
+    ("podSelector", "LabelSelector", "meta"),
+    ("namespaceSelector", "LabelSelector", "meta"),
+];
 
 fn reference() -> String {
     let mut text = HEADER.to_owned();
-    for (_, crd) in crds::definitions() {
-        for version in &crd.spec.versions {
-            let names = &crd.spec.names;
-            let _ = writeln!(text, "\n## {} ({}/{})", names.kind, crd.spec.group, version.name);
+    let mut definitions: Vec<_> = crds::definitions().into_iter().map(|(_, crd)| crd.spec).collect();
+    definitions.sort_by_key(|crd| crd.names.kind != "EtcdCluster");
+    for crd in definitions {
+        for version in &crd.versions {
+            let kind = &crd.names.kind;
+            let _ = writeln!(text, "\n## {kind} ({}/{})", crd.group, version.name);
             let schema = version
                 .schema
                 .as_ref()
                 .and_then(|schema| schema.open_api_v3_schema.as_ref());
             let schema = schema.expect("the version has a schema");
-            if let Some(description) = &schema.description {
-                let _ = writeln!(text, "\n{description}");
-            }
-            for part in ["spec", "status"] {
-                let fields = schema
+            let _ = writeln!(text, "\n{}", schema.description.as_deref().unwrap_or_default());
+            let part = |name: &str| {
+                schema
                     .properties
                     .as_ref()
-                    .and_then(|all| all.get(part))
-                    .expect("it has this part");
-                let _ = writeln!(
-                    text,
-                    "\n### {} {part}\n\n| Field | Type | Default | Description |\n|---|---|---|---|",
-                    names.kind
-                );
-                write_fields(&mut text, "", fields);
+                    .and_then(|all| all.get(name))
+                    .expect("it has this part")
+            };
+            for name in ["spec", "status"] {
+                let _ = writeln!(text, "\n### {kind} {name}\n\n{TABLE}");
+                write_fields(&mut text, "", part(name));
+                if name == "spec" {
+                    let _ = writeln!(text, "\n### {kind} rules for several fields\n");
+                    for rule in rules(schema).chain(rules(part(name))) {
+                        let _ = writeln!(text, "- {rule}");
+                    }
+                }
             }
         }
     }
     text
 }
 
+fn rules(schema: &JSONSchemaProps) -> impl Iterator<Item = String> {
+    schema.x_kubernetes_validations.iter().flatten().map(|rule| {
+        let message = rule.message.as_ref().unwrap_or(&rule.rule).replace('<', "&lt;");
+        let label = if rule.rule.contains("oldSelf") {
+            "**Update rule:**"
+        } else {
+            "**Rule:**"
+        };
+        format!("{label} {message}.")
+    })
+}
+
+fn describe(field: &JSONSchemaProps) -> String {
+    let description = field.description.as_deref().unwrap_or_default();
+    // The default has a column of its own.
+    let description = match (&field.default, description.rsplit_once(" Default: ")) {
+        (Some(_), Some((text, _))) => text,
+        _ => description,
+    };
+    let mut parts = vec![description.replace("\n\n", "<br>").replace('\n', " ")];
+    parts.extend(match (field.minimum, field.maximum) {
+        (Some(minimum), Some(maximum)) => Some(format!("**Range:** {minimum} to {maximum}.")),
+        (Some(minimum), None) if minimum != 0.0 => Some(format!("**Minimum:** {minimum}.")),
+        (None, Some(maximum)) => Some(format!("**Maximum:** {maximum}.")),
+        _ => None,
+    });
+    parts.extend(rules(field).chain(items(field).into_iter().flat_map(rules)));
+    parts.join("<br>").replace('|', "\\|")
+}
+
+fn items(field: &JSONSchemaProps) -> Option<&JSONSchemaProps> {
+    match &field.items {
+        Some(JSONSchemaPropsOrArray::Schema(items)) => Some(items),
+        _ => None,
+    }
+}
+
 fn write_fields(text: &mut String, prefix: &str, schema: &JSONSchemaProps) {
-    for (name, field) in schema.properties.iter().flatten() {
+    let fields = schema.properties.iter().flatten();
+    let mut fields: Vec<_> = fields.filter(|(name, _)| !INTERNAL.contains(&name.as_str())).collect();
+    fields.sort_by_key(|(name, _)| FIRST.iter().position(|first| first == name).unwrap_or(FIRST.len()));
+    for (name, field) in fields {
         let path = format!("{prefix}{name}");
         let is_required = schema.required.iter().flatten().any(|required| required == name);
         let mark = if is_required { "**" } else { "" };
-        let default = field
-            .default
-            .as_ref()
-            .map_or_else(String::new, |default| format!("`{}`", default.0));
-        let description = field.description.as_deref().unwrap_or_default().replace("\n\n", "<br>");
-        let description = description.replace('|', "\\|");
-        // It has a column of its own here.
-        let description = match (&field.default, description.rsplit_once(" Default: ")) {
-            (Some(_), Some((text, _))) => text,
-            _ => &description,
-        };
-        let _ = writeln!(
-            text,
-            "| {mark}`{path}`{mark} | {} | {default} | {description} |",
-            type_of(field)
-        );
-        match (&field.items, &field.additional_properties) {
-            (Some(JSONSchemaPropsOrArray::Schema(items)), _) => write_fields(text, &format!("{path}[]."), items),
+        // The defaults of an object are listed with its fields.
+        let default = field.default.as_ref().filter(|default| !default.0.is_object());
+        let default = default.map_or_else(String::new, |default| format!("`{}`", default.0));
+        let upstream = UPSTREAM_TYPES.iter().find(|(end, ..)| path.ends_with(end));
+        let object = upstream.map_or("object".to_owned(), |(_, name, group)| {
+            format!("[{name}]({UPSTREAM}#{}-v1-{group})", name.to_lowercase())
+        });
+        let (kind, description) = (type_of(field).replace("object", &object), describe(field));
+        let _ = writeln!(text, "| {mark}`{path}`{mark} | {kind} | {default} | {description} |");
+        match (items(field), &field.additional_properties) {
+            _ if upstream.is_some() => {}
+            (Some(items), _) => write_fields(text, &format!("{path}[]."), items),
             (_, Some(JSONSchemaPropsOrBool::Schema(values))) => write_fields(text, &format!("{path}.*."), values),
             _ => write_fields(text, &format!("{path}."), field),
         }
@@ -74,16 +148,13 @@ fn write_fields(text: &mut String, prefix: &str, schema: &JSONSchemaProps) {
 
 fn type_of(field: &JSONSchemaProps) -> String {
     if let Some(values) = &field.enum_ {
-        let values: Vec<String> = values
-            .iter()
-            .map(|value| format!("`{}`", value.0.as_str().unwrap_or_default()))
-            .collect();
-        return values.join(", ");
+        let values = values.iter().filter_map(|value| value.0.as_str());
+        return values.map(|value| format!("`{value}`")).collect::<Vec<_>>().join(", ");
     }
-    match &field.items {
-        Some(JSONSchemaPropsOrArray::Schema(items)) => format!("list of {}", type_of(items)),
-        _ if field.x_kubernetes_int_or_string == Some(true) => "integer or string".to_owned(),
-        _ => field.type_.clone().unwrap_or_default(),
+    match items(field) {
+        Some(items) => format!("list of {}", type_of(items)),
+        None if field.x_kubernetes_int_or_string == Some(true) => "integer or string".to_owned(),
+        None => field.type_.clone().unwrap_or_default(),
     }
 }
 

@@ -235,6 +235,22 @@ fn runbooks_of_rules_exist() {
 }
 
 #[test]
+fn guide_lists_every_metric_and_alert() {
+    let (guide, rules) = (read("docs/monitoring.md"), read("charts/quorate/monitoring/rules.yaml"));
+    let alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
+    let metrics = operator_metrics();
+    let names = metrics.iter().map(String::as_str).chain(alerts).map(|name| {
+        let suffixes = ["_bucket", "_sum", "_count"];
+        suffixes
+            .iter()
+            .find_map(|suffix| name.strip_suffix(suffix))
+            .unwrap_or(name)
+    });
+    let missing: Vec<&str> = names.filter(|name| !guide.contains(&format!("`{name}"))).collect();
+    assert!(missing.is_empty(), "not in docs/monitoring.md: {missing:?}");
+}
+
+#[test]
 fn alert_rules_fire() {
     let promtool = std::env::var_os("QUORATE_ETCD_BIN_DIR").map(|bin| PathBuf::from(bin).join("promtool"));
     let Some(promtool) = promtool.filter(|path| path.exists()) else {

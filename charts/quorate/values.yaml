@@ -104,6 +104,10 @@ memberPodMonitor:
 # Alert rules for leader changes, slow disks and networks, quota, certificates, backups, alarms and quorum.
 prometheusRule:
   enabled: false
+  # URL of a copy of this repository, or of the manual's site. Each alert then gets the annotation runbook_url.
+  runbookBaseURL: ""
+  # .html for the site.
+  runbookExtension: .md
   labels: {}
 
 # ConfigMap with a Grafana dashboard. Grafana's sidecar finds it by its labels.

@@ -22,13 +22,13 @@ spec:
       tolerations:
       - {key: example.org/etcd, operator: Exists, effect: NoSchedule}
       priorityClassName: system-cluster-critical
-      # One member a node, or none: instead of the default, which only prefers it.
+      # Requires a node for each member, and a spare one for replacements. The default only prefers different nodes.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
           - topologyKey: kubernetes.io/hostname
             labelSelector:
-              matchLabels: {quorate.dev/cluster: db-placed}
+              matchLabels: {quorate.dev/cluster: db-placed, quorate.dev/role: member}
   service:
     client:
       type: LoadBalancer

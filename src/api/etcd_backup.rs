@@ -113,14 +113,14 @@ pub struct EtcdBackupSpec {
     pub method: Method,
     /// Where backups are stored.
     pub destination: Store,
-    /// How many backups of the policy are kept.
+    /// How many backups of the policy are kept; 7 if omitted. Older ones are deleted from the store, whatever their `deletionPolicy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
     /// `zstd` or `none`. Upstream tools can only read uncompressed backups.
     #[serde(default)]
     pub compression: Compression,
-    /// `Hash` reads the stored backup back and compares its hash; `Restore` also restores it and counts its keys;
-    /// `None` skips verification.
+    /// `Hash` reads the stored backup back and compares its hash; `Restore` also starts a member from it and compares its hash,
+    /// revision and number of keys; `None` skips verification.
     #[serde(default)]
     pub verify: Verify,
     /// The member that the snapshot is taken from.

@@ -35,7 +35,7 @@ use super::status::EtcdClusterStatus;
         status_replicas_path = ".status.replicas",
         label_selector_path = ".status.selector"
     ),
-    printcolumn(json_path = ".spec.replicas", name = "Replicas", type_ = "integer"),
+    printcolumn(json_path = ".status.replicas", name = "Replicas", type_ = "integer"),
     printcolumn(json_path = ".status.readyReplicas", name = "Ready", type_ = "integer"),
     printcolumn(json_path = ".status.version", name = "Version", type_ = "string"),
     printcolumn(json_path = ".status.leader", name = "Leader", type_ = "string"),
@@ -66,7 +66,7 @@ use super::status::EtcdClusterStatus;
     validation = Rule::new("self.engine != 'etcd' || has(self.version)")
         .message("engine etcd requires version: write the etcd version to run, e.g. version: 3.7.3"),
     validation = Rule::new("self.engine == 'etcd' || !has(self.version)")
-        .message("version is valid only for engine etcd: members of engine quorate run the operator's own image, or the one that image names"),
+        .message("version is valid only for engine etcd: members of engine quorate run the operator's server image, or the one that image names"),
     validation = Rule::new("!has(self.options.quotaBackendBytes) || quantity(string(self.storage.size)).asApproximateFloat() >= (self.engine == 'etcd' ? 2.0 : 1.5) * quantity(string(self.options.quotaBackendBytes)).asApproximateFloat()")
         .message("storage.size must be at least 1.5 times options.quotaBackendBytes (2 times with engine etcd, which copies the database to defragment it): raise storage.size or lower the quota"),
     validation = Rule::new("self.repair.mode != 'Manual' || self.recovery.mode == 'Manual'")
@@ -102,7 +102,8 @@ pub struct EtcdClusterSpec {
         .message("version has three numbers: write it as in 3.7.3"))]
     #[schemars(length(max = 64))]
     pub version: Option<String>,
-    /// Image of the members, by tag or digest. Defaults to the image of the operator.
+    /// Image of the members, by tag or digest. Defaults to the chart's `serverImage`, or with engine `etcd` to its
+    /// `etcdRepository` and `version`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub image: Option<String>,

@@ -121,7 +121,7 @@ pub struct S3 {
     #[x_kube(validation = Rule::new("!self.startsWith('/')").message("key must not start with /: remove it"))]
     #[schemars(length(min = 1, max = 1024))]
     pub key: Option<String>,
-    /// Prefix of the object names: backups are stored as `<prefix>/<backup>.db`.
+    /// Prefix of the object names: backups are stored below `<prefix>/<cluster>/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("!self.startsWith('/')").message("prefix must not start with /: remove it"))]
     #[schemars(length(max = 900))]

@@ -7,5 +7,16 @@ metadata:
   labels:
     {{- include "quorate.monitoringLabels" (dict "root" . "labels" .Values.prometheusRule.labels "selector" "ruleSelector") | nindent 4 }}
 spec:
-  {{- .Files.Get "monitoring/rules.yaml" | nindent 2 }}
+  {{- $rules := .Files.Get "monitoring/rules.yaml" | fromYaml }}
+  {{- with .Values.prometheusRule.runbookBaseURL }}
+  {{- $base := trimSuffix "/" . }}
+  {{- $extension := $.Values.prometheusRule.runbookExtension | default ".md" }}
+  {{- range $group := $rules.groups }}
+  {{- range $group.rules }}
+  {{- $page := .annotations.runbook | replace ".md" $extension | replace "README.html" "index.html" }}
+  {{- $_ := set .annotations "runbook_url" (printf "%s/%s" $base $page) }}
+  {{- end }}
+  {{- end }}
+  {{- end }}
+  {{- toYaml $rules | nindent 2 }}
 {{- end }}

@@ -269,7 +269,7 @@ fn version(check: &mut Checker, spec: &EtcdClusterSpec) {
     check.require(
         spec.engine != spec::Engine::Quorate || spec.version.is_none(),
         "spec.version",
-        "version is valid only for engine etcd: members of engine quorate run the operator's own image, or the one that image names",
+        "version is valid only for engine etcd: members of engine quorate run the operator's server image, or the one that image names",
     );
     if let Some(version) = spec.version.as_ref().filter(|v| !is_version(v)) {
         check.reject(

@@ -1,0 +1,270 @@
+//! Checks the Markdown files against the product: links, manifests, Helm values and command lines.
+
+use clap::Parser;
+use pulldown_cmark::{CodeBlockKind, Event, Options, Tag, TagEnd};
+use quorate::api::{crds, manifest};
+use quorate::cli::{Cli, plugin};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+#[derive(Default)]
+struct Page {
+    anchors: BTreeSet<String>,
+    links: Vec<String>,
+    /// Language and text.
+    blocks: Vec<(String, String)>,
+    inline_code: Vec<String>,
+}
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn read(path: impl AsRef<Path>) -> String {
+    std::fs::read_to_string(root().join(path)).expect("the file can be read")
+}
+
+/// As GitHub and mdBook derive it from a heading.
+fn anchor(heading: &str) -> String {
+    let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+    kept.collect::<String>().to_lowercase().replace(' ', "-")
+}
+
+fn parse(markdown: &str) -> Page {
+    let (mut page, mut text, mut language) = (Page::default(), String::new(), String::new());
+    for event in pulldown_cmark::Parser::new_ext(markdown, Options::ENABLE_TABLES) {
+        match event {
+            Event::Start(Tag::Heading { .. }) => text.clear(),
+            Event::Start(Tag::CodeBlock(kind)) => {
+                text.clear();
+                language = match kind {
+                    CodeBlockKind::Fenced(name) => name.into_string(),
+                    CodeBlockKind::Indented => String::new(),
+                };
+            }
+            Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
+                page.links.push(dest_url.into_string())
+            }
+            Event::End(TagEnd::Heading(_)) => drop(page.anchors.insert(anchor(&text))),
+            Event::End(TagEnd::CodeBlock) => page.blocks.push((language.clone(), text.clone())),
+            Event::Text(part) => text.push_str(&part),
+            Event::Code(code) => {
+                text.push_str(&code);
+                page.inline_code.push(code.into_string());
+            }
+            _ => {}
+        }
+    }
+    page
+}
+
+fn pages() -> BTreeMap<PathBuf, Page> {
+    let directories = [
+        "",
+        "docs",
+        "docs/runbooks",
+        "docs/decisions",
+        "charts/quorate",
+        "charts/etcd",
+    ];
+    let entries = directories.map(|directory| std::fs::read_dir(root().join(directory)).expect("the directory exists"));
+    let paths = entries
+        .into_iter()
+        .flatten()
+        .map(|entry| entry.expect("an entry").path());
+    let markdown = paths.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
+    markdown
+        .map(|path| (path.canonicalize().expect("it exists"), parse(&read(&path))))
+        .collect()
+}
+
+/// Fails with all problems that `check` finds, or if it has examined fewer than `at_least` items.
+fn check_pages(at_least: usize, mut check: impl FnMut(&Path, &Page) -> Vec<Result<(), String>>) {
+    let (mut count, mut problems) = (0, Vec::new());
+    for (path, page) in pages() {
+        for result in check(&path, &page) {
+            count += 1;
+            problems.extend(result.err().map(|problem| format!("{}: {problem}", path.display())));
+        }
+    }
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+    assert!(count >= at_least, "only {count} items were checked");
+}
+
+#[test]
+fn links_have_targets() {
+    let all = pages();
+    check_pages(200, |path, page| {
+        let follow = |link: &String| {
+            let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() {
+                path.to_owned()
+            } else {
+                path.with_file_name(file)
+            };
+            let target = target.canonicalize().map_err(|_| format!("{link} does not exist"))?;
+            let is_found = fragment.is_empty() || all.get(&target).is_some_and(|page| page.anchors.contains(fragment));
+            is_found.then_some(()).ok_or(format!("{link} has no such heading"))
+        };
+        page.links
+            .iter()
+            .filter(|link| !link.contains("://"))
+            .map(follow)
+            .collect()
+    });
+}
+
+#[test]
+fn table_of_contents_lists_every_page() {
+    let contents = read("docs/SUMMARY.md");
+    let docs = root().join("docs").canonicalize().expect("it exists");
+    check_pages(30, |path, _| {
+        let page = path.strip_prefix(&docs).ok().filter(|page| *page != "SUMMARY.md");
+        let link = page.map(|page| format!("({})", page.display()));
+        let listed = |link: String| {
+            contents
+                .contains(&link)
+                .then_some(())
+                .ok_or("not in docs/SUMMARY.md".to_owned())
+        };
+        link.map(listed).into_iter().collect()
+    });
+}
+
+fn schemas() -> Vec<Value> {
+    let crds = crds::definitions()
+        .into_iter()
+        .map(|(_, crd)| serde_json::to_value(crd).expect("JSON"));
+    crds.map(|crd| crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone())
+        .collect()
+}
+
+/// Checks names, types and enums. A fragment may omit required fields.
+fn fits(value: &Value, schema: &Value, path: &str) -> Result<(), String> {
+    let kind = schema["type"].as_str();
+    match value {
+        _ if schema["enum"].as_array().is_some_and(|values| !values.contains(value)) => {
+            Err(format!("{path} cannot be {value}"))
+        }
+        // In a patch, it removes the field.
+        Value::Null => Ok(()),
+        Value::Object(fields) if kind == Some("object") => fields.iter().try_for_each(|(name, field)| {
+            let path = format!("{path}.{name}");
+            match (&schema["properties"][name], &schema["additionalProperties"]) {
+                (known @ Value::Object(_), _) | (_, known @ Value::Object(_)) => fits(field, known, &path),
+                _ if schema["properties"].is_null() || schema["x-kubernetes-preserve-unknown-fields"] == true => Ok(()),
+                _ => Err(format!("{path} does not exist")),
+            }
+        }),
+        Value::Array(items) if kind == Some("array") => {
+            items.iter().try_for_each(|item| fits(item, &schema["items"], path))
+        }
+        Value::String(_) if kind == Some("string") => Ok(()),
+        Value::Number(_) if matches!(kind, Some("integer" | "number")) => Ok(()),
+        Value::Bool(_) if kind == Some("boolean") => Ok(()),
+        _ => kind.map_or(Ok(()), |kind| Err(format!("{path} must be of type {kind}"))),
+    }
+}
+
+fn fits_any(value: &Value, schemas: &[Value]) -> Result<(), String> {
+    let errors: Option<Vec<String>> = schemas.iter().map(|schema| fits(value, schema, "").err()).collect();
+    errors.map_or(Ok(()), |errors| Err(errors.join(", or ")))
+}
+
+#[test]
+fn manifests_and_values_are_valid() {
+    let kinds = schemas();
+    let chart: Value = serde_json::from_str(&read("charts/quorate/values.schema.json")).expect("JSON");
+    let check = |text: &String| {
+        if text.contains("apiVersion: quorate.dev/") {
+            return Some(manifest::read(text).map(drop).map_err(|errors| format!("{errors:?}")));
+        }
+        let documents = serde_yaml::Deserializer::from_str(text).map(serde::Deserialize::deserialize);
+        let value = match documents.collect::<Result<Vec<Value>, _>>() {
+            Ok(mut documents) => documents.pop()?,
+            Err(error) => return Some(Err(format!("{error} in {text}"))),
+        };
+        match value.get("spec") {
+            Some(_) if value.get("apiVersion").is_none() => Some(fits_any(&value, &kinds)),
+            _ => text.starts_with("# values.yaml").then(|| fits(&value, &chart, "")),
+        }
+    };
+    check_pages(20, |_, page| {
+        let yaml = page.blocks.iter().filter(|(language, _)| language == "yaml");
+        yaml.filter_map(|(_, text)| check(text)).collect()
+    });
+}
+
+/// The values of each field below `schema`, by its path. `None` if the field is no enum.
+fn collect_fields<'a>(schema: &'a Value, path: &str, found: &mut Vec<(String, Option<&'a Vec<Value>>)>) {
+    let fields = schema.get("items").unwrap_or(schema)["properties"].as_object();
+    for (name, field) in fields.into_iter().flatten() {
+        let path = format!("{path}.{name}");
+        collect_fields(field, &path, found);
+        found.push((path, field["enum"].as_array()));
+    }
+}
+
+/// Settings in sentences, such as `options.autoCompactionMode: periodic`.
+#[test]
+fn enum_values_in_sentences_exist() {
+    let (kinds, mut fields) = (schemas(), Vec::new());
+    kinds.iter().for_each(|kind| collect_fields(kind, "", &mut fields));
+    let check = |code: &String| {
+        let (name, value) = code.split_once(": ")?;
+        let candidates = fields.iter().filter(|(path, _)| path.ends_with(&format!(".{name}")));
+        let enums: Vec<&Vec<Value>> = candidates.map(|(_, values)| *values).collect::<Option<_>>()?;
+        // kubectl reads a plain `off` as false.
+        let exists = value != "off"
+            && enums
+                .iter()
+                .copied()
+                .flatten()
+                .any(|known| known == value.trim_matches(['"', '\'']));
+        (!enums.is_empty()).then(|| exists.then_some(()).ok_or(format!("`{code}` is not valid")))
+    };
+    check_pages(20, |_, page| page.inline_code.iter().filter_map(check).collect());
+}
+
+/// The words of each command in a script, without redirections.
+fn commands(script: &str) -> Vec<Vec<String>> {
+    let script = script.replace("\\\n", " ");
+    let lines = script
+        .lines()
+        .filter_map(|line| shlex::split(line.trim_start_matches("$ ")));
+    let split = |words: Vec<String>| {
+        let is_separator = |word: &String| ["|", "&&", "||", "&", ";", ">", ">>", "<"].contains(&word.as_str());
+        words.split(is_separator).map(<[String]>::to_vec).collect::<Vec<_>>()
+    };
+    lines.flat_map(split).collect()
+}
+
+#[test]
+fn command_lines_are_valid() {
+    let kinds = schemas();
+    let check = |words: Vec<String>| {
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        let parsed = match words[..] {
+            ["quorate" | "./quorate", "server" | "etcdctl" | "etcdutl", ..] => return None,
+            ["quorate" | "./quorate", ..] => Cli::try_parse_from(&words).map(drop),
+            ["kubectl", "quorate", ..] => plugin::Options::try_parse_from(&words[1..]).map(drop),
+            ["kubectl", "patch", "etcd" | "etcdbackup", .., "-p", patch] => {
+                return Some(fits_any(&serde_json::from_str(patch).ok()?, &kinds));
+            }
+            _ => return None,
+        };
+        let error = parsed.err().filter(clap::Error::use_stderr);
+        Some(error.map_or(Ok(()), |error| Err(format!("{}: {error}", words.join(" ")))))
+    };
+    check_pages(60, |_, page| {
+        let scripts = page
+            .blocks
+            .iter()
+            .filter(|(language, _)| ["sh", "console"].contains(&language.as_str()));
+        scripts
+            .flat_map(|(_, script)| commands(script))
+            .filter_map(check)
+            .collect()
+    });
+}
