@@ -218,7 +218,7 @@ async fn manages_upstream_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn looks_after_and_adopts_a_cluster_with_a_password() {
+async fn backs_up_restores_and_adopts_an_external_cluster() {
     let mut old = LocalCluster::new();
     let auth = format!("auth: {{enabled: true, {ROOT_PASSWORD}, token: {{type: Simple}}}}");
     let endpoint = old.start_secured(&format!("{PLAIN}, {auth}"), "").await;
@@ -256,7 +256,23 @@ async fn looks_after_and_adopts_a_cluster_with_a_password() {
         .wait("a backup", async || external.log().contains("verified").then_some(()))
         .await;
     external.assert_keeps_secret(&[FIRST, SECOND]);
-    drop(external);
+    external.stop_operator();
+
+    // The backup has another root password than the cluster that is restored from it.
+    let mut restored = LocalCluster::new();
+    let store = external.directory.path().join("backups");
+    let restore = format!(
+        "bootstrap: {{restore: {{source: {{directory: {{path: '{}'}}}}}}}}",
+        store.display()
+    );
+    let at = restored
+        .start_secured(&format!("{PLAIN}, auth: {{enabled: true}}, {restore}"), "")
+        .await;
+    restored
+        .logged_in(&at, "root", &read(&restored.cluster().join("root/password")))
+        .await;
+    assert!(restored.is_denied(&at, Some(("root", FIRST))).await);
+    drop((external, restored));
 
     let mut new = LocalCluster::new();
     let adopt = format!("bootstrap: {{adopt: {{endpoints: ['{endpoint}'], goal: Replace}}}}");

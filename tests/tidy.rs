@@ -23,7 +23,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &["replica", "http2", "disk", "proto", "tls", "user-text", "ctl"],
     ),
     ("ctl", &["proto", "tls", "bolt", "wal", "state-machine", "disk"]),
-    ("quorate", &["server", "ctl", "tls", "user-text", "mutant"]),
+    ("quorate", &["server", "ctl", "proto", "tls", "user-text", "mutant"]),
     ("simulator", &["replica", "disk", "proto", "mutant"]),
     ("simulator-operator", &["quorate", "mutant"]),
     ("e2e", &[]),

@@ -27,8 +27,6 @@ const PREVIOUS_MAX: usize = 4;
 const PASSWORD_BYTES_MAX: usize = 72;
 /// Lifetime of a token that is signed here. It covers clock skew.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
-/// etcd rejects a token whose auth revision is older than its own. No cluster reaches this one, and JSON represents it exactly.
-const AUTH_REVISION: u64 = 1 << 52;
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(String);
@@ -91,10 +89,10 @@ impl TokenKey {
     }
 
     /// A JWT with the claims that etcd puts into its own (server/auth/jwt.go).
-    pub(super) fn token(&self, user: &str, now: SystemTime) -> Option<String> {
+    pub(super) fn token(&self, user: &str, auth_revision: u64, now: SystemTime) -> Option<String> {
         let expiry = (now + TOKEN_LIFETIME).duration_since(UNIX_EPOCH).ok()?.as_secs();
         let header = json!({ "alg": self.method.to_string(), "typ": "JWT" });
-        let claims = json!({ "username": user, "revision": AUTH_REVISION, "exp": expiry });
+        let claims = json!({ "username": user, "revision": auth_revision, "exp": expiry });
         let signed = [header, claims]
             .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
             .join(".");

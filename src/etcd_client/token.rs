@@ -6,13 +6,15 @@
 //! 3. A stream starts with a token that the member has just accepted. The member checks it again only when a watcher is created, so a
 //!    watcher that is added much later needs a new stream.
 
-use super::login::Login;
+use super::login::{Login, TokenKey};
 use crate::environment::{Environment, SystemEnvironment};
 use bytes::Bytes;
 use etcd_client::{Channel, Client, ConnectOptions, GetOptions};
 use http::HeaderValue;
 use http::request::Parts;
 use http_body_util::{BodyExt, Full};
+use proto::etcdserverpb::AuthStatusRequest;
+use proto::etcdserverpb::auth_client::AuthClient;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -25,6 +27,10 @@ type Request = http::Request<Body>;
 type Response = http::Response<Body>;
 
 const TOKEN_HEADER: &str = "token";
+const REQUIRE_LEADER_HEADER: &str = "hasleader";
+/// A token names the revision of the users and roles at its login. Reads of keys require the current one. All other calls accept a later
+/// one too, such as this, which no cluster reaches and which JSON represents exactly.
+const ANY_REVISION: u64 = 1 << 52;
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 /// Calls whose requests are streams, which cannot be sent again.
 const STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
@@ -35,7 +41,8 @@ pub const NO_PASSWORD_USER: &str = "no password user";
 pub const AUTH_DISABLED: &str = "authentication is not enabled";
 pub const NO_USER: &str = "user name is empty";
 pub(super) const FORBIDDEN: &str = "permission denied";
-pub(super) const STALE_TOKEN: [&str; 2] = ["invalid auth token", "revision of auth store is old"];
+const OLD_REVISION: &str = "revision of auth store is old";
+pub(super) const STALE_TOKEN: [&str; 2] = ["invalid auth token", OLD_REVISION];
 const LEARNER: &str = "not supported for learner";
 
 /// The login for the members of one cluster.
@@ -147,13 +154,9 @@ impl TokenChannel {
         {
             return Ok(response);
         }
-        let login = &self.authenticator.session.login;
-        for key in login.keys.iter().filter(|_| self.authenticator.signs) {
-            if let Some(credential) = key
-                .token(&login.user, SystemEnvironment.now())
-                .and_then(|token| credential(&token))
-                && let Ok(response) = self.attempt(&parts, &body, credential).await?
-            {
+        let keys = self.authenticator.session.login.keys.iter();
+        for key in keys.filter(|_| self.authenticator.signs) {
+            if let Some(response) = self.attempt_signed(&parts, &body, key).await? {
                 return Ok(response);
             }
         }
@@ -164,6 +167,26 @@ impl TokenChannel {
         };
         let outcome = self.attempt(&parts, &body, credential).await?;
         outcome.map_err(|rejection| failure.unwrap_or(rejection).into())
+    }
+
+    /// Sends a call with a token that is signed here. `None` if the member rejects it.
+    async fn attempt_signed(&self, parts: &Parts, body: &Bytes, key: &TokenKey) -> Result<Option<Response>, BoxError> {
+        let user = &self.authenticator.session.login.user;
+        let sign = |revision| key.token(user, revision, SystemEnvironment.now());
+        let Some(token) = sign(ANY_REVISION) else {
+            return Ok(None);
+        };
+        let Some(any) = credential(&token) else { return Ok(None) };
+        match self.attempt(parts, body, any).await? {
+            Ok(response) => return Ok(Some(response)),
+            Err(status) if status.message().contains(OLD_REVISION) => {}
+            Err(_) => return Ok(None),
+        }
+        let current = auth_revision(self.transport.clone(), &token).await;
+        match current.and_then(sign).and_then(|token| credential(&token)) {
+            Some(exact) => Ok(self.attempt(parts, body, exact).await?.ok()),
+            None => Ok(None),
+        }
     }
 
     /// Sends a call once. The inner error is the member's rejection of the credential.
@@ -235,6 +258,17 @@ async fn log_in_at(transport: tonic::transport::Channel, login: &Login) -> Resul
         }
     }
     outcome
+}
+
+/// The revision of the users and roles. Reading it needs a quorum.
+async fn auth_revision(transport: tonic::transport::Channel, token: &str) -> Option<u64> {
+    let mut request = tonic::Request::new(AuthStatusRequest {});
+    request.metadata_mut().insert(TOKEN_HEADER, token.parse().ok()?);
+    request
+        .metadata_mut()
+        .insert(REQUIRE_LEADER_HEADER, "true".parse().ok()?);
+    let response = AuthClient::new(transport).auth_status(request).await.ok()?;
+    Some(response.into_inner().auth_revision)
 }
 
 fn credential(token: &str) -> Option<Credential> {

@@ -70,7 +70,12 @@ pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords
     let mut login = stored(secrets).await?.unwrap_or_else(Login::root);
     login.set_password(match &settings.root {
         PasswordSource::Secret(reference) => password(secrets, reference, ROOT_FIELD).await?,
-        PasswordSource::Generated => published(secrets, Place::Root).await?.unwrap_or_else(Password::random),
+        PasswordSource::Generated => match secrets.entries(Place::Root).await? {
+            // Its owner may have edited it.
+            Some(entries) => Password::new(entries.get(PASSWORD).map_or("", String::as_str))
+                .map_err(|why| format!("{PASSWORD} in the Secret <cluster>-root {why}, or delete the Secret"))?,
+            None => Password::random(),
+        },
     });
     let Some(tokens) = &settings.tokens else {
         return Ok(login);
@@ -114,7 +119,7 @@ impl ClientPasswords {
         let password = match &client.password {
             None => return Ok(None),
             Some(PasswordSource::Secret(reference)) => password(secrets, reference, "password.secretRef").await?,
-            Some(PasswordSource::Generated) => match published(secrets, Place::Client(client)).await? {
+            Some(PasswordSource::Generated) => match published(secrets, client).await? {
                 Some(password) => {
                     self.unpublished.remove(&client.name);
                     password
@@ -181,8 +186,8 @@ async fn stored(secrets: &mut impl SecretReader) -> Result<Option<Login>, String
     Ok(Login::from_entries(|name| entries.get(name).cloned()))
 }
 
-async fn published(secrets: &mut impl SecretReader, place: Place<'_>) -> Result<Option<Password>, String> {
-    let entries = secrets.entries(place).await?.unwrap_or_default();
+async fn published(secrets: &mut impl SecretReader, client: &Client) -> Result<Option<Password>, String> {
+    let entries = secrets.entries(Place::Client(client)).await?.unwrap_or_default();
     Ok(entries.get(PASSWORD).and_then(|text| Password::new(text).ok()))
 }
 

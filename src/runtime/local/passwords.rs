@@ -3,7 +3,7 @@
 use super::{LocalObserver, LocalRuntime};
 use crate::backup::location::Secrets;
 use crate::backup::pod::MountedSecrets;
-use crate::etcd_client::login::Login;
+use crate::etcd_client::login::{Login, PASSWORD};
 use crate::files;
 use crate::planner::ClusterId;
 use crate::planner::access::{Client, Passwords};
@@ -27,7 +27,10 @@ impl SecretReader for LocalObserver {
             Place::Root => directories(self.layout.root()).secret(ROOT),
             Place::Client(client) => directories(&self.layout.file("clients")).secret(&client.secret.name),
         };
-        Ok(data.map(passwords::text_entries))
+        // Files are written one at a time, so a published directory may not have its password yet.
+        Ok(data
+            .filter(|data| data.contains_key(PASSWORD) || matches!(place, Place::User(_) | Place::Login))
+            .map(passwords::text_entries))
     }
 }
 
