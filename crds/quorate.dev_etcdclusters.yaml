@@ -2060,6 +2060,9 @@ spec:
                         x-kubernetes-validations:
                         - message: 'keys that start with quorate.dev/ are reserved for the operator: use another prefix'
                           rule: self.all(k, !k.startsWith('quorate.dev/'))
+                      ordinalNames:
+                        description: 'For clients that list the pods of a StatefulSet: makes `<cluster>-0.<cluster>-headless` to `<cluster>-8.<cluster>-headless` resolve to this Service. Create the headless Service `<cluster>-headless` without a selector, as the chart `etcd` does.'
+                        type: boolean
                       trafficDistribution:
                         description: 'Route clients to nearby members: `PreferSameZone` or `PreferSameNode` (Kubernetes 1.34), or `PreferClose`.'
                         maxLength: 63

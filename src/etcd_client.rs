@@ -16,6 +16,7 @@ pub mod usage;
 
 use crate::certificates::Identity;
 use crate::clock;
+use crate::planner::state::Rejected;
 use api::{Answer, CallError, Dialer, EtcdApi, TcpDialer};
 use etcd_client::{AuthClient, Client, SnapshotStreaming};
 use login::Login;
@@ -86,8 +87,12 @@ impl Error {
         }
     }
 
-    /// Whether the member runs, but it and this client do not accept each other's credentials.
     pub fn is_access_denied(&self) -> bool {
+        self.rejected().is_some()
+    }
+
+    /// The credentials that the member and this client do not accept from each other.
+    pub fn rejected(&self) -> Option<Rejected> {
         // What rustls reports about the member's certificate, about ours, and about a member without TLS.
         const TLS: [&str; 3] = [
             "invalid peer certificate",
@@ -95,13 +100,18 @@ impl Error {
             "received corrupt message",
         ];
         let Error::Refused { source, .. } = self else {
-            return false;
+            return None;
         };
         let cause = root_cause(source);
-        let login = [token::WRONG_PASSWORD, token::NO_USER, token::FORBIDDEN]
+        let mut login = [token::WRONG_PASSWORD, token::NO_USER, token::FORBIDDEN]
             .into_iter()
             .chain(token::STALE_TOKEN);
-        login.chain(TLS).any(|text| cause.contains(text))
+        if login.any(|text| cause.contains(text)) {
+            return Some(Rejected::Login);
+        }
+        TLS.iter()
+            .any(|text| cause.contains(text))
+            .then_some(Rejected::Certificate)
     }
 
     /// The error message of the member itself. etcd's error texts are stable.

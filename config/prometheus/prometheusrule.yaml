@@ -82,7 +82,7 @@ spec:
         description: 'kubectl quorate explain shows the recovery.'
         runbook: docs/runbooks/quorum-lost.md
     - alert: QuorateQuorumAtRisk
-      expr: quorate_cluster_members_ready <= floor(quorate_cluster_members_wanted / 2) + 1 and quorate_cluster_members_wanted > 1 and quorate_cluster_members_ready < quorate_cluster_members_wanted
+      expr: quorate_cluster_members_ready <= floor(quorate_cluster_members_wanted / 2) + 1 and quorate_cluster_members_wanted > 1 and quorate_cluster_members_ready < quorate_cluster_members_wanted unless on (namespace, name) quorate_cluster_condition{type="QuorumHealthy"} == -1
       for: 5m
       labels: {severity: warning}
       annotations:

@@ -498,6 +498,10 @@ pub struct ServiceSettings {
         .message("externalAddresses are DNS names or IP addresses, each with an optional port: write them as in etcd.example.org or etcd.example.org:443, without https://"))]
     #[schemars(length(max = 32), inner(length(max = 260)))]
     pub external_addresses: Vec<String>,
+    /// For clients that list the pods of a StatefulSet: makes `<cluster>-0.<cluster>-headless` to `<cluster>-8.<cluster>-headless`
+    /// resolve to this Service. Create the headless Service `<cluster>-headless` without a selector, as the chart `etcd` does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ordinal_names: bool,
 }
 
 /// Type of a Service.

@@ -1,9 +1,10 @@
-//! A cluster whose members reject the operator's credentials, or present certificates that it rejects.
+//! A cluster whose members run, but cannot be called: a login, a certificate or a connection is rejected.
 //!
 //! Invariant: such a cluster may serve its clients, so it is not reported as without quorum, and no recovery is proposed for it.
 
 use super::journal::Journal;
-use super::reason::{Reason, Rejected};
+use super::reason::Reason;
+use super::state::Rejected;
 use super::view::ClusterView;
 use super::{Next, bootstrap, cause, power, recovery, rollout};
 
@@ -31,12 +32,12 @@ pub(super) fn reason(view: &ClusterView<'_>) -> Option<Reason> {
     let denying: Vec<_> = view.denying_members().collect();
     let first = denying.first()?;
     let message = &first.health.message;
-    let rejected = match message.contains("etcdserver: ") || message.contains("auth: ") {
-        true => Rejected::Login,
-        false => Rejected::Certificate,
-    };
+    let rejected = first.access_denied?;
     let is_external = first.external_url.is_some();
     let remedy = match (rejected, view.spec.is_external()) {
+        (Rejected::Connection, _) => {
+            "check the NetworkPolicies, the service mesh and the firewall between the operator and port 2379"
+        }
         (Rejected::Login, true) => "set external.passwordSecretRef to the password of a user with the role root",
         (Rejected::Certificate, true) => {
             "check the scheme of external.endpoints and the Secret in external.clientTLSSecretRef"

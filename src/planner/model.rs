@@ -138,6 +138,8 @@ struct World {
     unschedulable: bool,
     /// New members receive nothing from the leader.
     stall_learners: bool,
+    /// Why silent members do not respond.
+    rejected: Option<super::state::Rejected>,
     /// Recoveries fail after they have started to change data.
     interrupt_recovery: bool,
     /// Volumes cannot be expanded.
@@ -192,6 +194,7 @@ impl World {
             no_delays: false,
             unschedulable: false,
             stall_learners: false,
+            rejected: None,
             interrupt_recovery: false,
             no_expansion: false,
             volumes_stay: false,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::cause::{damage, short};
 use super::spec::MinorVersion;
-use super::state::AlarmKind;
+use super::state::{AlarmKind, Rejected};
 use super::{ClusterId, MemberId};
 
 /// How to continue with the data of volumes that this cluster does not use.
@@ -25,13 +25,6 @@ impl fmt::Display for UseVolumes<'_> {
             self.0.join(", ")
         )
     }
-}
-
-/// The kind of credentials that were not accepted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rejected {
-    Login,
-    Certificate,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -632,6 +625,7 @@ impl fmt::Display for Reason {
                 let what = match rejected {
                     Rejected::Login => "the operator's login is rejected by",
                     Rejected::Certificate => "the TLS handshake fails with",
+Rejected::Connection => "the operator cannot connect to the ready pods of",
                 };
                 write!(f, "{what} {} ({detail}), so the state of the cluster is unknown: {remedy}", members.join(", "))
             }

@@ -35,6 +35,8 @@ pub enum Ensure {
     PeerService,
     /// Service for clients; an endpoints file on the local runtime.
     ClientService(ClientService),
+    /// The names that the pods of a StatefulSet would have, for the client Service.
+    OrdinalNames,
     DisruptionBudget {
         max_unavailable: u32,
         /// The same limit as a number of voters that must stay, based on the larger of current and desired voters.
@@ -60,6 +62,7 @@ impl Ensure {
             Ensure::UnboundVolumes => "unbound PersistentVolumeClaims",
             Ensure::PeerService => "peer Service",
             Ensure::ClientService(_) => "client Service",
+            Ensure::OrdinalNames => "ordinal names",
             Ensure::DisruptionBudget { .. } | Ensure::NoDisruptionBudget => "PodDisruptionBudget",
             Ensure::NetworkPolicy { .. } | Ensure::NoNetworkPolicy => "NetworkPolicy",
         }
@@ -87,6 +90,10 @@ pub fn ensure(spec: &ClusterSpec, state: &ClusterState, journal: &Journal) -> Ve
     // An adopted Service with the cluster's name serves as its client Service.
     if state.services.iter().all(|service| service.name != spec.name) {
         all.push(Ensure::ClientService(spec.client_service.clone()));
+    }
+    // The members of an adopted StatefulSet find each other by these names.
+    if spec.client_service.ordinal_names && !spec.has_external_members(journal) {
+        all.push(Ensure::OrdinalNames);
     }
     all.extend(spec.passwords.clone().map(Ensure::Login));
     // A change of users or passwords would end the sessions of an adopted cluster's clients, and could not be undone.

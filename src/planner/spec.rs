@@ -311,6 +311,8 @@ pub struct ClientService {
     pub external_addresses: Vec<ExternalAddress>,
     /// Names of the Services of an adopted cluster that are pointed to the new members.
     pub adopted: Vec<String>,
+    /// The names that the pods of a StatefulSet would have resolve to the Service.
+    pub ordinal_names: bool,
 }
 
 /// Where clients outside reach the members.

@@ -96,8 +96,8 @@ pub struct Member {
     /// Its disk has no free space: it writes nothing, or exits.
     pub disk_full: bool,
     pub health: Health,
-    /// It responds, but it and the operator do not accept each other's credentials. Its health is unknown.
-    pub access_denied: bool,
+    /// Why the operator cannot call it although it runs. Its health is unknown.
+    pub access_denied: Option<Rejected>,
     /// Its own report, if it responded during this observation.
     pub report: Option<MemberReport>,
     /// Last log entry, read from the stopped data directory by [`Step::InspectLog`](super::Step::InspectLog).
@@ -117,6 +117,16 @@ pub struct Member {
     pub peer_problem: Option<PeerProblem>,
     /// What a login at this external member returns. Determined for one of them, and only before the first member joins.
     pub tokens: Option<Tokens>,
+}
+
+/// What a running member, or the network in front of it, does not accept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rejected {
+    Login,
+    /// The operator's certificate or the member's.
+    Certificate,
+    /// The platform confirms that the member serves clients, but the operator gets no response.
+    Connection,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -411,7 +421,7 @@ impl Member {
             in_service: false,
             data: Data::Fresh,
             disk_full: false,
-            access_denied: false,
+            access_denied: None,
             health: Health {
                 status: HealthStatus::Unknown,
                 message: "never started".into(),

@@ -80,7 +80,7 @@ impl<'a> ClusterView<'a> {
         let was_removed = |m: &Member| m.id().is_some() && !self.list.is_empty() && self.listed_for(m).is_none();
         let is_recovering = self.state.journal.recovery.is_some();
         let members = self.state.members.iter();
-        members.filter(move |m| matters && m.access_denied && (is_recovering || !was_removed(m)))
+        members.filter(move |m| matters && m.access_denied.is_some() && (is_recovering || !was_removed(m)))
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &ListedMember> {

@@ -35,7 +35,7 @@ async fn observe(
         Err(error) => {
             // Dial again next time instead of waiting out the back-off of a failed connection.
             connections.forget(endpoint);
-            seen.access_denied = error.is_access_denied();
+            seen.access_denied = error.rejected();
             return (None, HealthStatus::Unknown, error.to_string());
         }
     };
@@ -71,7 +71,7 @@ async fn observe(
     let confirmed = member.linearizable().await;
     // Older versions report their status to everybody.
     if let Some(error) = confirmed.as_ref().err().filter(|error| error.is_access_denied()) {
-        seen.access_denied = true;
+        seen.access_denied = error.rejected();
         return (Some(answer), HealthStatus::Unknown, error.to_string());
     }
     match member.members().await {

@@ -379,7 +379,7 @@ fn template(name: &str, url: &str, source: &Source<'_>, at: Timestamp) -> Member
 fn unidentified(url: &str, error: Option<etcd_client::Error>, source: &Source<'_>, at: Timestamp) -> Member {
     let mut member = template(url, url, source, at);
     if let Some(error) = error {
-        (member.health.message, member.access_denied) = (error.to_string(), error.is_access_denied());
+        (member.health.message, member.access_denied) = (error.to_string(), error.rejected());
     }
     member
 }

@@ -19,6 +19,7 @@
 //! containers  our container among others (pure)    pod_security   the user of pods; creates pods
 //! eviction  marks for cluster-autoscaler (pure)    passwords      the root password and the token key
 //! adopted_services  Services of an adopted cluster
+//! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
 //! ```
 //! Invariants:
 //! 1. An object belongs to a cluster if its owner reference has the cluster's uid. Volumes have no owner reference (no deletion
@@ -32,6 +33,7 @@ mod adopted_services;
 mod apply;
 mod backup_search;
 pub mod backups;
+mod blocked;
 mod certificates;
 mod chores;
 mod claims;
@@ -49,6 +51,7 @@ mod network_policy;
 mod nodes;
 mod observe;
 mod observer;
+mod ordinal_names;
 mod passwords;
 pub mod pod_security;
 mod pods;
@@ -166,6 +169,8 @@ pub struct KubernetesRuntime {
     access: AccessSync,
     passwords: ClientPasswords,
     applied: apply::Applied,
+    /// When the ordinal names were last published.
+    ordinal_names: Option<Instant>,
     /// Hashes of the cert-manager Certificates that were applied, and when.
     requested_certificates: BTreeMap<String, (String, Instant)>,
     published: status::Published,
@@ -187,6 +192,7 @@ impl KubernetesRuntime {
             access: AccessSync::default(),
             passwords: ClientPasswords::default(),
             applied: apply::Applied::default(),
+            ordinal_names: None,
             requested_certificates: BTreeMap::new(),
             published: status::Published::default(),
             ensure_errors: BTreeMap::new(),
@@ -214,6 +220,7 @@ impl KubernetesRuntime {
     /// Objects of this cluster may have changed: read them again in the next reconciliation.
     pub fn invalidate(&mut self) {
         self.applied.invalidate();
+        self.ordinal_names = None;
         self.observer.secrets.invalidate();
         self.observer.client_service.invalidate();
         self.observer.record_may_differ = true;
@@ -291,6 +298,7 @@ impl KubernetesRuntime {
                 cluster,
             } => self.ensure_access(*enabled, clients, *cluster).await,
             Ensure::ClientSecrets(clients) => self.publish_clients(clients).await,
+            Ensure::OrdinalNames => self.publish_ordinal_names().await,
             Ensure::UnboundVolumes => self.recreate_unusable_claims().await,
             Ensure::PeerService => self.apply(&render.peer_service()).await,
             Ensure::ClientService(settings) => self.apply(&render.client_service(settings)).await,

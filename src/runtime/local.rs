@@ -250,6 +250,7 @@ impl MemberRuntime for LocalRuntime {
             // Endpoints are published with the status. One machine has no Services, budgets or network policies.
             Ensure::PeerService
             | Ensure::ClientService(_)
+            | Ensure::OrdinalNames
             | Ensure::DisruptionBudget { .. }
             | Ensure::UnboundVolumes
             | Ensure::NoDisruptionBudget

@@ -331,6 +331,7 @@ fn client_service(check: &mut Checker, service: &spec::ServiceSettings) -> plan:
         .into(),
         annotations: service.annotations.clone(),
         labels: service.labels.clone(),
+        ordinal_names: service.ordinal_names,
         traffic_distribution: service.traffic_distribution.clone(),
         ip_family_policy: service.ip_family_policy.map(|policy| {
             match policy {

@@ -100,7 +100,9 @@ impl World {
             external_url: None,
             peer_problem: None,
             tokens: None,
-            access_denied: false,
+            access_denied: self
+                .rejected
+                .filter(|_| m.running.is_some() && m.silent_until > self.now),
         }
     }
 

@@ -19,6 +19,7 @@
 //! - Faults of the named members: `kill`, `crash` (repeatedly), `lose-disk`, `partition`, `delete-node` (with its
 //!   volume), `delete-volume` (while the process runs). `heal` ends the partition of the named members, or of all
 //! - `silence NAME SECONDS`: the member serves, but does not respond to the operator
+//! - `reject login|certificate|connection SECONDS`: all members serve, but deny the operator access
 //! - `data NAME lost|corrupt|foreign`, `alarm NAME nospace|corrupt`, `db NAME SIZE USED LIVE` (MiB), `leader NAME`
 //! - `delete-keys N` raises the revision by N, which is possible without space too
 //! - Switches, `on` or `off`: `unschedulable` (started members wait for a node), `stall-learners` (new learners never
@@ -39,7 +40,7 @@ use crate::planner::ClusterId;
 use crate::planner::migration::Outcome;
 use crate::planner::spec::Mode;
 use crate::planner::spec::RestoreRequest;
-use crate::planner::state::{AdoptedService, Route};
+use crate::planner::state::{AdoptedService, Rejected, Route};
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
@@ -152,6 +153,16 @@ impl Script {
             }
             "heal" if rest.is_empty() => self.world.members.iter_mut().for_each(|n| n.partitioned = false),
             "heal" => self.each(rest, |w, i| w.members[i].partitioned = false)?,
+            "reject" => {
+                self.world.rejected = Some(match rest.first().copied() {
+                    Some("login") => Rejected::Login,
+                    Some("certificate") => Rejected::Certificate,
+                    Some("connection") => Rejected::Connection,
+                    other => return Err(format!("reject {other:?}")),
+                });
+                let end = self.world.now.plus(Duration::from_secs(number(1)?));
+                self.world.members.iter_mut().for_each(|m| m.silent_until = end);
+            }
             "stall-learners" => self.world.stall_learners = on,
             "interrupt-recovery" => self.world.interrupt_recovery = on,
             "no-expansion" => self.world.no_expansion = on,

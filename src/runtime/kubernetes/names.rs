@@ -92,6 +92,19 @@ impl Names {
         &self.cluster
     }
 
+    /// The user's headless Service, in which the operator publishes ordinal names.
+    pub fn headless_service(&self) -> String {
+        format!("{}-headless", self.cluster)
+    }
+
+    /// Subject alternative names for that Service and its ordinal names.
+    pub fn headless_names(&self) -> Vec<String> {
+        let short = self.headless_service();
+        let service = format!("{short}.{}.svc", self.namespace);
+        let full = format!("{service}.{}", self.domain);
+        vec![format!("*.{service}"), format!("*.{full}"), short, service, full]
+    }
+
     /// The headless Service of the members.
     pub fn peer_service(&self) -> String {
         format!("{}-peers", self.own)

@@ -128,6 +128,7 @@ impl KubernetesObserver {
         for member in &mut members {
             self.update_volume(member, claims.get(&member.name), pods.get(&member.name));
         }
+        super::blocked::mark_blocked_connections(&mut members, at);
         let services = self.observe_adopted_services(record.journal.adopted).await?;
         let usable_nodes = self.usable_nodes(&members).await;
         match self.observe_external(&members, at).await {
@@ -274,7 +275,7 @@ impl KubernetesObserver {
             external_url: None,
             peer_problem: None,
             tokens: None,
-            access_denied: false,
+            access_denied: None,
             volume: Volume {
                 bound_to_node: host.is_some(),
                 size_bytes: claim.and_then(volumes::usable_bytes).unwrap_or(0),

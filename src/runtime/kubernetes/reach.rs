@@ -60,6 +60,9 @@ impl KubernetesObserver {
         reach
             .names
             .extend(adopted.flat_map(|service| self.render.names.service_hosts(service)));
+        if wanted.client_service.ordinal_names {
+            reach.names.extend(self.render.names.headless_names());
+        }
         reach
     }
 }

@@ -136,7 +136,7 @@ impl LocalObserver {
             external_url: None,
             peer_problem: None,
             tokens: None,
-            access_denied: false,
+            access_denied: None,
             volume: Volume {
                 deleted: !directory && presence == Presence::Absent,
                 ..state.observed(&volume.uid, Timestamp(volume.created))
