@@ -3,6 +3,7 @@
 #   quorate-VERSION-linux-ARCH.tar.gz   static programs, also as kubectl plugin
 #   quorate-image.tar, quorate-server-image.tar   both images, for `docker load`, `kind load image-archive` or `k3d image import`
 #   quorate-VERSION.tgz                 the Helm chart
+#   etcd-VERSION.tgz                    the Helm chart for one cluster, which contains the other
 #   install.yaml                        the same without Helm: kubectl apply --server-side -f install.yaml
 #   quorate.krew.yaml                   manifest for krew
 #   sbom.cdx.json                       all crates with versions and licences (CycloneDX)
@@ -43,6 +44,10 @@ echo "3 of 4: chart and manifests"
 cp -r charts/quorate "$stage/quorate"
 sed -i "s#localhost/#$registry/#; s/^  tag: dev/  tag: \"\"/" "$stage/quorate/values.yaml"
 helm package "$stage/quorate" --version "$version" --app-version "$version" --destination "$out" > /dev/null
+cp -r charts/etcd "$stage/etcd"
+rm "$stage/etcd/charts/quorate"
+cp "$out/quorate-$version.tgz" "$stage/etcd/charts/"
+helm package "$stage/etcd" --version "$version" --app-version "$version" --destination "$out" > /dev/null
 {
   printf 'apiVersion: v1\nkind: Namespace\nmetadata:\n  name: quorate-system\n'
   helm template quorate "$out/quorate-$version.tgz" --namespace quorate-system --include-crds --kube-version 1.30.0

@@ -5,6 +5,7 @@
 mod plan;
 pub mod plugin;
 mod status_page;
+mod uninstall;
 
 use crate::api;
 use crate::api::status::EtcdClusterStatus;
@@ -92,6 +93,9 @@ pub enum Command {
     Plan(plan::PlanArgs),
     /// Inspect and maintain clusters; the same as `kubectl quorate`
     Kubectl(plugin::Options),
+    /// Delete a cluster and wait until it is gone (runs in a job of the chart etcd)
+    #[command(hide = true)]
+    Uninstall(uninstall::Options),
     /// Print the CustomResourceDefinitions as YAML
     Crds,
     /// Print a script that completes commands in a shell, for example: source <(quorate completion bash)
@@ -191,6 +195,7 @@ pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
             pod::take(&options, etcdutl(exe), server).await
         }
         Command::Restore(options) => pod::restore(&options, &etcdutl(exe)).await,
+        Command::Uninstall(options) => uninstall::run(&options).await,
         Command::Crds => {
             stdout::print(api::crds::yaml());
             Ok(())

@@ -41,6 +41,7 @@ jobs:
           docker buildx imagetools create -t "$REGISTRY/$image:$version" "$REGISTRY/$image:$version-X64" "$REGISTRY/$image:$version-ARM64"
         done
         helm push "X64/quorate-$version.tgz" "oci://$REGISTRY/charts"
+        helm push "X64/etcd-$version.tgz" "oci://$REGISTRY/charts"
       env:
         REGISTRY_USER: ${{ secrets.REGISTRY_USER }}
         REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}

@@ -30,6 +30,9 @@ leaderElection: true
 # each of them, and cluster-wide read access to nodes, volumes, storage classes and namespaces only.
 watchNamespaces: []
 
+# Add the namespace of the release to watchNamespaces. A parent chart cannot write that name into its values.
+watchReleaseNamespace: false
+
 # Other namespaces in which clusters may publish the Secrets of spec.clients, for example [kamaji-system], or ["*"] for all. Whoever
 # may edit an EtcdCluster can then create Secrets there. The operator gets access to the Secrets of these namespaces.
 clientNamespaces: []

@@ -20,6 +20,7 @@ mod control_plane;
 mod crds;
 mod deletion;
 mod engine_etcd;
+mod etcd_chart;
 mod gitops;
 mod inspection;
 mod install;
@@ -222,6 +223,8 @@ enum Case {
     Idle,
     /// An operator that watches a single namespace
     SingleNamespace,
+    /// The chart for one cluster, with its own operator, a root password and the addresses of Bitnami's chart
+    EtcdChart,
     /// 200 hibernated clusters, created at once
     ManyHibernated,
     /// 30 running clusters, created at once
@@ -320,6 +323,7 @@ impl Suite {
             Case::Kustomize => install::kustomize(k8s).await,
             Case::Install => install::chart(k8s).await,
             Case::Rbac => install::rbac(k8s).await,
+            Case::EtcdChart => etcd_chart::install_and_use(k8s).await,
             Case::SingleNamespace => install::single_namespace(k8s).await,
 
             Case::PodDeleted => self.repeat_on_main(repair::pod_deleted).await,

@@ -19,3 +19,8 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
+
+{{- /* The namespaces to manage, as a JSON list. Empty: all. */ -}}
+{{- define "quorate.watchNamespaces" -}}
+{{ concat (.Values.watchNamespaces | default list) (.Values.watchReleaseNamespace | default false | ternary (list .Release.Namespace) list) | uniq | default list | toJson }}
+{{- end }}

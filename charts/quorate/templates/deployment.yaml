@@ -1,3 +1,4 @@
+{{- $watched := include "quorate.watchNamespaces" . | fromJsonArray -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -50,7 +51,7 @@ spec:
           value: {{ .Values.leaderElection | quote }}
         - name: QUORATE_LEASE_NAME
           value: {{ include "quorate.name" . }}
-        {{- with .Values.watchNamespaces }}
+        {{- with $watched }}
         - name: QUORATE_NAMESPACES
           value: {{ join "," . | quote }}
         {{- end }}

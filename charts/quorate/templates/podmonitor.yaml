@@ -1,3 +1,4 @@
+{{- $watched := include "quorate.watchNamespaces" . | fromJsonArray -}}
 {{- if .Values.podMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -26,8 +27,8 @@ metadata:
     {{- include "quorate.monitoringLabels" (dict "root" . "labels" .Values.memberPodMonitor.labels "selector" "podMonitorSelector") | nindent 4 }}
 spec:
   namespaceSelector:
-    {{- if .Values.watchNamespaces }}
-    matchNames: {{- toYaml .Values.watchNamespaces | nindent 4 }}
+    {{- if $watched }}
+    matchNames: {{- toYaml $watched | nindent 4 }}
     {{- else }}
     any: true
     {{- end }}

@@ -1,3 +1,4 @@
+{{- $watched := include "quorate.watchNamespaces" . | fromJsonArray -}}
 {{- $name := include "quorate.name" . }}
 {{- $labels := include "quorate.labels" . }}
 {{- if .Values.serviceAccount.create }}
@@ -40,7 +41,7 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 rules:
 {{ .Files.Get "rules/cluster.yaml" }}
-{{- if not .Values.watchNamespaces }}
+{{- if not $watched }}
 {{ .Files.Get "rules/managed.yaml" }}
 {{- if .Values.statusPage.enabled }}
 {{ .Files.Get "rules/status-page.yaml" }}
@@ -56,7 +57,7 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }}-{{ .Release.Namespace }} }
 subjects: [{{ toJson $subject }}]
-{{- range .Values.watchNamespaces }}
+{{- range $watched }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -79,8 +80,8 @@ metadata:
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-{{ $.Release.Namespace }} }
 subjects: [{{ toJson $subject }}]
 {{- end }}
-{{- if and .Values.watchNamespaces (not (has "*" .Values.clientNamespaces)) }}
-{{- range without .Values.clientNamespaces .Values.watchNamespaces }}
+{{- if and $watched (not (has "*" .Values.clientNamespaces)) }}
+{{- range without .Values.clientNamespaces $watched }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

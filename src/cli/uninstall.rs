@@ -1,0 +1,58 @@
+//! `quorate uninstall`: the pre-delete hook of the chart `etcd`.
+//!
+//! Invariant: it succeeds only once the objects are gone. Their finalizers need the operator, which Helm deletes next.
+
+use crate::api::{EtcdBackup, EtcdCluster};
+use crate::clock;
+use anyhow::Context;
+use clap::Args;
+use kube::api::DeleteParams;
+use kube::{Api, Client, Resource};
+use serde::de::DeserializeOwned;
+use std::fmt::Debug;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+pub struct Options {
+    /// Name of the EtcdCluster in the namespace of this pod
+    cluster: String,
+    /// An EtcdBackup to delete afterwards
+    #[arg(long)]
+    backup: Option<String>,
+}
+
+pub async fn run(options: &Options) -> anyhow::Result<()> {
+    let client = Client::try_default().await.context("connecting to the API server")?;
+    delete(
+        &Api::<EtcdCluster>::default_namespaced(client.clone()),
+        &options.cluster,
+    )
+    .await?;
+    match &options.backup {
+        Some(name) => delete(&Api::<EtcdBackup>::default_namespaced(client), name).await,
+        None => Ok(()),
+    }
+}
+
+async fn delete<K>(api: &Api<K>, name: &str) -> anyhow::Result<()>
+where
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
+{
+    let object = format!("{} {name}", K::kind(&()));
+    match api.delete(name, &DeleteParams::background()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
+        deleted => deleted.with_context(|| format!("deleting {object}"))?,
+    };
+    tracing::info!("waiting for the deletion of {object}; its status shows what the operator waits for");
+    while api
+        .get_metadata_opt(name)
+        .await
+        .with_context(|| format!("reading {object}"))?
+        .is_some()
+    {
+        clock::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
