@@ -648,7 +648,7 @@ spec:
                           type: boolean
                         format:
                           default: Plain
-                          description: 'The platform that reads the Secret: `Plain` (`ca.crt`, `tls.crt`, `tls.key`), `KubeAPIServer` (also with the file names of kubeadm), `ClusterAPI`, `HyperShift`, or `Kamaji`, which gets the key of the authority and manages users itself. Default: Plain.'
+                          description: 'The platform that reads the Secret: `Plain` (`ca.crt`, `tls.crt`, `tls.key`), `KubeAPIServer` (also with the file names of kubeadm), `ClusterAPI`, `HyperShift`, or `Kamaji`, which gets the CA key and manages users itself. Default: Plain.'
                           enum:
                           - Plain
                           - KubeAPIServer
@@ -2162,7 +2162,7 @@ spec:
                         description: Certificates from cert-manager.
                         properties:
                           caSecretRef:
-                            description: Secret with the certificate of the authority in `ca.crt`, for issuers that do not provide it, such as ACME or AWS PCA.
+                            description: Secret with the CA certificate in `ca.crt`, for issuers that do not provide it, such as ACME or AWS PCA.
                             properties:
                               name:
                                 description: Name of the object.
@@ -2295,7 +2295,7 @@ spec:
                         description: Certificates from cert-manager.
                         properties:
                           caSecretRef:
-                            description: Secret with the certificate of the authority in `ca.crt`, for issuers that do not provide it, such as ACME or AWS PCA.
+                            description: Secret with the CA certificate in `ca.crt`, for issuers that do not provide it, such as ACME or AWS PCA.
                             properties:
                               name:
                                 description: Name of the object.
@@ -2472,7 +2472,7 @@ spec:
               rule: '!has(self.clients) || self.clients.all(c, !has(c.password) || (has(self.auth) && self.auth.enabled && c.secret.format == ''Plain''))'
             - message: 'clients have permissions if, and only if, auth.enabled is true (prefix: "" means all keys); format Kamaji has none, because Kamaji manages the users of its tenants'
               rule: '!has(self.clients) || (has(self.auth) && self.auth.enabled ? self.clients.all(c, has(c.permissions) != (c.secret.format == ''Kamaji'')) : !self.clients.exists(c, has(c.permissions)))'
-            - message: 'format Kamaji needs the key of the authority, which cert-manager does not give away: use tls.client.selfSigned'
+            - message: 'format Kamaji needs the CA key, which cert-manager does not provide: use tls.client.selfSigned'
               rule: '!has(self.clients) || !has(self.tls.client) || !has(self.tls.client.certManager) || !self.clients.exists(c, c.secret.format == ''Kamaji'')'
             - message: 'clusterDomain cannot be changed, members are registered under it: restore the previous value, or create a new EtcdCluster and restore a backup into it'
               rule: has(self.clusterDomain) == has(oldSelf.clusterDomain) && (!has(self.clusterDomain) || self.clusterDomain == oldSelf.clusterDomain)

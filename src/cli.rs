@@ -130,7 +130,7 @@ pub enum Local {
         #[arg(long)]
         status_page_port: Option<u16>,
     },
-    /// Serve an S3 store on this machine for backups, and print the manifest settings for it. They stay the same for a directory
+    /// Serve an S3 store on this machine for backups, and print the manifest settings for it. The settings are stable for each --dir
     #[cfg(feature = "local")]
     ObjectStore {
         /// Directory with one subdirectory per bucket

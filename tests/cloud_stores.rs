@@ -133,7 +133,7 @@ async fn the_request_for_a_token_is_retried() {
 
 /// The pod has no keys: its environment leads to a token.
 #[tokio::test(flavor = "multi_thread")]
-async fn identities_of_pods_open_both_clouds() {
+async fn workload_identity_works_for_gcs_and_azure() {
     let dir = tempfile::tempdir().unwrap();
     let token = dir.path().join("token");
     std::fs::write(&token, "header.body.signature").unwrap();

@@ -146,7 +146,7 @@ pub struct ClientSecret {
     #[schemars(length(min = 1, max = 63))]
     pub namespace: Option<String>,
     /// The platform that reads the Secret: `Plain` (`ca.crt`, `tls.crt`, `tls.key`), `KubeAPIServer` (also with the
-    /// file names of kubeadm), `ClusterAPI`, `HyperShift`, or `Kamaji`, which gets the key of the authority and
+    /// file names of kubeadm), `ClusterAPI`, `HyperShift`, or `Kamaji`, which gets the CA key and
     /// manages users itself.
     #[serde(default)]
     pub format: SecretFormat,

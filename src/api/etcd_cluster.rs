@@ -77,7 +77,7 @@ use super::status::EtcdClusterStatus;
     validation = Rule::new("!has(self.clients) || (has(self.auth) && self.auth.enabled ? self.clients.all(c, has(c.permissions) != (c.secret.format == 'Kamaji')) : !self.clients.exists(c, has(c.permissions)))")
         .message("clients have permissions if, and only if, auth.enabled is true (prefix: \"\" means all keys); format Kamaji has none, because Kamaji manages the users of its tenants"),
     validation = Rule::new("!has(self.clients) || !has(self.tls.client) || !has(self.tls.client.certManager) || !self.clients.exists(c, c.secret.format == 'Kamaji')")
-        .message("format Kamaji needs the key of the authority, which cert-manager does not give away: use tls.client.selfSigned"),
+        .message("format Kamaji needs the CA key, which cert-manager does not provide: use tls.client.selfSigned"),
     validation = Rule::new("has(self.clusterDomain) == has(oldSelf.clusterDomain) && (!has(self.clusterDomain) || self.clusterDomain == oldSelf.clusterDomain)")
         .message("clusterDomain cannot be changed, members are registered under it: restore the previous value, or create a new EtcdCluster and restore a backup into it"),
     validation = Rule::new("has(self.external) == has(oldSelf.external)").message(external::CHANGED_MESSAGE),
@@ -325,7 +325,7 @@ pub struct Empty {}
 pub struct CertManager {
     /// Reference to the issuer.
     pub issuer_ref: IssuerRef,
-    /// Secret with the certificate of the authority in `ca.crt`, for issuers that do not provide it, such as ACME or AWS
+    /// Secret with the CA certificate in `ca.crt`, for issuers that do not provide it, such as ACME or AWS
     /// PCA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_secret_ref: Option<NameRef>,

@@ -33,7 +33,7 @@ impl Presented {
     }
 }
 
-/// The date by which certificates are judged.
+/// Fixed time for certificate validation.
 #[derive(Debug)]
 struct FixedTime(SystemTime);
 
@@ -65,7 +65,7 @@ pub async fn handshake(
             .await?;
         let mut first = [0_u8; 16];
         if stream.read(&mut first).await? == 0 {
-            return Err("it closed the connection without an answer".into());
+            return Err("it closed the connection without a response".into());
         }
         let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let certificate = presented.ok_or("it presented no certificate")?.clone().into_owned();
@@ -74,6 +74,6 @@ pub async fn handshake(
     match clock::timeout(TIMEOUT, shaken).await {
         Ok(Ok(presented)) => Ok(presented),
         Ok(Err(error)) => Err(format!("{address}:{port}: {error}")),
-        Err(_) => Err(format!("{address}:{port} did not answer within {TIMEOUT:?}")),
+        Err(_) => Err(format!("{address}:{port} did not respond within {TIMEOUT:?}")),
     }
 }

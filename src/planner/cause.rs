@@ -12,7 +12,7 @@ const KNOWN: [(&str, &str); 11] = [
     ("oomkilled", "out of memory: raise its memory limit"),
     ("certificate has expired", "expired certificate"),
     ("certificate expired", "expired certificate"),
-    ("address already in use", "another program uses its port"),
+    ("address already in use", "another process uses its port"),
     ("connection refused", "connection refused"),
     ("timed out", "no response"),
     ("deadline has elapsed", "no response"),

@@ -40,7 +40,7 @@ pub struct ExpectedStep {
 }
 
 impl ExpectedStep {
-    /// The step for people, with its duration if that matters.
+    /// Human-readable description of the step, with its duration if that matters.
     pub fn text(&self) -> String {
         match self.duration < Duration::from_secs(5) {
             true => self.step.to_string(),

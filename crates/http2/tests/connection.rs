@@ -450,7 +450,7 @@ fn limits_streams_resets_and_pings() {
 }
 
 #[test]
-fn mistakes_in_a_request_end_only_that_request() {
+fn malformed_request_resets_only_its_stream() {
     type Change<'a> = &'a dyn Fn(&mut Vec<(&'static str, &'static str)>);
     let with = |change: Change<'_>| {
         let mut fields = REQUEST.to_vec();

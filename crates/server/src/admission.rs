@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 use crate::handle::Error;
 
-/// The most concurrent requests: enough for many to share one sync of the log.
+/// Maximum number of concurrent requests: enough for many to share one sync of the log.
 const PERMITS_MAX: usize = 1024;
 /// The fewest, however slow the requests are.
 const PERMITS_MIN: usize = 32;

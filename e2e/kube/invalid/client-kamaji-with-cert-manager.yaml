@@ -1,4 +1,4 @@
-# error: format Kamaji needs the key of the authority
+# error: format Kamaji needs the CA key
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

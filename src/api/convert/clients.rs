@@ -46,7 +46,7 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
         check.require(
             !kamaji || side.is_none_or(|side| side.cert_manager.is_none()),
             &format!("{path}.secret.format"),
-            "Kamaji needs the key of the authority, which cert-manager does not give away: use tls.client.selfSigned",
+            "Kamaji needs the CA key, which cert-manager does not provide: use tls.client.selfSigned",
         );
         let secret = secret(client);
         check.require(
@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn external_addresses_have_one_form() {
+    fn normalizes_external_addresses() {
         let read = |text: &str| external_address(text).map(|address| (address.host, address.port));
         let host = |host: &str, port| Some((host.to_owned(), port));
         assert_eq!(read("Etcd.Example.org"), host("etcd.example.org", None));

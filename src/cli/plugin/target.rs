@@ -217,7 +217,7 @@ impl Target {
     pub async fn authority(&self, known: &KnownCluster, side: Side) -> anyhow::Result<CertificateAuthority> {
         let missing = || {
             format!(
-                "{} has no {} authority of its own: issue the certificates as for its other members",
+                "{} has no {} CA of its own: issue the certificates as for its other members",
                 known.name, side.name
             )
         };

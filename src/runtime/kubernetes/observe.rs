@@ -395,7 +395,7 @@ fn version_mismatch(wanted: &ClusterSpec, members: &[Member]) -> Option<String> 
         let other = member.template.as_ref() == Some(&current) && numbers(runs) != numbers(asked);
         other.then(|| {
             format!(
-                "spec.version is {asked}, and {} runs {runs}: spec.image names the program that runs, change that too",
+                "spec.version is {asked}, and {} runs {runs}: spec.image names the binary that runs, change that too",
                 member.name
             )
         })

@@ -120,7 +120,7 @@ fn ensure_side(
         let why = leaf(&signer, &layout.file("pki"), "operator", "root", &[], Usage::Client)?;
         rotated.extend(why.map(|why| format!("new certificate of the operator: {why}")));
         let why = leaf(&signer, &layout.file("tls"), "client", "client", &[], Usage::Client)?;
-        rotated.extend(why.map(|why| format!("new certificate of users, tls/client.crt: {why}")));
+        rotated.extend(why.map(|why| format!("issued a new client certificate, tls/client.crt: {why}")));
         files::write(&layout.file("pki").join("ca.crt"), bundle.as_bytes())?;
         files::write(&layout.file("tls").join("ca.crt"), bundle.as_bytes())?;
     }

@@ -52,7 +52,7 @@ impl UpstreamEtcd {
             false => format!(" ({})", others.join(", ")),
         };
         Err(format!(
-            "etcd {version} is not on PATH{found}: add its program as etcd or etcd-{version}, or change spec.version"
+            "etcd {version} is not on PATH{found}: add its binary as etcd or etcd-{version}, or change spec.version"
         ))
     }
 

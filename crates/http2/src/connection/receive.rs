@@ -158,7 +158,7 @@ impl Connection {
 
     fn on_continuation<'a>(&mut self, head: &Head, payload: &[u8]) -> Result<Option<Event<'a>>> {
         let Some(mut headers) = self.unfinished.take() else {
-            return Err(ConnectionError::protocol("a CONTINUATION frame continues nothing"));
+            return Err(ConnectionError::protocol("unexpected CONTINUATION frame"));
         };
         headers.block.extend_from_slice(payload);
         // Compressed fields are smaller than the list that they make. Empty frames would never reach the limit.

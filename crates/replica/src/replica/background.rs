@@ -67,7 +67,7 @@ pub(super) struct BackgroundTasks {
     long_pause: u64,
     /// The last pause after which a quorum has confirmed the leadership.
     confirmed_pause: u64,
-    /// The reads that confirm it, numbered as the pauses.
+    /// Reads that confirm leadership, keyed by pause number.
     pub leadership_reads: Reads,
     /// Compactions that are finished in memory and not durable yet.
     pub finished_compactions: Vec<i64>,

@@ -17,7 +17,7 @@ use crate::handle::Error;
 
 /// Ranges over more keys than this may take long.
 const SHORT_RANGE_KEYS_MAX: i64 = 64;
-/// The most concurrent long reads: enough that a few slow ones do not block the others, and few enough to leave
+/// Maximum number of concurrent long reads: enough that a few slow ones do not block the others, and few enough to leave
 /// processor time for short requests.
 const LONG_READS_MAX: usize = 16;
 

@@ -61,7 +61,7 @@ impl KubernetesRuntime {
         let authority = stored.and_then(|bytes| serde_json::from_slice(&bytes.0).ok());
         let authority = authority.ok_or_else(|| {
             Failure::Other(format!(
-                "Secret {name} contains no certificate authority: restore it, or delete it to issue all certificates again"
+                "Secret {name} contains no CA: restore it, or delete it to issue all certificates again"
             ))
         })?;
         let mut signer = Signer { authority, policy, now };
@@ -162,7 +162,7 @@ impl KubernetesRuntime {
                 Ok(_) => "it has its previous certificate".to_owned(),
                 Err(error) => error,
             };
-            tracing::info!(member, why, "rotation of the {} authority is waiting", side.name);
+            tracing::info!(member, why, "rotation of the {} CA is waiting", side.name);
             return false;
         }
         true
