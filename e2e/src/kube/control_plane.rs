@@ -94,6 +94,36 @@ impl Machines<'_> {
         Ok(processes)
     }
 
+    /// Runs nft on every node. Returns its output.
+    async fn nft(&self, script: &str) -> anyhow::Result<String> {
+        let mut output = String::new();
+        for node in 1..=self.addresses.len() {
+            output += &self
+                .k8s
+                .script(&["in", &node.to_string(), "nft", script], TIMEOUT)
+                .await?;
+        }
+        Ok(output)
+    }
+
+    /// Lets the peer ports on the nodes see connections of pods as coming from an address that no certificate names.
+    async fn start_nat(&self) -> anyhow::Result<()> {
+        let nodes = self.addresses.join(", ");
+        let script = format!(
+            "add table ip peer-nat; add chain ip peer-nat input {{ type nat hook input priority 100; }}; \
+             add rule ip peer-nat input ip saddr != {{ {nodes} }} tcp dport 2380 counter snat to 192.0.2.1"
+        );
+        self.nft(&script).await.map(drop)
+    }
+
+    /// Fails unless every node has translated a connection.
+    async fn stop_nat(&self) -> anyhow::Result<()> {
+        let rules = self.nft("list table ip peer-nat").await?;
+        self.nft("delete table ip peer-nat").await?;
+        ensure!(!rules.contains("packets 0 "), "{rules}");
+        Ok(())
+    }
+
     fn manifest(&self, tls: &Tls) -> anyhow::Result<String> {
         let cluster = format!(
             "apiVersion: quorate.dev/v1alpha1
@@ -164,6 +194,7 @@ pub async fn there_and_back(k8s: &Kubernetes) -> anyhow::Result<String> {
     let watcher = Watcher::start(target(), "load/");
 
     let mut stages = Stages::start(&load, Some(&api_clients));
+    machines.start_nat().await?;
     let cluster = Cluster::new(k8s, namespace, "plane");
     k8s.apply(namespace, &machines.manifest(&tls)?).await?;
     wait_stage(&cluster, "Joined", 6).await?;
@@ -179,6 +210,7 @@ pub async fn there_and_back(k8s: &Kubernetes) -> anyhow::Result<String> {
         // etcd exits when it is removed.
         process.wait(TIMEOUT).await?;
     }
+    machines.stop_nat().await?;
     stages.finish("replaced").await?;
 
     let [ca, certificate, key] = tls.client_files().map(|path| path.display().to_string());
