@@ -17,7 +17,7 @@ spec:
   scope: Namespaced
   versions:
   - additionalPrinterColumns:
-    - jsonPath: .spec.replicas
+    - jsonPath: .status.replicas
       name: Replicas
       type: integer
     - jsonPath: .status.readyReplicas
@@ -326,7 +326,7 @@ spec:
                                 - message: 'key must not start with /: remove it'
                                   rule: '!self.startsWith(''/'')'
                               prefix:
-                                description: 'Prefix of the blob names: backups are stored as `<prefix>/<backup>.db`.'
+                                description: 'Prefix of the blob names: backups are stored below `<prefix>/<cluster>/`.'
                                 maxLength: 900
                                 type: string
                                 x-kubernetes-validations:
@@ -415,7 +415,7 @@ spec:
                                 - message: 'key must not start with /: remove it'
                                   rule: '!self.startsWith(''/'')'
                               prefix:
-                                description: 'Prefix of the object names: backups are stored as `<prefix>/<backup>.db`.'
+                                description: 'Prefix of the object names: backups are stored below `<prefix>/<cluster>/`.'
                                 maxLength: 900
                                 type: string
                                 x-kubernetes-validations:
@@ -509,7 +509,7 @@ spec:
                                 minLength: 1
                                 type: string
                               prefix:
-                                description: 'Prefix of the object names: backups are stored as `<prefix>/<backup>.db`.'
+                                description: 'Prefix of the object names: backups are stored below `<prefix>/<cluster>/`.'
                                 maxLength: 900
                                 type: string
                                 x-kubernetes-validations:
@@ -776,7 +776,7 @@ spec:
                 - message: 'extraArgs contains flag names without dashes, and none that the operator sets (name, data-dir, initial-*, listen-*, advertise-*, peer-*, certificates, force-new-cluster, or what spec.options sets): remove it, or use the field of spec.options or spec.tls'
                   rule: self.all(k, k.matches('^[a-z][a-z0-9-]*$') && !(k in ['name', 'data-dir', 'wal-dir', 'cert-file', 'key-file', 'trusted-ca-file', 'auto-tls', 'config-file', 'force-new-cluster', 'strict-reconfig-check', 'quota-backend-bytes', 'snapshot-count', 'heartbeat-interval', 'election-timeout', 'max-request-bytes', 'max-concurrent-streams', 'metrics', 'log-level', 'client-cert-auth', 'client-crl-file', 'client-cert-file', 'client-key-file', 'self-signed-cert-validity']) && !k.startsWith('initial-') && !k.startsWith('listen-') && !k.startsWith('advertise-') && !k.startsWith('peer-') && !k.startsWith('discovery') && !k.startsWith('auto-compaction-') && !k.startsWith('experimental-peer-'))
               image:
-                description: Image of the members, by tag or digest. Defaults to the image of the operator.
+                description: Image of the members, by tag or digest. Defaults to the chart's `serverImage`, or with engine `etcd` to its `etcdRepository` and `version`.
                 maxLength: 1024
                 minLength: 1
                 type: string
@@ -2458,7 +2458,7 @@ spec:
               rule: has(self.bootstrap) == has(oldSelf.bootstrap)
             - message: 'engine etcd requires version: write the etcd version to run, e.g. version: 3.7.3'
               rule: self.engine != 'etcd' || has(self.version)
-            - message: 'version is valid only for engine etcd: members of engine quorate run the operator''s own image, or the one that image names'
+            - message: 'version is valid only for engine etcd: members of engine quorate run the operator''s server image, or the one that image names'
               rule: self.engine == 'etcd' || !has(self.version)
             - message: 'storage.size must be at least 1.5 times options.quotaBackendBytes (2 times with engine etcd, which copies the database to defragment it): raise storage.size or lower the quota'
               rule: '!has(self.options.quotaBackendBytes) || quantity(string(self.storage.size)).asApproximateFloat() >= (self.engine == ''etcd'' ? 2.0 : 1.5) * quantity(string(self.options.quotaBackendBytes)).asApproximateFloat()'

@@ -250,7 +250,8 @@ fn command_lines_are_valid() {
             ["quorate" | "./quorate", ..] => Cli::try_parse_from(&words).map(drop),
             ["kubectl", "quorate", ..] => plugin::Options::try_parse_from(&words[1..]).map(drop),
             ["kubectl", "patch", "etcd" | "etcdbackup", .., "-p", patch] => {
-                return Some(fits_any(&serde_json::from_str(patch).ok()?, &kinds));
+                let patch: Value = serde_json::from_str(patch).ok()?;
+                return Some(fits_any(&serde_json::json!({ "spec": patch.get("spec")? }), &kinds));
             }
             _ => return None,
         };

@@ -169,7 +169,7 @@ spec:
                         - message: 'key must not start with /: remove it'
                           rule: '!self.startsWith(''/'')'
                       prefix:
-                        description: 'Prefix of the blob names: backups are stored as `<prefix>/<backup>.db`.'
+                        description: 'Prefix of the blob names: backups are stored below `<prefix>/<cluster>/`.'
                         maxLength: 900
                         type: string
                         x-kubernetes-validations:
@@ -258,7 +258,7 @@ spec:
                         - message: 'key must not start with /: remove it'
                           rule: '!self.startsWith(''/'')'
                       prefix:
-                        description: 'Prefix of the object names: backups are stored as `<prefix>/<backup>.db`.'
+                        description: 'Prefix of the object names: backups are stored below `<prefix>/<cluster>/`.'
                         maxLength: 900
                         type: string
                         x-kubernetes-validations:
@@ -352,7 +352,7 @@ spec:
                         minLength: 1
                         type: string
                       prefix:
-                        description: 'Prefix of the object names: backups are stored as `<prefix>/<backup>.db`.'
+                        description: 'Prefix of the object names: backups are stored below `<prefix>/<cluster>/`.'
                         maxLength: 900
                         type: string
                         x-kubernetes-validations:
@@ -1251,7 +1251,7 @@ spec:
                     type: object
                 type: object
               retention:
-                description: How many backups of the policy are kept.
+                description: How many backups of the policy are kept; 7 if omitted. Older ones are deleted from the store, whatever their `deletionPolicy`.
                 properties:
                   keepLast:
                     default: 7
@@ -1320,7 +1320,7 @@ spec:
                 type: string
               verify:
                 default: Hash
-                description: '`Hash` reads the stored backup back and compares its hash; `Restore` also restores it and counts its keys; `None` skips verification. Default: Hash.'
+                description: '`Hash` reads the stored backup back and compares its hash; `Restore` also starts a member from it and compares its hash, revision and number of keys; `None` skips verification. Default: Hash.'
                 enum:
                 - Hash
                 - Restore
