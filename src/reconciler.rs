@@ -34,7 +34,7 @@ pub mod volume;
 
 use crate::etcd_client::usage::{self, Usage};
 use crate::planner::Timestamp;
-use crate::planner::state::AlarmKind;
+use crate::planner::state::{AlarmKind, Member, Process};
 use crate::planner::status::VOLUMES_LEFT;
 use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Reason, Step, backup, backup_search, forecast, plan};
 use std::sync::Arc;
@@ -66,10 +66,36 @@ pub struct Outcome {
     pub settled: bool,
     /// The cluster was released on its deletion: there is nothing more to do.
     pub released: bool,
-    /// The next step waits for restarts in other clusters.
-    pub waits_for_restarts: bool,
+    pub urgency: Urgency,
     /// Reconcile again after this long at the latest.
     pub requeue: Duration,
+}
+
+/// Whether a runtime that reports changes by events may wait longer than [`Outcome::requeue`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    /// Members may change without an event.
+    Polling,
+    /// The cluster is paused, or waits for restarts in other clusters. It is observed like a healthy one.
+    Routine,
+    /// No member has ever run, and all have been pending for this long. Only the platform can change that.
+    Pending(Duration),
+}
+
+impl Urgency {
+    fn of(why: &Reason, observed: &ClusterState, now: Timestamp) -> Urgency {
+        let pending_for = |member: &Member| match member.process {
+            Process::Pending { since, .. } => Some(now.since(since)),
+            _ => None,
+        };
+        // `None` sorts first, so one member that is not pending decides.
+        let shortest = observed.members.iter().map(pending_for).min().flatten();
+        match shortest.filter(|_| observed.journal.cluster_id.is_none()) {
+            Some(time) => Urgency::Pending(time),
+            None if matches!(why, Reason::OthersFirst { .. } | Reason::Paused) => Urgency::Routine,
+            None => Urgency::Polling,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,7 +110,7 @@ impl Outcome {
             step: None,
             settled,
             released: false,
-            waits_for_restarts: false,
+            urgency: Urgency::Polling,
             requeue,
         }
     }
@@ -192,13 +218,16 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
             let failed = Some(why).filter(|why| why.name() == "StepFailed");
             events.blocked(runtime, failed).await;
             Ok(Outcome {
-                waits_for_restarts: matches!(why, Reason::OthersFirst { .. }),
+                urgency: Urgency::of(why, &observed, now),
                 ..Outcome::idle(false, (*requeue_after).clamp(REQUEUE_IN_PROGRESS, REQUEUE_SETTLED))
             })
         }
         Next::Blocked { reason: why } => {
             events.blocked(runtime, Some(why)).await;
-            Ok(Outcome::idle(false, REQUEUE_BLOCKED))
+            Ok(Outcome {
+                urgency: Urgency::of(why, &observed, now),
+                ..Outcome::idle(false, REQUEUE_BLOCKED)
+            })
         }
         // Without its certificates or its token key the process would not start. They are retried first.
         Next::Take {

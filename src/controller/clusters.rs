@@ -14,7 +14,7 @@ use crate::api::status::Condition;
 use crate::api::status::{EtcdClusterStatus, PlanStatus};
 use crate::clock;
 use crate::reconciler::runtime::{Event, Runtime};
-use crate::reconciler::{EventDeduplicator, Outcome, reconcile};
+use crate::reconciler::{EventDeduplicator, Outcome, Urgency, reconcile};
 use crate::runtime::kubernetes::{KubernetesRuntime, status};
 use kube::ResourceExt;
 use std::sync::Arc;
@@ -26,6 +26,8 @@ const RECONCILE_TIMEOUT: Duration = Duration::from_secs(900);
 const RECONCILE_STUCK: Duration = Duration::from_secs(960);
 /// The first pause after a failure, and the longest.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// The longest pause for a new cluster whose pods are all pending. A change of a pod ends it.
+const PENDING_BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 /// The global limit on members that are restarted to update them.
 pub const RESTARTS_MAX: usize = 10;
@@ -115,8 +117,12 @@ impl RequeueIntervals {
         match outcome {
             // A hibernated cluster has no members to observe.
             Some(outcome) if outcome.settled && hibernated => self.settled * 10,
-            Some(outcome) if outcome.settled || outcome.waits_for_restarts => self.settled,
-            Some(outcome) => outcome.requeue,
+            Some(outcome) if outcome.settled => self.settled,
+            Some(outcome) => match outcome.urgency {
+                Urgency::Polling => outcome.requeue,
+                Urgency::Routine => self.settled,
+                Urgency::Pending(time) => (time / 2).min(PENDING_BACKOFF_MAX).max(outcome.requeue),
+            },
             None => self.settled,
         }
     }
@@ -217,6 +223,26 @@ async fn refuse(context: &Context, object: &EtcdCluster, why: &str) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pending_clusters_back_off() {
+        let seconds = Duration::from_secs;
+        let pause = |urgency| {
+            let outcome = Outcome {
+                step: None,
+                settled: false,
+                released: false,
+                urgency,
+                requeue: seconds(1),
+            };
+            RequeueIntervals { settled: seconds(15) }.after(Some(&outcome), false)
+        };
+        assert_eq!([Urgency::Polling, Urgency::Routine].map(pause), [1, 15].map(seconds));
+        assert_eq!(
+            [0, 60, 3600].map(|time| pause(Urgency::Pending(seconds(time)))),
+            [1, 30, 300].map(seconds)
+        );
+    }
 
     #[test]
     fn edits_need_a_reconcile_and_status_updates_do_not() {
