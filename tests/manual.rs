@@ -258,7 +258,7 @@ fn command_lines_are_valid() {
         let error = parsed.err().filter(clap::Error::use_stderr);
         Some(error.map_or(Ok(()), |error| Err(format!("{}: {error}", words.join(" ")))))
     };
-    check_pages(60, |_, page| {
+    check_pages(40, |_, page| {
         let scripts = page
             .blocks
             .iter()
