@@ -7,7 +7,8 @@
 //! certificates   what certificates of a cluster are called, and when they expire
 //! preview    all steps to come               backups    reconciles an EtcdBackup
 //! access     users and permissions in etcd   client_secret  credentials in the form that a platform reads
-//! external   observation of external members passwords  reads and generates passwords and token keys
+//! external   observation of external members
+//! passwords  reads and generates passwords and token keys
 //! reported_quota  the quota of external members before etcd 3.6
 //! ```
 //! Invariants:

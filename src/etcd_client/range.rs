@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Target size of a page. Messages are limited to 4 MiB.
-const PAGE_BYTES: usize = 512 * 1024;
+const PAGE_BYTES: u64 = 512 * 1024;
 const PAGE_KEYS_MAX: i64 = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,11 +110,11 @@ impl Member {
             }
             reader.done = !page.more;
             let entries = page.entries;
-            let bytes: usize = entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum();
+            let bytes: u64 = entries.iter().map(Entry::size).sum();
             if let Some(last) = entries.last() {
                 reader.from = last.key.clone();
                 reader.from.push(0);
-                let each = (bytes / entries.len()).max(1);
+                let each = (bytes / entries.len() as u64).max(1);
                 let fitting = i64::try_from(PAGE_BYTES / each).unwrap_or(PAGE_KEYS_MAX);
                 // Grows by a factor of four at most, because the next values may be larger.
                 reader.limit = fitting.clamp(1, (reader.limit * 4).min(PAGE_KEYS_MAX));

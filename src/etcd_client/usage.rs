@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. Memory is bounded: beyond [`PREFIXES_MAX`] the smallest prefixes are merged into "others".
 //! 2. The totals of live keys are exact at the revision that was read, even if prefixes were merged.
-//! 3. History is an estimate. If it could not be made, the result says so.
+//! 3. The size of the history is an estimate. If it is incomplete, `history_problem` reports why.
 
 mod old_versions;
 
@@ -34,7 +34,7 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    /// For people.
+    /// Human-readable name, with control characters escaped.
     pub fn name(&self) -> String {
         match self.prefix.is_empty() {
             true => "(others)".to_owned(),
