@@ -266,7 +266,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
     }
 
     fn write_images(&self) -> Result<(), Error> {
-        let mut buffer: Vec<u8> = Vec::new();
+        let mut buffer: Vec<u8> = Vec::with_capacity(MAX_WRITE_BYTES);
         let mut start = 0;
         let flush = |buffer: &[u8], start: u64| {
             self.shared

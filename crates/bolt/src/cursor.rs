@@ -12,6 +12,7 @@ use crate::bucket::{Overlay, Tree, change_after, change_before};
 use crate::error::Error;
 use crate::page::{Kind, Page};
 use crate::read::MAX_DEPTH;
+use crate::read_ahead::ReadAhead;
 
 /// A cursor over the items of one tree, including nested buckets.
 #[derive(Debug)]
@@ -19,6 +20,7 @@ pub(crate) struct TreeCursor<'tx, D: Disk> {
     tree: Tree<'tx, D>,
     /// The path from the root to the leaf. If it is not empty, the leaf index is that of an item.
     stack: Vec<(Page, usize)>,
+    ahead: ReadAhead,
 }
 
 #[derive(Clone, Copy)]
@@ -32,6 +34,7 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
         TreeCursor {
             tree,
             stack: Vec::new(),
+            ahead: ReadAhead::default(),
         }
     }
 
@@ -43,6 +46,7 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
 
     fn push_root(&mut self) -> Result<(), Error> {
         self.stack.clear();
+        self.ahead = ReadAhead::default();
         let page = self.tree.root_page()?;
         self.stack.push((page, 0));
         Ok(())
@@ -56,7 +60,10 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
             if self.stack.len() > MAX_DEPTH {
                 return Err(Error::corrupt(page.id, "the tree is too deep, probably a cycle"));
             }
-            let child = self.tree.page(page.child(*index))?;
+            let child = match direction {
+                Direction::Forward => self.ahead.child(&self.tree, page, *index)?,
+                Direction::Backward => self.tree.page(page.child(*index))?,
+            };
             if child.count() == 0 {
                 return Err(Error::corrupt(child.id, "empty page below a branch"));
             }

@@ -21,7 +21,7 @@ use crate::compact::Compaction;
 use crate::error::Error;
 use crate::freelist::{self, Extent, Extents, Freelist};
 use crate::meta::{Meta, NO_FREELIST};
-use crate::page::{FREELIST, HEADER, Header, LEAF, Page};
+use crate::page::{FREELIST, HEADER, Header, Kind, LEAF, Page};
 use crate::read::{PageSet, ReadTx};
 use crate::write::WriteTx;
 
@@ -245,7 +245,10 @@ impl<D: Disk> Shared<D> {
             return Ok(page);
         }
         let page = Page::parse(id, Bytes::from(self.run(id, high_water)?.1))?;
-        self.cache.insert(page.clone());
+        // A few large values would evict all branches, and they are in the page cache of the system.
+        if page.kind == Kind::Branch || page.overflow == 0 {
+            self.cache.insert(page.clone());
+        }
         Ok(page)
     }
 

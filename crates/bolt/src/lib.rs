@@ -32,6 +32,7 @@ mod meta;
 mod node;
 mod page;
 mod read;
+mod read_ahead;
 pub mod salvage;
 mod stream;
 mod update;

@@ -1,0 +1,76 @@
+//! Reads the leaves of a scan in large pieces. Leaves that were written together are neighbours in the file.
+//!
+//! Invariants:
+//! - A piece may contain free pages, which a commit may write meanwhile. Only pages of the scanned tree are taken from it.
+//! - A piece is no larger than what the scan has read before, because a value keeps its whole piece in memory.
+//! - These pages are not cached: a scan would evict everything else.
+
+use bytes::Bytes;
+use disk::Disk;
+
+use crate::bucket::Tree;
+use crate::error::Error;
+use crate::page::{Header, Page};
+
+const PIECE_PAGES_MAX: u64 = 64;
+/// Leaves that start further apart are read separately.
+const DISTANCE_PAGES_MAX: u64 = 12;
+
+#[derive(Debug, Default)]
+pub(crate) struct ReadAhead {
+    /// The id of the first page in `piece`.
+    first: u64,
+    piece: Bytes,
+    /// Pages that the scan has visited.
+    visited: u64,
+}
+
+impl ReadAhead {
+    /// Returns a child of a branch, during a forward scan.
+    pub fn child<D: Disk>(&mut self, tree: &Tree<'_, D>, branch: &Page, index: usize) -> Result<Page, Error> {
+        let (id, page_size) = (branch.child(index), tree.shared.page_size);
+        let mut data = self.find(id, page_size);
+        if data.is_none() && self.read(tree, branch, index) {
+            data = self.find(id, page_size);
+        }
+        let page = match data {
+            Some(data) => Page::parse(id, data)?,
+            None => tree.page(id)?,
+        };
+        self.visited += page.span();
+        Ok(page)
+    }
+
+    /// A page with its overflow pages, if the piece contains all of them.
+    fn find(&self, id: u64, page_size: usize) -> Option<Bytes> {
+        let start = usize::try_from(id.checked_sub(self.first)?)
+            .ok()?
+            .checked_mul(page_size)?;
+        let rest = self.piece.get(start..).filter(|rest| !rest.is_empty())?;
+        let len = (Header::read(rest).overflow as usize + 1) * page_size;
+        (len <= rest.len()).then(|| self.piece.slice(start..start + len))
+    }
+
+    /// Reads a child and its neighbours. The size of a page is unknown before it is read, so the piece ends where the last one starts.
+    /// Returns `false` if there are too few, or if the read fails: reading the child alone then reports the right page.
+    fn read<D: Disk>(&mut self, tree: &Tree<'_, D>, branch: &Page, index: usize) -> bool {
+        let first = branch.child(index);
+        let limit = first
+            .saturating_add(self.visited.min(PIECE_PAGES_MAX))
+            .min(tree.high_water);
+        let (mut end, mut children) = (first, 0);
+        for next in (index + 1..branch.count()).map(|index| branch.child(index)) {
+            if next <= end || next > limit || next - end > DISTANCE_PAGES_MAX {
+                break;
+            }
+            (end, children) = (next, children + 1);
+        }
+        if children < 2 {
+            return false;
+        }
+        self.first = first;
+        self.piece = Bytes::new();
+        self.piece = tree.shared.read_pages(first, end - first).unwrap_or_default().into();
+        !self.piece.is_empty()
+    }
+}
