@@ -102,7 +102,7 @@ pub struct Config {
     pub snapshots_max: usize,
     /// `--compaction-batch-limit`: keys or records per compaction step.
     pub compaction_batch: usize,
-    /// `--compaction-sleep-interval`: the time between two compaction steps. They run on ticks, several at once if this is shorter.
+    /// `--compaction-sleep-interval`: the time between two batches of a compaction. They start on ticks, several at once if this is shorter.
     pub compaction_pause: Duration,
     /// Pages rewritten by one step of a defragmentation, which delays commits, and syncs of the log on the same disk, for as long.
     pub defragment_pages: u64,

@@ -2,13 +2,14 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use disk::Disk;
 use proto::raftpb::{ConfChange, Message};
 use state_machine::machine::{LoadJob, LoadedDatabase};
 use state_machine::membership::Member;
+use state_machine::mvcc::{CompactJob, CompactResult};
 use state_machine::{Error, FileView, Response, backend};
 
 use crate::Fatal;
@@ -110,6 +111,11 @@ pub(crate) enum JobKind<D: Disk> {
         path: PathBuf,
         observer: Option<Arc<dyn Observer>>,
     },
+    /// One step, which only reads.
+    Compact {
+        job: Mutex<Option<CompactJob<D>>>,
+        observer: Option<Arc<dyn Observer>>,
+    },
     /// One step; returns whether it was the last.
     Defragment(Box<dyn Fn() -> Result<bool, String> + Send>),
 }
@@ -141,6 +147,13 @@ impl<D: Disk> DatabaseJob<D> {
                 };
                 JobResult::Loaded(Box::new(loaded.map_err(source)?))
             }
+            JobKind::Compact { job, observer } => {
+                observer.iter().for_each(|observer| observer.started(Work::Compact));
+                let job = job.lock().unwrap_or_else(PoisonError::into_inner).take();
+                let result = job.map(CompactJob::run).transpose();
+                observer.iter().for_each(|observer| observer.finished(Work::Compact));
+                JobResult::Compacted(result?.map(Box::new))
+            }
             // The file is unchanged. If it is damaged, the next commit fails.
             JobKind::Defragment(step) => JobResult::Defragmented(step()),
         };
@@ -168,6 +181,7 @@ pub struct DatabaseReport<D: Disk> {
 pub(crate) enum JobResult<D: Disk> {
     Committed(backend::CommitResult<D>),
     Loaded(Box<LoadedDatabase<D>>),
+    Compacted(Option<Box<CompactResult>>),
     Defragmented(Result<bool, String>),
 }
 

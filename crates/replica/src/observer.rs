@@ -21,7 +21,7 @@ pub trait Observer: fmt::Debug + Send + Sync {
     fn finished(&self, work: Work);
     /// An entry was applied: its kind of request, and whether it succeeded. Comes just before [`Observer::finished`].
     fn applied(&self, kind: &'static str, success: bool);
-    /// A compaction step removed this many records; `done` if it was the last step. Comes just before [`Observer::finished`].
+    /// A compaction step removed this many records; `done` if it was the last step.
     fn compacted(&self, records: u64, done: bool);
     /// This many leases have expired and are being revoked.
     fn leases_expired(&self, leases: usize);

@@ -10,6 +10,7 @@
 
 mod apply;
 mod background;
+mod compaction;
 mod overload;
 mod persist;
 mod round;
@@ -29,6 +30,7 @@ use wal::Snapshotter;
 
 use self::apply::ApplyTask;
 use self::background::{BackgroundTasks, InternalProposal};
+use self::compaction::CompactionPace;
 use self::overload::Overload;
 use self::round::Stage;
 use self::snapshots::Snapshots;
@@ -63,6 +65,7 @@ pub struct Replica<D: Disk> {
     snapshots: Snapshots,
     background: BackgroundTasks,
     compactor: Option<Compactor>,
+    compaction: CompactionPace,
     reads: Reads,
     proposals: VecDeque<Proposal>,
     /// Raft refused proposals: retry after a tick or with a new leader.
@@ -135,6 +138,7 @@ impl<D: Disk> Replica<D> {
             snapshots: Snapshots::new(snapshot_index, applied, now),
             background: BackgroundTasks::default(),
             compactor: config.auto_compaction.map(|mode| Compactor::new(mode, now)),
+            compaction: CompactionPace::default(),
             reads: Reads::default(),
             proposals: VecDeque::new(),
             proposals_blocked: false,

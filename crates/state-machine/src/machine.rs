@@ -26,7 +26,7 @@ use crate::conf_state::conf_state_to_json;
 use crate::error::Error;
 use crate::lease::{LeaseConfig, Leases, Uptime};
 use crate::membership::{CorruptRecord, Membership};
-use crate::mvcc::{self, CompactionStatus, KvReader, Store};
+use crate::mvcc::{self, CompactJob, CompactResult, CompactionStatus, KvReader, Store};
 use crate::quota::Quota;
 use crate::schema::{self, Bucket};
 use crate::version::Version;
@@ -418,6 +418,16 @@ impl<D: Disk> StateMachine<D> {
     /// [`Error::Storage`], fatal.
     pub fn compact_step(&mut self, budget: usize) -> Result<CompactionStatus, Error> {
         self.store.compact_step(&mut self.backend, budget)
+    }
+
+    /// The next step of the oldest compaction, for another thread. See [`Store::compact_job`].
+    pub fn compact_job(&mut self, budget: usize) -> Option<CompactJob<D>> {
+        self.store.compact_job(budget)
+    }
+
+    /// Applies the result of [`StateMachine::compact_job`].
+    pub fn compact_finish(&mut self, result: CompactResult) -> CompactionStatus {
+        self.store.compact_finish(&mut self.backend, result)
     }
 
     /// Returns a key-value reader that can be used from any thread.

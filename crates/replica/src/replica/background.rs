@@ -17,14 +17,12 @@ use proto::etcdserverpb::{
 };
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use state_machine::auth::ROOT;
-use state_machine::mvcc::CompactionStatus;
 use state_machine::version::Version;
 use state_machine::{Action, Error, Response, Uptime};
 
 use super::Replica;
 use crate::error::Fatal;
 use crate::io::Output;
-use crate::observer::Work;
 use crate::reads::Reads;
 use crate::versions;
 
@@ -34,9 +32,6 @@ const LEASE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Checkpoints in one proposal (etcd server/lease/lessor.go, maxLeaseCheckpointBatchSize).
 const CHECKPOINTS_MAX: usize = 1000;
-
-/// Compaction steps on one tick: messages wait for as long.
-const COMPACTION_STEPS_MAX: u128 = 20;
 
 /// Proposals of this member whose results are remembered.
 const INTERNAL_PROPOSALS_MAX: usize = 10_000;
@@ -59,7 +54,6 @@ pub(super) struct BackgroundTasks {
     /// Errors for clients that are held back until the alarm is raised.
     pub results_after_alarm: Vec<(u64, Result<Response, Error>)>,
     leases_checked: Uptime,
-    next_compaction_step: Uptime,
     last_tick: Option<Uptime>,
     /// Pauses of this process. After each, another member may lead already.
     pauses: u64,
@@ -111,7 +105,8 @@ impl<D: Disk> Replica<D> {
             self.revoke_expired_leases(now);
             self.checkpoint_leases(now);
         }
-        self.continue_compaction(now)
+        self.pace_compaction(now);
+        Ok(())
     }
 
     /// Whether another member may lead already, because this process was paused. Writes that this one proposed now would be lost.
@@ -174,40 +169,6 @@ impl<D: Disk> Replica<D> {
             };
             self.propose_internal(InternalProposal::Other, request, now);
         }
-    }
-
-    /// Runs the next steps of a compaction in progress.
-    fn continue_compaction(&mut self, now: Uptime) -> Result<(), Fatal> {
-        // The store knows of compactions that a restart interrupted, or that came with a snapshot or a restore.
-        if !self.state.store().is_compacting() || now < self.background.next_compaction_step {
-            return Ok(());
-        }
-        let pause = self.config.compaction_pause;
-        self.background.next_compaction_step = now + pause;
-        // Ticks are usually longer than etcd's pause between steps.
-        let steps = self.config.tick.as_nanos() / pause.as_nanos().max(1);
-        for _ in 0..steps.clamp(1, COMPACTION_STEPS_MAX) {
-            // Each step adds changes that wait for the database.
-            if self.state.backend().is_full() {
-                break;
-            }
-            if let Some(observer) = &self.config.observer {
-                observer.started(Work::Compact);
-            }
-            let before = self.state.store().records_compacted();
-            let step = self.state.compact_step(self.config.compaction_batch)?;
-            if let Some(observer) = &self.config.observer {
-                let records = self.state.store().records_compacted() - before;
-                observer.compacted(records, matches!(step, CompactionStatus::Finished(_)));
-                observer.finished(Work::Compact);
-            }
-            match step {
-                CompactionStatus::InProgress => {}
-                CompactionStatus::Finished(revision) => self.background.finished_compactions.push(revision),
-                CompactionStatus::Idle => break,
-            }
-        }
-        Ok(())
     }
 
     /// Publishes this member's name and client URLs until they are applied.

@@ -137,7 +137,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    fn start_database_job(&mut self, kind: JobKind<D>) {
+    pub(super) fn start_database_job(&mut self, kind: JobKind<D>) {
         self.outputs.push_back(Output::Database(DatabaseJob {
             generation: self.snapshots.generation,
             kind,
@@ -155,7 +155,11 @@ impl<D: Disk> Replica<D> {
                 self.commit_done()
             }
             JobResult::Loaded(loaded) if is_current => self.restore(*loaded, now),
-            JobResult::Committed(_) | JobResult::Loaded(_) => Ok(()),
+            JobResult::Compacted(Some(result)) if is_current => {
+                self.compaction_step_done(*result);
+                Ok(())
+            }
+            JobResult::Committed(_) | JobResult::Loaded(_) | JobResult::Compacted(_) => Ok(()),
         }
     }
 

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - `scheduledCompactRev` is written when a compaction is accepted, and `finishedCompactRev` together with the last
 //!   batch of deletions. The backend preserves this order, so an interrupted compaction resumes after a restart.
-//! - Each step handles a limited number of keys or records.
+//! - Each step handles a limited number of keys or records, and of bytes.
 //! - Reading records is expensive and can run on any thread ([`CompactJob`]). The thread that applies entries deletes
 //!   the records found.
 //! - Only records ≤ the compacted revision are deleted, so neither writers nor readers of later revisions are affected.
@@ -24,6 +24,9 @@ use crate::schema::{Bucket, FINISHED_COMPACT, SCHEDULED_COMPACT};
 
 /// The number of records per step; etcd uses the same value, with a step every 10 ms.
 pub const BATCH: usize = 1000;
+
+/// A step also ends after this many bytes of records, because a commit may wait for it.
+const STEP_BYTES_MAX: usize = 2 << 20;
 
 /// An unfinished compaction.
 #[derive(Debug)]
@@ -62,6 +65,10 @@ pub struct CompactResult {
     dropped: Vec<Bytes>,
     done: bool,
     epoch: u64,
+    /// The keys or records that the step has visited.
+    pub items: usize,
+    /// The size of those records.
+    pub bytes: usize,
 }
 
 /// The progress of the oldest compaction.
@@ -115,6 +122,11 @@ impl<D: Disk> Store<D> {
     /// Whether any compaction is unfinished.
     pub fn is_compacting(&self) -> bool {
         self.compact_job_running || !self.compactions.is_empty()
+    }
+
+    /// Whether a compaction waits for an earlier one.
+    pub fn has_compaction_backlog(&self) -> bool {
+        self.compactions.len() + usize::from(self.compact_job_running) > 1
     }
 
     /// The number of records deleted by compactions since the store was opened.
@@ -196,8 +208,10 @@ impl<D: Disk> CompactJob<D> {
     pub fn run(mut self) -> Result<CompactResult, Error> {
         let revision = self.compaction.revision;
         let (mut dropped, mut done) = (Vec::new(), false);
+        let (mut items, mut bytes) = (0, 0);
         match &mut self.compaction.phase {
             Phase::Index(from, kept) => {
+                items = self.budget;
                 match self
                     .shared
                     .with_mut(|state| state.index.compact(from, revision, self.budget, kept))
@@ -212,8 +226,7 @@ impl<D: Disk> CompactJob<D> {
                 }
             }
             Phase::Records(from, hasher) => {
-                let mut seen = 0;
-                let mut last = None;
+                let mut stopped_at = None;
                 let end = Revision::start_of(revision + 1).encode();
                 let records = self.shared.with(|state| state.backend.snapshot(Bucket::Key));
                 records.for_each(from, Some(&end), |key, value| {
@@ -223,23 +236,22 @@ impl<D: Disk> CompactJob<D> {
                         // Copy the key: a slice would keep its page in memory until the commit.
                         dropped.push(Bytes::copy_from_slice(&key));
                     }
-                    last = Some(at);
-                    seen += 1;
-                    Ok(if seen == self.budget {
-                        ControlFlow::Break(())
-                    } else {
-                        ControlFlow::Continue(())
-                    })
+                    (items, bytes) = (items + 1, bytes + value.len());
+                    if items < self.budget && bytes < STEP_BYTES_MAX {
+                        return Ok(ControlFlow::Continue(()));
+                    }
+                    stopped_at = Some(at);
+                    Ok(ControlFlow::Break(()))
                 })?;
-                match last {
-                    Some(last) if seen == self.budget => {
+                match stopped_at {
+                    Some(last) => {
                         *from = Revision {
                             main: last.main,
                             sub: last.sub + 1,
                         }
                         .encode();
                     }
-                    _ => done = true,
+                    None => done = true,
                 }
             }
         }
@@ -247,6 +259,8 @@ impl<D: Disk> CompactJob<D> {
             compaction: self.compaction,
             dropped,
             done,
+            items,
+            bytes,
             epoch: self.epoch,
         })
     }

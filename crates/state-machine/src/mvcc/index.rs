@@ -30,6 +30,8 @@ pub(crate) struct Modification {
     /// The number of writes in the generation, starting at 1.
     pub(crate) version: i64,
     pub(crate) tombstone: bool,
+    /// The size of the record. Known for the latest write of a key; 0 for deletions, and if it is unknown.
+    pub(crate) bytes: u32,
 }
 
 impl History {
@@ -82,10 +84,11 @@ impl History {
     }
 }
 
-/// The number of live keys in a subtree, and an upper bound of their latest main revision.
+/// The number and size of the live keys in a subtree, and an upper bound of their latest main revision.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LiveKeys {
     keys: usize,
+    bytes: u64,
     newest: i64,
 }
 
@@ -96,17 +99,20 @@ impl Summary for LiveKeys {
         let newest = history.newest();
         LiveKeys {
             keys: usize::from(!newest.tombstone),
+            bytes: newest.bytes.into(),
             newest: newest.revision.main,
         }
     }
 
     fn add(&mut self, other: &Self) {
         self.keys += other.keys;
+        self.bytes += other.bytes;
         self.newest = self.newest.max(other.newest);
     }
 
     fn replace(&mut self, old: &Self, new: &Self) -> bool {
         self.keys = self.keys + new.keys - old.keys;
+        self.bytes = self.bytes + new.bytes - old.bytes;
         self.newest = self.newest.max(new.newest);
         true
     }
@@ -235,6 +241,18 @@ impl Index {
         counter.count
     }
 
+    /// The size of the records of the live keys in a range, in O(log n).
+    pub(crate) fn live_bytes(&self, range: KeyRange<'_>) -> u64 {
+        let (from, to) = match range {
+            KeyRange::Key(key) => return self.tree.get(key).map_or(0, |history| history.newest().bytes.into()),
+            KeyRange::From(from) => (from, None),
+            KeyRange::Between(from, to) => (from, Some(to)),
+        };
+        let mut sum = LiveBytes(0);
+        self.tree.walk(from, to, &mut sum);
+        sum.0
+    }
+
     /// Compacts up to `limit` keys, starting at `from`, and adds the kept revisions ≤ `at` to `kept`. Returns the key
     /// to continue at, or `None` after the last key. Writes between two calls are safe: their revisions are greater
     /// than `at`.
@@ -318,6 +336,20 @@ impl Visitor<LiveKeys> for Collector {
     }
 }
 
+struct LiveBytes(u64);
+
+impl Visitor<LiveKeys> for LiveBytes {
+    fn subtree(&mut self, summary: &LiveKeys) -> bool {
+        self.0 += summary.bytes;
+        true
+    }
+
+    fn entry(&mut self, _: &Bytes, history: &History) -> ControlFlow<()> {
+        self.0 += u64::from(history.newest().bytes);
+        ControlFlow::Continue(())
+    }
+}
+
 struct Counter {
     at: i64,
     count: usize,
@@ -353,6 +385,7 @@ mod tests {
             created,
             version,
             tombstone: false,
+            bytes: 0,
         }
     }
 
@@ -362,6 +395,7 @@ mod tests {
             created: 0,
             version: 0,
             tombstone: true,
+            bytes: 0,
         }
     }
 

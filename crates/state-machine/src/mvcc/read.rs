@@ -86,6 +86,11 @@ impl<D: Disk> KvReader<D> {
         self.shared.with(|state| state.backend.size_in_use())
     }
 
+    /// The size of the live keys in a range, with their values and about 15 bytes of metadata each. Reads only the index.
+    pub fn live_bytes(&self, range: KeyRange<'_>) -> u64 {
+        self.shared.with(|state| state.index.live_bytes(range))
+    }
+
     pub fn counts(&self) -> &Counts {
         &self.shared.counts
     }
@@ -227,21 +232,41 @@ impl<D: Disk> ReadView<D> {
     }
 
     fn range_counting(&self, request: &RangeRequest, total: bool) -> Result<RangeResponse, Error> {
+        let (response, found) = self.select(request, total)?;
+        self.with_keys(request, response, found)
+    }
+
+    /// The response without its keys, and the keys that it may contain.
+    pub(super) fn select(
+        &self,
+        request: &RangeRequest,
+        total: bool,
+    ) -> Result<(RangeResponse, Vec<IndexEntry>), Error> {
         let revision = self.resolve(request.revision)?;
         let range = KeyRange::new(&request.key, &request.range_end);
         let header = Some(ResponseHeader {
             revision: self.current,
             ..ResponseHeader::default()
         });
-        if request.count_only {
-            let count = self.index.count(range, revision) as i64;
-            return Ok(RangeResponse {
-                header,
-                count,
-                ..RangeResponse::default()
-            });
-        }
-        let (found, count) = self.index.select(range, revision, fetch_limit(request), total);
+        let (found, count) = match request.count_only {
+            true => (Vec::new(), self.index.count(range, revision)),
+            false => self.index.select(range, revision, fetch_limit(request), total),
+        };
+        let response = RangeResponse {
+            header,
+            count: count as i64,
+            ..RangeResponse::default()
+        };
+        Ok((response, found))
+    }
+
+    /// Completes the result of [`ReadView::select`].
+    pub(super) fn with_keys(
+        &self,
+        request: &RangeRequest,
+        response: RangeResponse,
+        found: Vec<IndexEntry>,
+    ) -> Result<RangeResponse, Error> {
         // The index contains everything but values and leases. With `keys_only`, etcd 3.7 returns 0 as the lease.
         let from_index = request.keys_only && request.sort_target() != SortTarget::Value;
         let mut kvs = match from_index {
@@ -258,12 +283,7 @@ impl<D: Disk> ReadView<D> {
         if request.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value.clear());
         }
-        Ok(RangeResponse {
-            header,
-            kvs,
-            more,
-            count: count as i64,
-        })
+        Ok(RangeResponse { kvs, more, ..response })
     }
 
     pub(super) fn load(&self, revision: Revision) -> Result<KeyValue, Error> {
@@ -275,8 +295,10 @@ impl<D: Disk> ReadView<D> {
 
     /// Loads the records of many keys. They are read in the order of the file, so that each page is read once.
     fn load_all(&self, found: &[IndexEntry]) -> Result<Vec<KeyValue>, Error> {
-        if let [only] = found {
-            return Ok(vec![self.load(only.modification.revision)?]);
+        match found {
+            [] => return Ok(Vec::new()),
+            [only] => return Ok(vec![self.load(only.modification.revision)?]),
+            _ => {}
         }
         let revision_of = |at: &usize| found[*at].modification.revision;
         let mut order: Vec<usize> = (0..found.len()).collect();
@@ -291,7 +313,7 @@ impl<D: Disk> ReadView<D> {
     }
 }
 
-fn missing(revision: Revision) -> Error {
+pub(super) fn missing(revision: Revision) -> Error {
     let Revision { main, sub } = revision;
     Error::StorageCorrupt(format!(
         "the record of revision {main}/{sub} is missing: restore the member from a snapshot"
@@ -364,7 +386,7 @@ fn key_only(found: IndexEntry) -> KeyValue {
         revision,
         created,
         version,
-        tombstone: _,
+        ..
     } = found.modification;
     KeyValue {
         key: found.key,

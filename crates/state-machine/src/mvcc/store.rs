@@ -173,6 +173,11 @@ impl<D: Disk> LoadedStore<D> {
         let from = Revision { main: 1, sub: 0 }.encode();
         backend.snapshot(Bucket::Key).for_each(&from, None, |at, record| {
             let (revision, tombstone) = Revision::decode(&at)?;
+            let bytes = if tombstone {
+                0
+            } else {
+                u32::try_from(record.len()).unwrap_or(0)
+            };
             let kv = decode_record(revision, record)?;
             newest = revision.main;
             let modification = Modification {
@@ -180,6 +185,7 @@ impl<D: Disk> LoadedStore<D> {
                 created: kv.create_revision,
                 version: kv.version,
                 tombstone,
+                bytes,
             };
             // etcd ignores a second deletion in a row, too.
             index.add(&kv.key, modification);

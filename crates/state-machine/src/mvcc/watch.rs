@@ -46,6 +46,8 @@ use queue::Queue;
 /// Interval of [`WatchHub::step`] if there is no other reason to call it; the same as etcd's.
 pub const STEP_PERIOD: Uptime = Uptime::from_millis(100);
 
+const PAGE_BYTES: usize = 4096;
+
 /// Opens watch streams and lets unsynced watchers catch up. Cheap to clone; can be used from any thread.
 #[derive(Debug)]
 pub struct WatchHub<D: Disk> {
@@ -166,7 +168,11 @@ fn previous_of<D: Disk>(view: &ReadView<D>, key: &[u8], revision: i64) -> Result
     }
     match revision - 1 < view.compact_revision() {
         true => Ok(None),
-        false => Ok(view.get_at(key, revision - 1)?.map(copy_of)),
+        false => {
+            // A large value is most of its page.
+            let own = |kv: KeyValue| if kv.value.len() < PAGE_BYTES { copy_of(kv) } else { kv };
+            Ok(view.get_at(key, revision - 1)?.map(own))
+        }
     }
 }
 

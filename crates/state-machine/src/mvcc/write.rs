@@ -84,33 +84,33 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
         self.operations += 1;
         self.shared.counts.put(key.len() + value.len());
         let revision = self.next();
-        let (mut created, mut version) = (revision.main, 1);
-        let create = |newest: Option<&Modification>| {
-            if let Some(newest) = newest.filter(|newest| !newest.tombstone) {
-                (created, version) = (newest.created, newest.version + 1);
-            }
-            if mutant::planted(Bug::CountThirdPutInTxnTwice) && self.changes.len() > 1 {
-                version += 1;
-            }
-            if mutant::planted(Bug::ChangeCreateRevisionOnPut) {
-                created = revision.main;
-            }
-            Modification {
-                revision,
-                created,
-                version,
-                tombstone: false,
-            }
-        };
-        self.shared.with_mut(|state| state.index.put(&key, create));
-        let kv = KeyValue {
-            key,
-            create_revision: created,
+        let mut kv = KeyValue {
+            key: key.clone(),
+            create_revision: revision.main,
             mod_revision: revision.main,
-            version,
+            version: 1,
             value,
             lease,
         };
+        let create = |newest: Option<&Modification>| {
+            if let Some(newest) = newest.filter(|newest| !newest.tombstone) {
+                (kv.create_revision, kv.version) = (newest.created, newest.version + 1);
+            }
+            if mutant::planted(Bug::CountThirdPutInTxnTwice) && self.changes.len() > 1 {
+                kv.version += 1;
+            }
+            if mutant::planted(Bug::ChangeCreateRevisionOnPut) {
+                kv.create_revision = revision.main;
+            }
+            Modification {
+                revision,
+                created: kv.create_revision,
+                version: kv.version,
+                tombstone: false,
+                bytes: u32::try_from(kv.encoded_len()).unwrap_or(0),
+            }
+        };
+        self.shared.with_mut(|state| state.index.put(&key, create));
         self.backend.put_message(Bucket::Key, &revision.to_bytes(), &kv);
         self.changes.push(Change { kv, deleted: false });
         revision.main
@@ -146,6 +146,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
                 created: 0,
                 version: 0,
                 tombstone: true,
+                bytes: 0,
             };
             let added = self.shared.with_mut(|state| state.index.add(&kv.key, deletion));
             debug_assert!(added, "revisions must increase, and only existing keys can be deleted");

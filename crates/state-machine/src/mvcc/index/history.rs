@@ -1,6 +1,7 @@
 //! The changes of one key. They take most of a member's memory between two compactions.
 //!
 //! Invariant: a history is never empty, and returns exactly the changes that it was given, however it stores them.
+//! Only the sizes of earlier writes may be forgotten.
 
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ pub(crate) enum History {
         created: i64,
         first_version: i64,
         revisions: Revisions,
+        newest_bytes: u32,
     },
     /// Anything else, such as deletions.
     Mixed(Arc<Vec<Modification>>),
@@ -83,11 +85,13 @@ impl History {
                 created,
                 first_version,
                 revisions,
+                newest_bytes,
             } => Modification {
                 revision: revisions.all()[position].unpack(),
                 created: *created,
                 version: first_version + position as i64,
                 tombstone: false,
+                bytes: if position + 1 == self.len() { *newest_bytes } else { 0 },
             },
             History::Mixed(all) => all[position],
         }
@@ -125,9 +129,20 @@ impl History {
                     created: newest.created,
                     first_version: newest.version,
                     revisions: Revisions::new(first, second),
+                    newest_bytes: next.bytes,
                 };
             }
-            (History::Writes { revisions, .. }, Some((_, revision))) => revisions.push(revision),
+            (
+                History::Writes {
+                    revisions,
+                    newest_bytes,
+                    ..
+                },
+                Some((_, revision)),
+            ) => {
+                revisions.push(revision);
+                *newest_bytes = next.bytes;
+            }
             (History::Mixed(all), _) => append(all, next),
             _ => *self = History::Mixed(Arc::new(self.iter().chain([next]).collect())),
         }
@@ -190,6 +205,7 @@ mod tests {
                 revision: Revision::start_of(0),
                 created: 0,
                 version: 7,
+                bytes: 0,
                 tombstone: false,
             }];
             let mut history = History::One(all[0]);
@@ -201,6 +217,7 @@ mod tests {
                     created: all[n].created + i64::from(choice == 2),
                     version: all[n].version + 1 + i64::from(choice == 3),
                     tombstone: choice == 1,
+                    bytes: if n + 1 == LEN { 9 } else { 0 },
                 });
                 history.push(all[n + 1]);
             }

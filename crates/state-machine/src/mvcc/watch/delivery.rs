@@ -9,6 +9,9 @@ use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use proto::mvccpb::event::EventType;
 use proto::mvccpb::{self, KeyValue};
 
+/// The approximate size in memory of a delivery without its events.
+pub(super) const DELIVERY_BYTES: usize = 128;
+
 /// A change of a key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Event {
@@ -89,8 +92,33 @@ impl Delivery {
     /// The approximate size in memory in bytes.
     pub(super) fn cost(&self) -> usize {
         match self {
-            Delivery::Events { events, .. } => 128 + events.iter().map(|event| event.cost()).sum::<usize>(),
-            _ => 128,
+            Delivery::Events { events, .. } => DELIVERY_BYTES + events.iter().map(|event| event.cost()).sum::<usize>(),
+            _ => DELIVERY_BYTES,
+        }
+    }
+
+    /// Appends the events of the next delivery for the same watcher. Returns any other delivery.
+    pub(super) fn append(&mut self, next: Delivery) -> Option<Delivery> {
+        match (self, next) {
+            (
+                Delivery::Events {
+                    watch_id,
+                    revision,
+                    events,
+                    ..
+                },
+                Delivery::Events {
+                    watch_id: next_id,
+                    revision: next_revision,
+                    events: next_events,
+                    ..
+                },
+            ) if *watch_id == next_id => {
+                *revision = next_revision;
+                events.extend(next_events);
+                None
+            }
+            (_, next) => Some(next),
         }
     }
 

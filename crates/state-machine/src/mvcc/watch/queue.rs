@@ -7,8 +7,13 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::delivery::Delivery;
+use super::delivery::{DELIVERY_BYTES, Delivery};
 use crate::lease::Uptime;
+
+/// With this many deliveries in the queue, the client is behind. As in etcd, it then gets several revisions in one response.
+const MERGE_FROM: usize = 4;
+/// The size up to which deliveries are merged.
+const MERGED_BYTES_MAX: usize = 32 * 1024;
 
 /// A callback that signals work. It must not block, and it may be called although there is none.
 pub trait Notify: Send + Sync {
@@ -18,7 +23,7 @@ pub trait Notify: Send + Sync {
 /// Settings of a watch stream.
 #[derive(Debug, Clone)]
 pub struct StreamOptions {
-    /// Maximum number of queued deliveries (etcd's buffer size).
+    /// Maximum number of queued deliveries. It exceeds the entries of one round, so that a burst leaves the watchers synced.
     pub deliveries_max: usize,
     /// Maximum size of the queued deliveries. A single delivery may exceed it.
     pub bytes_max: usize,
@@ -29,7 +34,7 @@ pub struct StreamOptions {
 impl Default for StreamOptions {
     fn default() -> Self {
         StreamOptions {
-            deliveries_max: 128,
+            deliveries_max: 512,
             bytes_max: 64 << 20,
             progress_interval: Uptime::from_secs(600),
         }
@@ -46,6 +51,8 @@ pub(super) struct Queue {
 struct QueueState {
     deliveries: VecDeque<Delivery>,
     bytes: usize,
+    /// The cost of the last delivery.
+    last_bytes: usize,
     /// The driver to notify once there is room again.
     blocked_driver: Option<Arc<dyn Notify>>,
 }
@@ -151,8 +158,16 @@ impl QueueState {
     }
 
     fn push(&mut self, delivery: Delivery) {
-        self.bytes += delivery.cost();
-        self.deliveries.push_back(delivery);
+        let cost = delivery.cost();
+        let may_merge = self.deliveries.len() >= MERGE_FROM && self.last_bytes + cost <= MERGED_BYTES_MAX;
+        let rest = match self.deliveries.back_mut().filter(|_| may_merge) {
+            Some(last) => last.append(delivery),
+            None => Some(delivery),
+        };
+        let added = if rest.is_some() { cost } else { cost - DELIVERY_BYTES };
+        self.bytes += added;
+        self.last_bytes = if rest.is_some() { cost } else { self.last_bytes + added };
+        self.deliveries.extend(rest);
     }
 }
 

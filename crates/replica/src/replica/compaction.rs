@@ -1,0 +1,80 @@
+//! Compactions of the key history. Their steps read the records on the database thread, between commits.
+//!
+//! Invariants:
+//! - At most one step runs at a time, and none while a received database is loaded.
+//! - While entries are applied, a compaction reads no more than [`BUSY_BYTES_PER_SECOND`], unless the next one is waiting already.
+
+use std::sync::Mutex;
+
+use disk::Disk;
+use state_machine::Uptime;
+use state_machine::mvcc::{CompactResult, CompactionStatus};
+
+use super::Replica;
+use crate::io::JobKind;
+
+/// About a tenth of a core. A compaction reads every record, because members compare its hash.
+const BUSY_BYTES_PER_SECOND: f64 = 128e6;
+/// The most batches between two ticks.
+const BATCHES_MAX: u128 = 20;
+
+/// What a compaction may still do until the next refill.
+#[derive(Debug, Default)]
+pub(super) struct CompactionPace {
+    items: usize,
+    bytes: usize,
+    next_refill: Uptime,
+    /// The last applied entry at the last refill.
+    applied: u64,
+}
+
+impl<D: Disk> Replica<D> {
+    /// Runs on every tick.
+    pub(super) fn pace_compaction(&mut self, now: Uptime) {
+        if now < self.compaction.next_refill {
+            return;
+        }
+        let (tick, pause, applied) = (self.config.tick, self.config.compaction_pause, self.applied());
+        // Ticks are usually longer than etcd's pause between batches.
+        let batches = (tick.as_nanos() / pause.as_nanos().max(1)).clamp(1, BATCHES_MAX) as usize;
+        let is_busy = applied > self.compaction.applied && !self.state.store().has_compaction_backlog();
+        let busy_bytes = (BUSY_BYTES_PER_SECOND * tick.max(pause).as_secs_f64()) as usize;
+        self.compaction = CompactionPace {
+            items: self.config.compaction_batch.saturating_mul(batches),
+            bytes: if is_busy { busy_bytes } else { usize::MAX },
+            next_refill: now + pause,
+            applied,
+        };
+        self.start_compaction_step();
+    }
+
+    /// The store also knows of compactions that a restart interrupted, or that came with a snapshot or a restore.
+    fn start_compaction_step(&mut self) {
+        let CompactionPace { items, bytes, .. } = self.compaction;
+        // Each step adds changes that wait for the database.
+        if items == 0 || bytes == 0 || self.state.backend().is_full() || self.snapshots.loading.is_some() {
+            return;
+        }
+        if let Some(job) = self.state.compact_job(self.config.compaction_batch.min(items)) {
+            self.start_database_job(JobKind::Compact {
+                job: Mutex::new(Some(job)),
+                observer: self.config.observer.clone(),
+            });
+        }
+    }
+
+    pub(super) fn compaction_step_done(&mut self, result: CompactResult) {
+        self.compaction.items = self.compaction.items.saturating_sub(result.items);
+        self.compaction.bytes = self.compaction.bytes.saturating_sub(result.bytes);
+        let before = self.state.store().records_compacted();
+        let status = self.state.compact_finish(result);
+        if let Some(observer) = &self.config.observer {
+            let records = self.state.store().records_compacted() - before;
+            observer.compacted(records, matches!(status, CompactionStatus::Finished(_)));
+        }
+        if let CompactionStatus::Finished(revision) = status {
+            self.background.finished_compactions.push(revision);
+        }
+        self.start_compaction_step();
+    }
+}
