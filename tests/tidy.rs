@@ -20,10 +20,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("replica", &["raft", "wal", "state-machine", "disk", "proto", "mutant"]),
     (
         "server",
-        &["replica", "http2", "disk", "proto", "tls", "user-text", "ctl"],
+        &["replica", "http2", "disk", "proto", "tls", "user-text", "load", "ctl"],
     ),
     ("archive", &["bolt", "disk", "proto"]),
     ("history", &["archive"]),
+    ("load", &["proto"]),
     ("ctl", &["proto", "tls", "bolt", "wal", "state-machine", "disk"]),
     (
         "quorate",
@@ -32,6 +33,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "ctl",
             "archive",
             "history",
+            "load",
             "proto",
             "tls",
             "user-text",

@@ -13,6 +13,7 @@ const FILES: &[&str] = &[
     "leasepb.proto",
     "membershippb.proto",
     "mvccpb.proto",
+    "quoratepb.proto",
     "raftpb.proto",
     "snappb.proto",
     "v3electionpb.proto",

@@ -100,6 +100,11 @@ pub struct Config {
     pub memory_mlock: bool,
     /// `None` is `auto`.
     pub thread_layout: Option<ThreadLayout>,
+    pub client_statistics: bool,
+    /// Empty for none.
+    pub audit_log_output: String,
+    pub audit_log_read_prefixes: Vec<Vec<u8>>,
+    pub audit_log_maxbackup: usize,
     pub features: Features,
     pub initial_advertise_peer_urls: Vec<Url>,
     pub advertise_client_urls: Vec<Url>,
@@ -195,6 +200,10 @@ impl Default for Config {
             raft_write_timeout: Nanos::from_secs(5),
             memory_mlock: false,
             thread_layout: None,
+            client_statistics: true,
+            audit_log_output: String::new(),
+            audit_log_read_prefixes: Vec::new(),
+            audit_log_maxbackup: 0,
             features: Features::default(),
             initial_advertise_peer_urls: url("http://localhost:2380"),
             advertise_client_urls: url("http://localhost:2379"),
@@ -262,6 +271,11 @@ impl Config {
     /// 5 s for slow disks, plus two election timeouts (etcd server/config, ReqTimeout).
     pub fn request_timeout(&self) -> Duration {
         Duration::from_millis(5_000 + 2 * self.election_timeout_ms)
+    }
+
+    /// A file of the audit log is rotated at 100 MB.
+    pub fn audit_log_rotation(&self) -> Rotation {
+        Rotation::keeping(self.audit_log_maxbackup)
     }
 
     /// The configured layout, or else the one for the number of cores.

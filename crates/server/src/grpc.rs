@@ -7,6 +7,7 @@
 
 mod auth;
 mod call;
+mod clients;
 mod cluster;
 mod concurrency;
 pub(crate) mod descriptors;
@@ -33,6 +34,7 @@ use proto::etcdserverpb::lease_server::LeaseServer;
 use proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use proto::etcdserverpb::watch_server::WatchServer;
 use proto::health::health_server::HealthServer;
+use proto::quoratepb::clients_server::ClientsServer;
 use proto::v3electionpb::election_server::ElectionServer;
 use proto::v3lockpb::lock_server::LockServer;
 use tonic::body::Body;
@@ -43,6 +45,7 @@ use tonic::{Code, Status};
 use self::direct::DirectCalls;
 use self::method::Method;
 use crate::admission::ConnectionQueue;
+use crate::clients::ClientName;
 use crate::listener::{Calls, Connection};
 use crate::member::Member;
 
@@ -63,6 +66,7 @@ pub struct Grpc {
     lock: LockServer<Api>,
     election: ElectionServer<Api>,
     health: HealthServer<Api>,
+    clients: ClientsServer<Api>,
 }
 
 /// The implementation of the services, for one connection.
@@ -70,6 +74,8 @@ pub struct Grpc {
 struct Api {
     member: Arc<Member>,
     connection: Arc<Connection>,
+    /// The name of callers without a user.
+    client: ClientName,
     queue: ConnectionQueue,
 }
 
@@ -93,6 +99,7 @@ impl Grpc {
         let send_max = i32::MAX as usize;
         let queue = member.admission.connection();
         let api = Arc::new(Api {
+            client: ClientName::of_connection(&connection),
             member,
             connection,
             queue,
@@ -117,6 +124,7 @@ impl Grpc {
             lock: limited!(LockServer),
             election: limited!(ElectionServer),
             health: limited!(HealthServer),
+            clients: limited!(ClientsServer),
         }
     }
 
@@ -161,6 +169,7 @@ impl Grpc {
             "v3lockpb.Lock" => call!(lock),
             "v3electionpb.Election" => call!(election),
             "grpc.health.v1.Health" => call!(health),
+            "quoratepb.Clients" => call!(clients),
             other => Ok(Status::unimplemented(format!("unknown service {other}")).into_http()),
         };
         match result {

@@ -29,11 +29,13 @@ use tokio::sync::{oneshot, watch};
 pub use self::command::Command;
 pub(crate) use self::command::{CommandSender, CommandSignal};
 pub use self::encoded::EncodedRequest;
-pub use self::error::Error;
+pub use self::error::{Error, Limit};
 pub use self::reply::{Answer, ConnectionReply, Reply};
+pub use self::snapshot::Database;
 pub(crate) use self::status::SharedStatus;
 pub use self::status::{Leadership, Membership, Status};
 pub use self::transport::{OutgoingSnapshot, PeerSender};
+use crate::clients::audit::Origin;
 use crate::inbox::Inbox;
 use crate::metrics::Metrics;
 
@@ -94,7 +96,16 @@ impl Handle {
     ///
     /// Sets the request id (`header.ID`); the caller sets the user name and auth revision. A compaction with `physical`
     /// set returns once the space has been freed in the backend, without a timeout.
-    pub async fn propose(&self, mut request: InternalRaftRequest) -> Result<Response, Error> {
+    pub async fn propose(&self, request: InternalRaftRequest) -> Result<Response, Error> {
+        self.propose_from(None, request).await
+    }
+
+    /// As [`Handle::propose`]. With an origin, the result goes to the audit log.
+    pub async fn propose_from(
+        &self,
+        origin: Option<Origin>,
+        mut request: InternalRaftRequest,
+    ) -> Result<Response, Error> {
         let priority = request.lease_revoke.is_some();
         let gap_max = if priority {
             APPLY_GAP_MAX_PRIORITY
@@ -110,6 +121,7 @@ impl Handle {
         let response = self
             .request(|reply| Command::Propose {
                 id,
+                ticket: origin.map(|origin| origin.ticket(data.clone())),
                 data,
                 reply: Reply::Task(reply),
             })
@@ -140,11 +152,23 @@ impl Handle {
 
     /// Proposes a request. The inbox gets the result, as an answer with the returned id. Returns `None` if the request is rejected now,
     /// for the reasons of [`Handle::propose`].
-    pub fn propose_encoded(&self, request: EncodedRequest, inbox: &Arc<Inbox<Answer>>) -> Option<u64> {
+    pub fn propose_encoded(
+        &self,
+        origin: Option<Origin>,
+        request: EncodedRequest,
+        inbox: &Arc<Inbox<Answer>>,
+    ) -> Option<u64> {
         let EncodedRequest { id, data, .. } = request;
         self.check_proposal(data.len(), APPLY_GAP_MAX).ok()?;
         let reply = Reply::Connection(ConnectionReply::proposal(inbox.clone(), id, self.reply_expiry()));
-        self.send(Command::Propose { id, data, reply }).ok()?;
+        let ticket = origin.map(|origin| origin.ticket(data.clone()));
+        self.send(Command::Propose {
+            id,
+            data,
+            reply,
+            ticket,
+        })
+        .ok()?;
         Some(id)
     }
 

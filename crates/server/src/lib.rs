@@ -2,7 +2,9 @@
 
 mod admission;
 pub mod auth;
+pub mod clients;
 pub mod config;
+mod files;
 pub mod grpc;
 pub mod handle;
 pub mod http;
@@ -14,6 +16,7 @@ pub mod member;
 pub mod metadata;
 pub mod metrics;
 pub mod peer;
+mod percent;
 pub mod run;
 pub mod start;
 pub mod tls;

@@ -24,7 +24,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use self::rotating::RotatingFile;
+pub(crate) use self::rotating::RotatingFile;
 use crate::config::{Config, Rotation};
 
 /// Crates that log at `--log-level`; other libraries log only warnings and errors.

@@ -27,6 +27,8 @@ use replica::state_machine::quota::Quota;
 
 use crate::admission::Admission;
 use crate::auth::{Authentication, Caller};
+use crate::clients::Clients;
+use crate::clients::audit::Origin;
 use crate::config::{Config, VERSION};
 use crate::handle::{Error, Handle, Response};
 use crate::listener::Stop;
@@ -44,6 +46,7 @@ pub struct Member {
     /// When the run loop's clock was zero.
     pub clock: Instant,
     pub auth: Arc<Authentication>,
+    pub clients: Clients,
     pub(crate) admission: Arc<Admission>,
     pub(crate) long_reads: LongReads,
     pub(crate) renewals: ForwardedRenewals,
@@ -114,11 +117,12 @@ impl Member {
         &self,
         kind: &'static str,
         caller: &Caller,
+        origin: Option<Origin>,
         mut request: InternalRaftRequest,
     ) -> Result<Response, Error> {
         request.header = Some(caller.request_header()?);
         let started = Instant::now();
-        let result = self.handle.propose(request).await;
+        let result = self.handle.propose_from(origin, request).await;
         self.observe_request(kind, started.elapsed(), result.is_ok());
         result
     }
@@ -167,7 +171,9 @@ impl Member {
             }),
             ..InternalRaftRequest::default()
         };
-        self.propose("Alarm", &Caller::AuthDisabled, request).await.map(|_| ())
+        self.propose("Alarm", &Caller::AuthDisabled, None, request)
+            .await
+            .map(|_| ())
     }
 
     /// The cluster version, which is also the storage version; `None` until it is decided.

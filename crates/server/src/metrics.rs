@@ -138,6 +138,8 @@ metrics! {
     snapshot_receive_duration: HistogramFamily "etcd_network_snapshot_receive_total_duration_seconds" Family::new(&["From"], || Histogram::new(exponential_buckets(0.1, 10))), "Total latency distributions of v3 snapshot receives";
     snapshot_receive_success: CounterFamily "etcd_network_snapshot_receive_success" Family::new(&["From"], Counter::default), "Total number of successful snapshot receives.";
     snapshot_receive_failures: CounterFamily "etcd_network_snapshot_receive_failures" Family::new(&["From"], Counter::default), "Total number of snapshot receive failures.";
+    audit_dropped: Counter "quorate_server_audit_lines_dropped_total" Counter::default(), "Lines that are missing from the audit log, because its output was too slow or failed.";
+    limited_requests: CounterFamily "quorate_server_limited_requests_total" Family::new(&["limit"], Counter::default), "Requests that were rejected because their client exceeded a limit.";
     auth_revision: Gauge "etcd_debugging_auth_revision" Gauge::default(), "The current revision of auth store.";
 }
 

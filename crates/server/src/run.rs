@@ -292,7 +292,7 @@ impl RunLoop {
         self.elect_early(now)?;
         if now.duration_since(self.last_sweep) > SWEEP_INTERVAL {
             self.last_sweep = now;
-            self.waiters.remove_closed();
+            self.waiters.remove_closed(2 * self.shared.limits.request_timeout);
         }
         self.publish_database_size();
         Ok(())

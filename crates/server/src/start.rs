@@ -31,6 +31,7 @@ use replica::{Damage, Fatal, OpenError, Replica};
 use tokio::sync::watch;
 
 use crate::auth::{Authentication, Tokens};
+use crate::clients::Clients;
 use crate::config::{self, Config};
 use crate::listener::BindError;
 use crate::member::{ForwardedRenewals, LongReads, Member};
@@ -59,6 +60,8 @@ pub enum StartError {
     /// The cluster cannot be bootstrapped or joined.
     #[error("{0}")]
     Bootstrap(String),
+    #[error("--audit-log-output: cannot open it: {0}")]
+    AuditLog(io::Error),
     #[error("cannot start a thread: {0}")]
     Thread(#[from] io::Error),
 }
@@ -74,6 +77,7 @@ impl StartError {
             | StartError::Tls(_)
             | StartError::Tokens(_)
             | StartError::Bootstrap(_)
+            | StartError::AuditLog(_)
             | StartError::Thread(_) => Damage::None,
         }
     }
@@ -102,6 +106,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     // Before the replica is opened, which may change the log.
     let incarnations_file = replica_config.member_dir().join("peer-incarnations");
     let incarnations = Incarnations::open(incarnations_file).map_err(StartError::Bootstrap)?;
+    let clients = Clients::open(&config, &replica_config.member_dir(), &metrics).map_err(StartError::AuditLog)?;
     let is_initialized = matches!(replica_config.start, replica::Start::Resume);
     let defragment_threshold = config.bootstrap_defrag_threshold_megabytes;
     let opened = tokio::task::spawn_blocking(move || {
@@ -153,6 +158,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         leases,
         auth,
         clock,
+        clients,
         admission: Arc::default(),
         long_reads: LongReads::default(),
         renewals: ForwardedRenewals::default(),

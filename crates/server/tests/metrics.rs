@@ -126,12 +126,13 @@ async fn metrics_match_etcd() {
     // A family of etcd appears with its first sample, which only this server may have had.
     let extra: Vec<&String> = ours.keys().filter(|name| !theirs.contains_key(*name)).collect();
     println!("{} equal families; only in this server: {extra:?}", theirs.len());
-    let etcd_prefixes = [
+    let known_prefixes = [
+        "quorate_server_",
         "etcd_network_",
         "etcd_server_learner_promote_failures",
         "etcd_debugging_server_alarms",
     ];
-    let is_known = |name: &String| etcd_prefixes.iter().any(|prefix| name.starts_with(prefix));
+    let is_known = |name: &String| known_prefixes.iter().any(|prefix| name.starts_with(prefix));
     assert!(extra.iter().all(|name| is_known(name)), "{extra:?}");
 }
 

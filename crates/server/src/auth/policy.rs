@@ -53,6 +53,8 @@ pub fn rule(method: Method) -> Rule {
         | Method::HashKv
         | Method::MoveLeader
         | Method::Snapshot => Rule::Root,
+        Method::SetLimits | Method::Statistics => Rule::Root,
+
         Method::LeaseGrant | Method::LeaseRevoke | Method::LeaseTimeToLive => Rule::User,
         Method::DeleteRange
         | Method::Put

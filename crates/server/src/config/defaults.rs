@@ -12,6 +12,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("max-wals", "5"),
     ("quota-backend-bytes", "0"),
     ("thread-layout", "auto"),
+    ("client-statistics", "true"),
     ("max-txn-ops", "128"),
     ("max-request-bytes", "1572864"),
     ("max-concurrent-streams", "4294967295"),

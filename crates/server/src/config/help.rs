@@ -9,7 +9,7 @@ pub const USAGE: &str = "\
 Usage:
 
   quorate-server [flags]
-    Start a member. The flags are those of etcd 3.7, and --thread-layout.
+    Start a member. The flags are those of etcd 3.7, and a few more.
 
   quorate-server --version
     Print the version.

@@ -17,6 +17,13 @@ pub struct Rotation {
 }
 
 impl Rotation {
+    pub(super) fn keeping(maxbackups: usize) -> Rotation {
+        Rotation {
+            maxbackups,
+            ..Rotation::default()
+        }
+    }
+
     /// The size at which a file is rotated.
     pub fn bytes_max(&self) -> u64 {
         let megabytes = if self.maxsize == 0 { 100 } else { self.maxsize };

@@ -196,7 +196,15 @@ impl Api {
                 }),
                 ..InternalRaftRequest::default()
             };
-            let mut response = match member.propose("Authenticate", &Caller::AuthDisabled, entry).await? {
+            let mut response = match member
+                .propose(
+                    "Authenticate",
+                    &Caller::AuthDisabled,
+                    self.origin(&Caller::Anonymous),
+                    entry,
+                )
+                .await?
+            {
                 Applied::Authenticate(response) => response,
                 other => return Err(unexpected(&other)),
             };

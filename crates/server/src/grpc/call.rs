@@ -6,13 +6,17 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use proto::quoratepb::Counts;
 use replica::state_machine::Error as Refusal;
 use tonic::{Code, Response, Status};
 
 use super::Api;
-use super::method::Method;
+use super::method::{Method, MethodType};
 use crate::auth::policy::{self, Rule};
 use crate::auth::{Caller, Credentials};
+use crate::clients::ClientName;
+use crate::clients::operations::Subject;
+use crate::clients::statistics::LARGE_LIST_BYTES;
 use crate::handle::{Error, Handle};
 use crate::listener::stopped;
 use crate::member::Member;
@@ -46,6 +50,11 @@ pub(super) struct Call {
     method: Method,
     started: Instant,
     finished: bool,
+    /// The name of the connection until the caller is known.
+    pub client: ClientName,
+    pub subject: Subject,
+    /// What statistics count when the call ends, besides the request itself.
+    counts: Counts,
     /// The client wants the stream closed if the cluster loses its leader.
     pub requires_leader: bool,
 }
@@ -57,6 +66,9 @@ impl Call {
             method,
             started: Instant::now(),
             finished: false,
+            client: api.client.clone(),
+            subject: Subject::default(),
+            counts: Counts::default(),
             requires_leader: false,
         };
         call.metrics().started();
@@ -78,6 +90,59 @@ impl Call {
     /// Counts a message from the client.
     pub fn received(&self) {
         self.metrics().received();
+        if self.is_bidirectional() {
+            self.count(
+                Instant::now(),
+                &Counts {
+                    requests: 1,
+                    ..Counts::default()
+                },
+            );
+        }
+    }
+
+    fn is_bidirectional(&self) -> bool {
+        self.method.method_type() == MethodType::BidiStream
+    }
+
+    /// Counts the size of a response with keys.
+    pub fn read(&mut self, bytes: usize) {
+        self.counts.read_bytes += bytes as u64;
+        self.member.clients.limits.count_read(&self.client, bytes as u64);
+    }
+
+    fn count(&self, now: Instant, counts: &Counts) {
+        if let Some(statistics) = &self.member.clients.statistics {
+            statistics.count(now, &self.client, &self.subject.key, counts);
+        }
+    }
+
+    fn end(&mut self, code: Code) -> Duration {
+        self.finished = true;
+        let now = Instant::now();
+        let duration = now.saturating_duration_since(self.started);
+        self.metrics().handled(code as i32, duration);
+        // Their requests were counted when they arrived, and they last as long as their client wants.
+        if !self.is_bidirectional() {
+            let counts = Counts {
+                requests: 1,
+                writes: self.subject.written_bytes.is_some().into(),
+                written_bytes: self.subject.written_bytes.unwrap_or(0),
+                microseconds: duration.as_micros() as u64,
+                large_lists: (self.counts.read_bytes >= LARGE_LIST_BYTES).into(),
+                ..self.counts
+            };
+            self.count(now, &counts);
+        }
+        duration
+    }
+
+    fn status_of(&mut self, error: Error) -> Status {
+        if let Error::Limited(limit) = error {
+            self.counts.limited = 1;
+            self.member.metrics.limited_requests.with(&[limit.name()]).inc();
+        }
+        status(error)
     }
 
     /// Counts a message to the client.
@@ -87,15 +152,12 @@ impl Call {
 
     /// Returns the duration of the call.
     pub fn finish(mut self, code: Code) -> Duration {
-        self.finished = true;
-        let duration = self.started.elapsed();
-        self.metrics().handled(code as i32, duration);
-        duration
+        self.end(code)
     }
 
     /// Finishes the call with an error and returns its status.
-    pub fn fail(self, error: Error) -> Status {
-        let status = status(error);
+    pub fn fail(mut self, error: Error) -> Status {
+        let status = self.status_of(error);
         self.finish(status.code());
         status
     }
@@ -104,7 +166,7 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         if !self.finished {
-            self.metrics().handled(Code::Cancelled as i32, self.started.elapsed());
+            self.end(Code::Cancelled);
         }
     }
 }
@@ -117,16 +179,30 @@ impl Api {
         metadata: impl Into<Metadata>,
         handler: impl FnOnce(Caller) -> H,
     ) -> Result<Response<T>, Status> {
-        let call = Call::start(self, method);
-        call.received();
-        let result = match self.check(method, &metadata.into(), "unary").await {
-            Ok(caller) => handler(caller).await,
-            Err(error) => Err(error),
-        };
-        match result {
+        let (call, caller) = self.start_unary(method, &metadata.into(), Subject::default()).await?;
+        match handler(caller).await {
             Ok(response) => {
                 self.finish_unary(call);
                 Ok(Response::new(response))
+            }
+            Err(error) => Err(self.fail_unary(call, error)),
+        }
+    }
+
+    /// Starts a unary call after the common checks.
+    pub(super) async fn start_unary(
+        &self,
+        method: Method,
+        metadata: &Metadata,
+        subject: Subject,
+    ) -> Result<(Call, Caller), Status> {
+        let mut call = Call::start(self, method);
+        call.subject = subject;
+        call.received();
+        match self.check(method, metadata, "unary").await {
+            Ok(caller) => {
+                call.client = self.client(&caller);
+                Ok((call, caller))
             }
             Err(error) => Err(self.fail_unary(call, error)),
         }
@@ -139,8 +215,8 @@ impl Api {
     }
 
     /// Finishes a unary call with an error and returns its status.
-    pub(super) fn fail_unary(&self, call: Call, error: Error) -> Status {
-        let status = status(error);
+    pub(super) fn fail_unary(&self, mut call: Call, error: Error) -> Status {
+        let status = call.status_of(error);
         self.warn_if_slow(call.method, call.finish(status.code()));
         status
     }
@@ -168,7 +244,10 @@ impl Api {
         let mut call = Call::start(self, method);
         call.requires_leader = metadata.requires_leader;
         match self.check(method, &metadata, "stream").await {
-            Ok(caller) => Ok((call, caller)),
+            Ok(caller) => {
+                call.client = self.client(&caller);
+                Ok((call, caller))
+            }
             Err(error) => Err(call.fail(error)),
         }
     }
@@ -243,9 +322,12 @@ impl Api {
     }
 }
 
-/// Learners serve only serializable ranges, which the range handler checks.
+/// Of the KV service, learners serve only serializable ranges, which the range handler checks.
 fn is_served_by_learners(method: Method) -> bool {
-    matches!(method, Method::Range | Method::Status | Method::Snapshot)
+    matches!(
+        method,
+        Method::Range | Method::Status | Method::Snapshot | Method::SetLimits | Method::Statistics
+    )
 }
 
 /// Resolves when there has been no leader for three election timeouts.

@@ -9,14 +9,17 @@ use tonic::{Request, Response, Status};
 
 use super::Api;
 use super::method::Method;
+use crate::clients::audit::Line;
 use crate::metadata::Metadata;
 
 #[tonic::async_trait]
 impl Cluster for Api {
     async fn member_add(&self, request: Request<MemberAddRequest>) -> Result<Response<MemberAddResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::MemberAdd, &metadata, |_| async move {
-            let (member, members) = self.member.add_member(&request.peer_ur_ls, request.is_learner).await?;
+        self.unary(Method::MemberAdd, &metadata, |caller| async move {
+            let line = Line::of_member("MemberAdd", 0, &request.peer_ur_ls);
+            let add = self.member.add_member(&request.peer_ur_ls, request.is_learner);
+            let (member, members) = self.audited(&caller, line, add).await?;
             let header = Some(self.member.header_without_revision());
             Ok(MemberAddResponse {
                 header,
@@ -32,8 +35,11 @@ impl Cluster for Api {
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::MemberRemove, &metadata, |_| async move {
-            let members = self.member.remove_member(request.id).await?;
+        self.unary(Method::MemberRemove, &metadata, |caller| async move {
+            let line = Line::of_member("MemberRemove", request.id, &[]);
+            let members = self
+                .audited(&caller, line, self.member.remove_member(request.id))
+                .await?;
             Ok(MemberRemoveResponse {
                 header: Some(self.member.header_without_revision()),
                 members,
@@ -47,8 +53,10 @@ impl Cluster for Api {
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::MemberUpdate, &metadata, |_| async move {
-            let members = self.member.update_member(request.id, request.peer_ur_ls).await?;
+        self.unary(Method::MemberUpdate, &metadata, |caller| async move {
+            let line = Line::of_member("MemberUpdate", request.id, &request.peer_ur_ls);
+            let update = self.member.update_member(request.id, request.peer_ur_ls);
+            let members = self.audited(&caller, line, update).await?;
             Ok(MemberUpdateResponse {
                 header: Some(self.member.header_without_revision()),
                 members,
@@ -79,8 +87,11 @@ impl Cluster for Api {
         let (metadata, _, request) = request.into_parts();
         let metadata = Metadata::from(&metadata);
         let token = metadata.token_text().map(str::to_owned);
-        self.unary(Method::MemberPromote, metadata, |_| async move {
-            let members = self.member.promote_member(request.id, token).await?;
+        self.unary(Method::MemberPromote, metadata, |caller| async move {
+            let line = Line::of_member("MemberPromote", request.id, &[]);
+            let members = self
+                .audited(&caller, line, self.member.promote_member(request.id, token))
+                .await?;
             Ok(MemberPromoteResponse {
                 header: Some(self.member.header_without_revision()),
                 members,

@@ -63,7 +63,8 @@ impl LocalClient {
     }
 
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        self.api.execute(&self.caller().await, request.clone()).await
+        let listing = self.api.execute(&self.caller().await, request.clone()).await?;
+        self.api.member.read_all(listing).await
     }
 
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {

@@ -23,17 +23,19 @@ use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnReque
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
+use self::encode::{Part, Sender};
 use self::keep_alive::KeepAlives;
 use self::pending::{Pending, PendingCall, PendingRead};
 use self::write::{Unary, Write};
 use super::Api;
-use super::call::Call;
+use super::call::{Call, status};
 use super::kv::KvRequest;
 use super::method::Method;
 use crate::auth::Caller;
+use crate::clients::ClientName;
 use crate::handle::{Answer, Error};
 use crate::inbox::Inbox;
-use crate::listener::Calls;
+use crate::listener::{Calls, owned_fields};
 use crate::member::is_short;
 use crate::metadata::Metadata;
 use crate::metrics::{Counter, Metrics};
@@ -54,7 +56,7 @@ pub struct DirectCalls {
     keep_alives: KeepAlives,
     /// Calls that were passed to the service, by stream.
     passed_on: HashMap<u32, AbortOnDropHandle<()>>,
-    finished: Arc<Inbox<Finished>>,
+    parts: Arc<Inbox<(u32, Part)>>,
     answers: Vec<Answer>,
     /// The version that the client has sent last, and its counter.
     unary_calls: ClientCounter,
@@ -97,12 +99,6 @@ impl ClientCounter {
     }
 }
 
-/// The result of a call that was passed on: the encoded response.
-struct Finished {
-    stream: u32,
-    result: Result<Vec<Bytes>, Status>,
-}
-
 impl DirectCalls {
     pub(super) fn new(api: Arc<Api>, message_bytes_max: usize) -> DirectCalls {
         DirectCalls {
@@ -112,7 +108,7 @@ impl DirectCalls {
             message_bytes_max,
             incomplete: HashMap::new(),
             passed_on: HashMap::new(),
-            finished: Arc::default(),
+            parts: Arc::default(),
             answers: Vec::new(),
             unary_calls: ClientCounter::new("unary"),
             streams: ClientCounter::new("stream"),
@@ -135,29 +131,32 @@ impl DirectCalls {
         }
     }
 
-    fn start_call(&mut self, method: Method, metadata: &Metadata) -> Call {
+    fn start_call<R: KvRequest>(&mut self, metadata: &Metadata, client: ClientName, request: &R) -> Call {
         let metrics = &self.api.member.metrics;
         self.unary_calls.count(metrics, metadata.client_version.as_ref());
-        let call = Call::start(&self.api, method);
+        let mut call = Call::start(&self.api, R::METHOD);
+        (call.client, call.subject) = (client, request.operation().subject());
         call.received();
         call
     }
 
     fn write<W: Write>(&mut self, stream: u32, metadata: &Metadata, message: &[u8]) -> Result<(), Status> {
         let caller = self.api.check_now(W::METHOD, metadata);
-        let Some(header) = caller.and_then(|caller| caller.request_header().ok()) else {
+        let Some((header, caller)) = caller.and_then(|caller| Some((caller.request_header().ok()?, caller))) else {
             self.pass_on(stream, metadata, decode::<W>(message)?);
             return Ok(());
         };
         let encoded = self.api.member.handle.encode(header, W::FIELD, message);
         let request = decode::<W>(encoded.message())?;
+        let client = self.api.client(&caller);
         // A transaction that needs no permit is a read.
         if request.needs_permit()
             && request.check(&self.api.member).is_ok()
             && let Some(permit) = self.api.queue.try_acquire(message.len())
-            && let Some(id) = self.pending.propose(encoded)
+            && self.api.admit(&client, &request).is_ok()
+            && let Some(id) = self.pending.propose(self.api.origin(&caller), encoded)
         {
-            let call = self.start_call(W::METHOD, metadata);
+            let call = self.start_call(metadata, client, &request);
             self.pending.add_write(id, PendingCall { stream, call, permit });
         } else {
             self.pass_on(stream, metadata, request);
@@ -172,11 +171,14 @@ impl DirectCalls {
             self.pass_on(stream, metadata, request);
             return Ok(());
         };
-        if request.serializable {
-            let call = self.start_call(Method::Range, metadata);
+        let client = self.api.client(&caller);
+        if self.api.admit(&client, &request).is_err() {
+            self.pass_on(stream, metadata, request);
+        } else if request.serializable {
+            let call = self.start_call(metadata, client, &request);
             self.range(stream, call, &caller, &request, http);
         } else if let Some(permit) = self.api.queue.try_acquire(message.len()) {
-            let call = self.start_call(Method::Range, metadata);
+            let call = self.start_call(metadata, client, &request);
             let call = PendingCall { stream, call, permit };
             self.pending.add_read(PendingRead { call, caller, request });
         } else {
@@ -187,14 +189,20 @@ impl DirectCalls {
 
     fn range(&self, stream: u32, call: Call, caller: &Caller, request: &RangeRequest, http: &mut Connection) {
         match self.api.member.range_now(call.started(), caller, request) {
-            Ok(response) => self.respond(stream, call, &response, http),
+            Ok(response) => {
+                self.api
+                    .origin(caller)
+                    .inspect(|origin| origin.reads(request.operation()));
+                self.respond(stream, call, &response, http);
+            }
             Err(error) => self.reject(stream, call, error, http),
         }
     }
 
-    fn respond(&self, stream: u32, call: Call, message: &impl Message, http: &mut Connection) {
-        self.api.finish_unary(call);
+    fn respond(&self, stream: u32, mut call: Call, message: &impl Message, http: &mut Connection) {
         let len = message.encoded_len();
+        call.read(len);
+        self.api.finish_unary(call);
         let write = |output: &mut BytesMut| {
             write_prefix(len, output);
             message.encode_raw(output);
@@ -208,13 +216,14 @@ impl DirectCalls {
 
     /// Lets the service handle a call, on a task of its own.
     fn pass_on<R: Unary>(&mut self, stream: u32, metadata: &Metadata, request: R) {
-        let (api, metadata, finished) = (self.api.clone(), metadata.clone(), self.finished.clone());
+        let (api, metadata, inbox) = (self.api.clone(), metadata.clone(), self.parts.clone());
         let task = tokio::spawn(async move {
+            let sender = Sender { stream, inbox };
             let result = match api.serve(metadata, request).await {
-                Ok(response) => Ok(R::encode_response(response.into_inner()).await),
-                Err(status) => Err(status),
+                Ok(response) => R::send_response(response.into_inner(), &api.member, &sender).await,
+                Err(status) => return sender.send(Part::Rejected(status)),
             };
-            finished.send(Finished { stream, result });
+            sender.send(Part::End(result));
         });
         self.passed_on.insert(stream, AbortOnDropHandle::new(task));
     }
@@ -267,12 +276,18 @@ impl Calls for DirectCalls {
         let metadata = Metadata::from(head);
         if method == Method::LeaseKeepAlive {
             // The service watches the leader for clients that require one.
-            if metadata.requires_leader || self.api.check_now(method, &metadata).is_none() {
+            let Some(caller) = self
+                .api
+                .check_now(method, &metadata)
+                .filter(|_| !metadata.requires_leader)
+            else {
                 return false;
-            }
+            };
             self.streams
                 .count(&self.api.member.metrics, metadata.client_version.as_ref());
-            self.keep_alives.start(stream, Call::start(&self.api, method), metadata);
+            let mut call = Call::start(&self.api, method);
+            call.client = self.api.client(&caller);
+            self.keep_alives.start(stream, call, metadata);
         } else {
             let message = BytesMut::new();
             self.incomplete.insert(
@@ -330,15 +345,11 @@ impl Calls for DirectCalls {
         if self.passed_on.is_empty() {
             return;
         }
-        let mut finished = Vec::new();
-        self.finished.poll(cx, &mut finished);
-        for Finished { stream, result } in finished {
-            if self.passed_on.remove(&stream).is_none() {
-                continue;
-            }
-            match result {
-                Ok(parts) => send_parts(stream, parts, http),
-                Err(status) => fail(stream, &status, http),
+        let mut parts = Vec::new();
+        self.parts.poll(cx, &mut parts);
+        for (stream, part) in parts {
+            if self.passed_on.contains_key(&stream) && !send_part(stream, part, http) {
+                self.passed_on.remove(&stream);
             }
         }
     }
@@ -396,16 +407,33 @@ fn check_size(body: &[u8], bytes_max: usize) -> Result<(), Status> {
     }
 }
 
-/// Sends an encoded response without copying it.
-fn send_parts(stream: u32, parts: Vec<Bytes>, http: &mut Connection) {
-    let len: usize = parts.iter().map(Bytes::len).sum();
-    if len > RESPONSE_BYTES_MAX {
-        let text = format!("grpc: trying to send message larger than max ({len} vs. {RESPONSE_BYTES_MAX})");
-        return fail(stream, &Status::resource_exhausted(text), http);
+/// Sends a part of a response without copying it. Returns whether more follow.
+fn send_part(stream: u32, part: Part, http: &mut Connection) -> bool {
+    match part {
+        Part::Start { len } if len > RESPONSE_BYTES_MAX => {
+            let text = format!("grpc: trying to send message larger than max ({len} vs. {RESPONSE_BYTES_MAX})");
+            fail(stream, &Status::resource_exhausted(text), http);
+        }
+        Part::Start { len } => {
+            let mut prefix = BytesMut::new();
+            write_prefix(len, &mut prefix);
+            http.send_head(stream, HEAD, false);
+            http.send_data(stream, prefix.freeze(), false);
+            return true;
+        }
+        Part::Data(data) => {
+            http.send_data(stream, data, false);
+            return true;
+        }
+        Part::End(result) => {
+            let mut trailers = http::HeaderMap::new();
+            let status = result.map_or_else(status, |()| Status::ok(""));
+            status.add_header(&mut trailers).ok();
+            http.send_trailers(stream, owned_fields(&trailers));
+        }
+        Part::Rejected(status) => fail(stream, &status, http),
     }
-    let mut prefix = BytesMut::new();
-    write_prefix(len, &mut prefix);
-    http.queue_response(stream, &HEAD, std::iter::once(prefix.freeze()).chain(parts), &TRAILERS);
+    false
 }
 
 /// Sends a status without a message.

@@ -120,6 +120,7 @@ impl Api {
         self.member
             .raise_if_no_space(self.member.check_quota(LEASE_COST))
             .await?;
+        self.member.clients.limits.admit_lease(&self.client(caller))?;
         while request.id == 0 {
             request.id = (self.member.handle.next_id() & (i64::MAX as u64)) as i64;
         }

@@ -157,8 +157,12 @@ impl Maintenance for Api {
                 DowngradeAction::try_from(request.action).map_err(|_| Error::Refused(Refusal::UnknownMethod))?;
             let version = match action {
                 DowngradeAction::Validate => self.member.validate_downgrade(&request.version).await?,
-                DowngradeAction::Enable => self.member.enable_downgrade(&caller, &request.version).await?,
-                DowngradeAction::Cancel => self.member.cancel_downgrade(&caller).await?,
+                DowngradeAction::Enable => {
+                    self.member
+                        .enable_downgrade(&caller, self.origin(&caller), &request.version)
+                        .await?
+                }
+                DowngradeAction::Cancel => self.member.cancel_downgrade(&caller, self.origin(&caller)).await?,
             };
             Ok(DowngradeResponse {
                 header: Some(self.member.header()),

@@ -1,6 +1,6 @@
 //! The methods of etcd's gRPC services: the one table that permissions, routes and metrics are derived from.
 //!
-//! Invariant: lists every method that etcd registers, sorted by path.
+//! Invariant: lists every method that etcd registers and our own, sorted by path.
 
 /// The `grpc_type` label of go-grpc-prometheus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,6 +89,8 @@ methods! {
     Watch "etcdserverpb.Watch" "Watch" BidiStream,
     HealthCheck "grpc.health.v1.Health" "Check" Unary,
     HealthWatch "grpc.health.v1.Health" "Watch" ServerStream,
+    SetLimits "quoratepb.Clients" "SetLimits" Unary,
+    Statistics "quoratepb.Clients" "Statistics" Unary,
     Campaign "v3electionpb.Election" "Campaign" Unary,
     Leader "v3electionpb.Election" "Leader" Unary,
     Observe "v3electionpb.Election" "Observe" ServerStream,

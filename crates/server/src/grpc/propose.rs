@@ -10,7 +10,11 @@ macro_rules! propose {
             $field: Some($request),
             ..proto::etcdserverpb::InternalRaftRequest::default()
         };
-        match $api.member.propose(stringify!($kind), $caller, request).await {
+        match $api
+            .member
+            .propose(stringify!($kind), $caller, $api.origin($caller), request)
+            .await
+        {
             Ok(crate::handle::Response::$kind(mut response)) => {
                 $api.member.fill_header(&mut response.header);
                 Ok(response)

@@ -15,6 +15,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use disk::RealDisk;
+use prost::Message as _;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::watch_server::Watch;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -27,6 +28,8 @@ use super::call::{Call, close_reason, count_stream_failure, status};
 use super::method::Method;
 use super::{Api, OVERHEAD_BYTES};
 use crate::auth::Credentials;
+use crate::clients::audit::Origin;
+use crate::clients::statistics::WatchLag;
 use crate::handle::Error;
 use crate::listener::Connection;
 use crate::member::Member;
@@ -75,6 +78,9 @@ pub(super) struct WatchResponses {
     /// `None` after the end of the stream.
     call: Option<Call>,
     fragment_bytes: usize,
+    /// `None` without statistics.
+    lag: Option<WatchLag>,
+    origin: Option<Origin>,
 }
 
 #[tonic::async_trait]
@@ -82,7 +88,7 @@ impl Watch for Api {
     type WatchStream = WatchResponses;
 
     async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<WatchResponses>, Status> {
-        let (call, _) = self.stream(Method::Watch, request.metadata()).await?;
+        let (call, caller) = self.stream(Method::Watch, request.metadata()).await?;
         let member = self.member.clone();
         let waker = Arc::new(StreamWaker::default());
         let options = StreamOptions {
@@ -97,6 +103,8 @@ impl Watch for Api {
             connection: self.connection.clone(),
             requests: Some(request.into_inner()),
             watchers,
+            lag: member.clients.statistics.clone().map(WatchLag::new),
+            origin: self.origin(&caller),
             waker,
             fragments: VecDeque::new(),
             call: Some(call),
@@ -143,7 +151,12 @@ impl WatchResponses {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => match self.permission_error(&request) {
                 Some(reason) => self.watchers.refuse(reason),
-                None => self.watchers.create(&request),
+                None => {
+                    if let Some(origin) = &self.origin {
+                        origin.read("Watch", &request.key, &request.range_end);
+                    }
+                    self.watchers.create(&request);
+                }
             },
             Some(RequestUnion::CancelRequest(request)) => self.watchers.cancel(request.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.watchers.request_progress(),
@@ -240,10 +253,19 @@ impl Stream for WatchResponses {
             Some(response) => {
                 if let Some(call) = &this.call {
                     call.sent();
+                    let key = response.events.first().and_then(|event| Some(&event.kv.as_ref()?.key));
+                    if let (Some(lag), Some(key)) = (&mut this.lag, key) {
+                        lag.sent(Instant::now(), &call.client, key, response.encoded_len() as u64);
+                    }
                 }
                 Poll::Ready(Some(Ok(response)))
             }
-            None => Poll::Pending,
+            None => {
+                if let Some(lag) = &mut this.lag {
+                    lag.caught_up();
+                }
+                Poll::Pending
+            }
         }
     }
 }

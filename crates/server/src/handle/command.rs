@@ -21,6 +21,7 @@ pub enum Command {
         id: u64,
         data: Bytes,
         reply: Reply<Response>,
+        ticket: Option<crate::clients::audit::Ticket>,
     },
     /// Replies once a compaction at this revision is durable.
     WaitCompacted {

@@ -1,6 +1,7 @@
 //! Errors of requests, with etcd's texts and gRPC codes.
 
 use replica::state_machine::Code;
+use replica::state_machine::Error as Refusal;
 
 /// Invariant: `Display` is the text on the wire, byte for byte etcd's (etcd api/v3rpc/rpctypes/error.go); clients match
 /// on it.
@@ -24,6 +25,9 @@ pub enum Error {
     /// Too many committed entries are not applied yet, or the admission queue is full.
     #[error("etcdserver: too many requests")]
     TooManyRequests,
+    /// The client has exceeded a limit. The texts are those for an overloaded member and for a full database.
+    #[error("{}", match .0 { Limit::Storage => Error::Refused(Refusal::NoSpace), _ => Error::TooManyRequests })]
+    Limited(Limit),
     /// The encoded request is larger than `--max-request-bytes`.
     #[error("etcdserver: request is too large")]
     RequestTooLarge,
@@ -52,8 +56,26 @@ pub enum Error {
     Internal(String),
 }
 
+/// A limit of a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Limit {
+    Storage,
+    Writes,
+    Reads,
+}
+
+impl Limit {
+    pub fn name(self) -> &'static str {
+        match self {
+            Limit::Storage => "storage",
+            Limit::Writes => "writesPerSecond",
+            Limit::Reads => "readBytesPerSecond",
+        }
+    }
+}
+
 impl Error {
-    pub(super) fn is_timeout(&self) -> bool {
+    pub(crate) fn is_timeout(&self) -> bool {
         matches!(
             self,
             Error::Timeout | Error::TimeoutLeaderFailure | Error::TimeoutConnectionLost
@@ -74,6 +96,8 @@ impl Error {
                 Code::FailedPrecondition
             }
             Error::MemberNotFound => Code::NotFound,
+            Error::Limited(Limit::Storage) => Refusal::NoSpace.code(),
+            Error::Limited(_) => Error::TooManyRequests.code(),
             Error::TimeoutLeaderTransfer
             | Error::TooManyRequests
             | Error::MismatchedMember

@@ -11,7 +11,8 @@ use tokio_stream::{Stream, StreamExt as _};
 
 use super::{Command, Error, Handle};
 
-type Database = Pin<Box<dyn Stream<Item = std::io::Result<Bytes>> + Send>>;
+/// The chunks of a database file.
+pub type Database = Pin<Box<dyn Stream<Item = std::io::Result<Bytes>> + Send>>;
 
 impl Handle {
     /// Saves a snapshot from the leader: `message` is its `MsgSnap`, `database` the file image that follows. Returns

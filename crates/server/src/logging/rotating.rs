@@ -14,7 +14,7 @@ use jiff::tz::TimeZone;
 use crate::config::Rotation;
 
 #[derive(Debug)]
-pub(super) struct RotatingFile {
+pub(crate) struct RotatingFile {
     path: PathBuf,
     rotation: Rotation,
     file: File,

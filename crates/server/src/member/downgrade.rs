@@ -13,6 +13,7 @@ use replica::state_machine::version::Version;
 
 use super::Member;
 use crate::auth::Caller;
+use crate::clients::audit::Origin;
 use crate::handle::Error;
 
 impl Member {
@@ -63,11 +64,16 @@ impl Member {
     ///
     /// # Errors
     /// As [`Member::validate_downgrade`].
-    pub async fn enable_downgrade(&self, caller: &Caller, target: &str) -> Result<String, Error> {
+    pub async fn enable_downgrade(
+        &self,
+        caller: &Caller,
+        origin: Option<Origin>,
+        target: &str,
+    ) -> Result<String, Error> {
         let enable = async {
             let target = parse_target(target)?;
             self.check_target(&target).await?;
-            self.set_downgrade(caller, true, target.to_string()).await
+            self.set_downgrade(caller, origin, true, target.to_string()).await
         };
         if let Err(error) = enable.await {
             tracing::warn!(%error, "reject downgrade request");
@@ -80,13 +86,13 @@ impl Member {
     ///
     /// # Errors
     /// The cluster version is undecided. As in etcd, other failures are only logged.
-    pub async fn cancel_downgrade(&self, caller: &Caller) -> Result<String, Error> {
+    pub async fn cancel_downgrade(&self, caller: &Caller, origin: Option<Origin>) -> Result<String, Error> {
         let cancel = async {
             self.handle.read_barrier().await?;
             if self.handle.membership().downgrade_target.is_none() {
                 return Err(Error::Refused(Refusal::NoInflightDowngrade));
             }
-            self.set_downgrade(caller, false, String::new()).await
+            self.set_downgrade(caller, origin, false, String::new()).await
         };
         if let Err(error) = cancel.await {
             tracing::warn!(%error, "failed to cancel downgrade");
@@ -94,12 +100,20 @@ impl Member {
         Ok(major_minor(&self.decided_cluster_version()?))
     }
 
-    async fn set_downgrade(&self, caller: &Caller, enabled: bool, ver: String) -> Result<(), Error> {
+    async fn set_downgrade(
+        &self,
+        caller: &Caller,
+        origin: Option<Origin>,
+        enabled: bool,
+        ver: String,
+    ) -> Result<(), Error> {
         let request = InternalRaftRequest {
             downgrade_info_set: Some(DowngradeInfoSetRequest { enabled, ver }),
             ..InternalRaftRequest::default()
         };
-        self.propose("DowngradeInfoSet", caller, request).await.map(drop)
+        self.propose("DowngradeInfoSet", caller, origin, request)
+            .await
+            .map(drop)
     }
 }
 

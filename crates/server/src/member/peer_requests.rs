@@ -65,6 +65,12 @@ impl RequestHandler for Weak<Member> {
         upgrade(self)?.hash_kv(revision).await
     }
 
+    fn count_consumption(&self, consumption: &proto::quoratepb::Consumption) {
+        if let Some(member) = self.upgrade() {
+            member.clients.limits.count_shared(consumption);
+        }
+    }
+
     fn version(&self) -> Bytes {
         upgrade(self).map_or_else(|_| Bytes::new(), |member| member.versions_json())
     }

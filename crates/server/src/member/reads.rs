@@ -5,8 +5,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use disk::RealDisk;
 use proto::etcdserverpb::{HashKvResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse};
 use replica::state_machine::Error as Refusal;
+use replica::state_machine::mvcc::Listing;
 use replica::state_machine::txn;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -29,7 +31,7 @@ struct AuthorizedRead {
 
 impl Member {
     /// Serves a range on behalf of a caller.
-    pub async fn range(&self, caller: &Caller, request: &RangeRequest) -> Result<RangeResponse, Error> {
+    pub async fn range(&self, caller: &Caller, request: &RangeRequest) -> Result<Listing<RealDisk>, Error> {
         let started = Instant::now();
         let result = self.confirm_and_read(Some(caller), request).await;
         self.finish_range(started, request, result)
@@ -37,7 +39,17 @@ impl Member {
 
     /// As [`Member::range`], for a short range that is serializable or already confirmed.
     pub fn range_now(&self, started: Instant, caller: &Caller, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        self.finish_range(started, request, self.read_short(Some(caller), request))
+        let listing = self.finish_range(started, request, self.read_short(Some(caller), request))?;
+        Ok(listing.response)
+    }
+
+    /// The whole response, in memory.
+    pub async fn read_all(&self, listing: Listing<RealDisk>) -> Result<RangeResponse, Error> {
+        let Listing { mut response, records } = listing;
+        if let Some(records) = records {
+            response.kvs = self.long_reads.resume(move || records.decode()).await??;
+        }
+        Ok(response)
     }
 
     /// Records a range in the log and the metrics, and completes the header of its response.
@@ -45,14 +57,14 @@ impl Member {
         &self,
         started: Instant,
         request: &RangeRequest,
-        result: Result<RangeResponse, Error>,
-    ) -> Result<RangeResponse, Error> {
+        result: Result<Listing<RealDisk>, Error>,
+    ) -> Result<Listing<RealDisk>, Error> {
         let took = started.elapsed();
         self.warn_if_range_slow(took, request, &result);
         self.observe_request("Range", took, result.is_ok());
-        let mut response = result?;
-        self.fill_header(&mut response.header);
-        Ok(response)
+        let mut listing = result?;
+        self.fill_header(&mut listing.response.header);
+        Ok(listing)
     }
 
     /// For health checks: reads one key without a permission check and discards it.
@@ -67,7 +79,11 @@ impl Member {
         self.confirm_and_read(None, &request).await.map(drop)
     }
 
-    async fn confirm_and_read(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<RangeResponse, Error> {
+    async fn confirm_and_read(
+        &self,
+        caller: Option<&Caller>,
+        request: &RangeRequest,
+    ) -> Result<Listing<RealDisk>, Error> {
         if !request.serializable {
             self.handle.read_barrier().await?;
         }
@@ -76,12 +92,12 @@ impl Member {
         }
         let read = self.authorize_range(caller, request)?;
         let (kv, request) = (self.kv.clone(), request.clone());
-        self.check_read(read, self.long_reads.run(move || kv.range(&request)).await?)
+        self.check_read(read, self.long_reads.run(move || kv.list(&request)).await?)
     }
 
-    fn read_short(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<RangeResponse, Error> {
+    fn read_short(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<Listing<RealDisk>, Error> {
         let read = self.authorize_range(caller, request)?;
-        self.check_read(read, self.kv.range(request))
+        self.check_read(read, self.kv.range(request).map(Listing::from))
     }
 
     /// Without a caller, permissions are not checked.
@@ -97,7 +113,11 @@ impl Member {
     }
 
     /// Returns the result of a read unless permissions have changed during it.
-    fn check_read(&self, read: AuthorizedRead, result: Result<RangeResponse, Refusal>) -> Result<RangeResponse, Error> {
+    fn check_read(
+        &self,
+        read: AuthorizedRead,
+        result: Result<Listing<RealDisk>, Refusal>,
+    ) -> Result<Listing<RealDisk>, Error> {
         let success = if result.is_ok() { "true" } else { "false" };
         let took = read.started.elapsed();
         self.metrics.range_duration.with(&[success]).observe_duration(took);
@@ -198,7 +218,19 @@ impl LongReads {
     }
 
     async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let permit = self.acquire(Instant::now()).await?;
+        LongReads::spawn(self.acquire(Instant::now()).await?, read).await
+    }
+
+    /// Continues a read that was admitted already, however long it has to wait.
+    pub async fn resume<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+        let permit = self.threads.clone().acquire_owned().await;
+        LongReads::spawn(permit.map_err(|_| Error::Stopped)?, read).await
+    }
+
+    async fn spawn<T: Send + 'static>(
+        permit: OwnedSemaphorePermit,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
         // The thread holds the permit, because the read continues if the client disconnects.
         let read = move || {
             let _permit = permit;

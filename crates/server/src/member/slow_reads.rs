@@ -4,10 +4,12 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
+use disk::RealDisk;
 use prost::Message;
 use prost_reflect::{DynamicMessage, Value};
 use proto::etcdserverpb::response_op::Response;
-use proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
+use replica::state_machine::mvcc::Listing;
 
 use super::Member;
 use crate::grpc::descriptors::POOL;
@@ -17,10 +19,10 @@ impl Member {
         &self,
         took: Duration,
         request: &RangeRequest,
-        result: &Result<RangeResponse, E>,
+        result: &Result<Listing<RealDisk>, E>,
     ) {
         self.warn_if_slow(took, "range", "RangeRequest", request, result, |response| {
-            let (count, size) = (response.kvs.len(), response.encoded_len());
+            let (count, size) = (response.keys(), response.encoded_len());
             format!("range_response_count:{count} size:{size}")
         });
     }

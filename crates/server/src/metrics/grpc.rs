@@ -69,11 +69,12 @@ impl GrpcMetrics {
         &self.methods[method as usize]
     }
 
-    /// Methods whose series exist: etcd registers Lock and Election too late for go-grpc-prometheus to initialise them.
+    /// Methods whose series exist. Ours appear when they are used, and etcd registers Lock and Election too late for go-grpc-prometheus to initialise them.
     fn initialised(&self) -> impl Iterator<Item = &MethodMetrics> {
-        self.methods
-            .iter()
-            .filter(|metrics| !metrics.method.service().starts_with("v3") || metrics.started.get() > 0)
+        self.methods.iter().filter(|metrics| {
+            let service = metrics.method.service();
+            !(service.starts_with("v3") || service.starts_with("quoratepb")) || metrics.started.get() > 0
+        })
     }
 
     pub(super) fn write(&self, text: &mut TextEncoder) {

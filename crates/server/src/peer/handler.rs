@@ -18,6 +18,9 @@ pub trait RequestHandler: Send + Sync + 'static {
     async fn lease_time_to_live(&self, request: LeaseInternalRequest) -> Result<LeaseInternalResponse, Error>;
     /// Hashes the key space at a revision; 0 is the current one.
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Error>;
+    /// Counts what limited clients have used at another member.
+    fn count_consumption(&self, consumption: &proto::quoratepb::Consumption);
+
     /// The body of `/version`.
     fn version(&self) -> Bytes;
     /// Whether a downgrade job is active, as of a linearizable read.

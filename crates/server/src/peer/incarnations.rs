@@ -13,8 +13,8 @@
 //!   the log nor the votes of the member whose ID it carries.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use http::HeaderMap;
@@ -169,7 +169,9 @@ impl Incarnations {
     fn save(&self, known: &BTreeMap<u64, u128>) -> Result<(), String> {
         let Some(path) = &self.path else { return Ok(()) };
         let text: String = known.iter().map(|(id, name)| format!("{id:x} {name:032x}\n")).collect();
-        replace_file(path, &text).map_err(|error| format!("saving peers to {}: {error}", path.display()))
+        // Blocks an async thread, which is acceptable a few times in the life of a cluster.
+        crate::files::replace_file(path, text.as_bytes())
+            .map_err(|error| format!("saving peers to {}: {error}", path.display()))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -183,19 +185,6 @@ fn parse_file(text: &str) -> Option<BTreeMap<u64, u128>> {
         Some((u64::from_str_radix(id, 16).ok()?, u128::from_str_radix(name, 16).ok()?))
     };
     text.lines().map(line).collect()
-}
-
-/// Blocks an async thread, which is acceptable for a few bytes written a few times in the life of a cluster.
-fn replace_file(path: &Path, text: &str) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    let mut file = std::fs::File::create(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_data()?;
-    std::fs::rename(&temporary, path)?;
-    match path.parent() {
-        Some(dir) => std::fs::File::open(dir)?.sync_all(),
-        None => Ok(()),
-    }
 }
 
 #[cfg(test)]

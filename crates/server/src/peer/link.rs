@@ -26,6 +26,7 @@ use self::state::LinkState;
 use super::client::PeerClient;
 use super::codec::StreamKind;
 use super::incarnations::Incarnations;
+use super::protocol::COMPRESSED_SNAPSHOT_PATH;
 use super::queue::SendQueue;
 use super::snapshot;
 use super::statistics::Statistics;
@@ -130,12 +131,22 @@ impl Link {
             let index = snapshot::index(&outgoing.message);
             let to = format!("{:x}", state.peer_id);
             tracing::info!(index, to, bytes = size, "sending database snapshot");
-            let body = snapshot::encode(outgoing);
-            match pipeline::post(&state, "/raft/snapshot", "application/octet-stream", body).await {
+            let compresses = state
+                .shared
+                .client
+                .accepts_compression(&state.url().unwrap_or_default())
+                .await;
+            let path = if compresses {
+                COMPRESSED_SNAPSHOT_PATH
+            } else {
+                "/raft/snapshot"
+            };
+            let statistics = state.statistics.clone();
+            let body = snapshot::encode(outgoing, compresses, move |bytes| statistics.sent(bytes));
+            match pipeline::post(&state, path, "application/octet-stream", body).await {
                 Ok(()) => {
                     tracing::info!(index, to, bytes = size, "sent database snapshot");
                     state.statistics.snapshot_sent(started.elapsed());
-                    state.statistics.sent(size);
                     state.report_snapshot(true);
                 }
                 Err(error) => {

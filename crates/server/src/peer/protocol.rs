@@ -27,6 +27,11 @@ pub const EXPECTED_INCARNATION_HEADER: &str = "x-quorate-incarnation-to";
 /// Renews many leases at once. etcd does not know this path.
 pub const LEASE_RENEWALS_PATH: &str = "/quorate/leases";
 
+/// What limited clients have used at the sender. etcd does not know this path.
+pub const CONSUMPTION_PATH: &str = "/quorate/consumption";
+/// Like `/raft/snapshot`, with a compressed database. A GET shows whether a peer knows it.
+pub const COMPRESSED_SNAPSHOT_PATH: &str = "/quorate/snapshot";
+
 /// Lease IDs in the request, and their TTLs in the response.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Numbers {

@@ -13,9 +13,12 @@ use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use serde_json::Value;
 
 use super::client::PeerClient;
-use super::protocol::{CLUSTER_ID_HEADER, LEASE_RENEWALS_PATH, Numbers, id_header};
+use super::protocol::{
+    CLUSTER_ID_HEADER, COMPRESSED_SNAPSHOT_PATH, CONSUMPTION_PATH, LEASE_RENEWALS_PATH, Numbers, id_header,
+};
 use super::{incarnations, members};
 use crate::handle::Error;
+use proto::quoratepb::Consumption;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Versions {
@@ -149,17 +152,23 @@ impl PeerClient {
         })
     }
 
-    async fn call_lease(&self, urls: &[String], path: &str, body: Vec<u8>) -> Result<Bytes, Error> {
-        let headers = [("content-type", "application/protobuf")];
-        let body = Bytes::from(body);
-        let mut result = Err(no_urls());
-        for url in urls {
-            result = self.call_pooled(Method::POST, url, path, &headers, body.clone()).await;
-            if result.is_ok() {
-                break;
-            }
+    /// Reports what limited clients have used at this member.
+    pub async fn share_consumption(&self, urls: &[String], consumption: &Consumption) {
+        if let Err(error) = self.post(urls, CONSUMPTION_PATH, consumption.encode_to_vec()).await {
+            tracing::debug!(%error, "cannot report the consumption of clients to a peer");
         }
-        let response = result.map_err(internal)?;
+    }
+
+    /// Whether a member accepts compressed snapshots.
+    pub async fn accepts_compression(&self, url: &str) -> bool {
+        let response = self
+            .call(Method::GET, url, COMPRESSED_SNAPSHOT_PATH, &[], Bytes::new())
+            .await;
+        response.is_ok_and(|response| response.status() == StatusCode::NO_CONTENT)
+    }
+
+    async fn call_lease(&self, urls: &[String], path: &str, body: Vec<u8>) -> Result<Bytes, Error> {
+        let response = self.post(urls, path, body).await.map_err(internal)?;
         match response.status() {
             StatusCode::OK => Ok(response.into_body()),
             StatusCode::NOT_FOUND => Err(Error::Refused(replica::state_machine::Error::LeaseNotFound)),
@@ -169,6 +178,19 @@ impl PeerClient {
                 body_text(&response)
             ))),
         }
+    }
+
+    async fn post(&self, urls: &[String], path: &str, body: Vec<u8>) -> io::Result<Response<Bytes>> {
+        let headers = [("content-type", "application/protobuf")];
+        let body = Bytes::from(body);
+        let mut result = Err(no_urls());
+        for url in urls {
+            result = self.call_pooled(Method::POST, url, path, &headers, body.clone()).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
     }
 
     /// Returns the response of the first URL that responds.

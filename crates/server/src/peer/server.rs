@@ -20,8 +20,9 @@ use hyper::body::Incoming;
 use self::response::{HttpError, Response};
 use super::incarnations::{self, Incarnations};
 use super::protocol::{
-    CLUSTER_ID_HEADER, EXPECTED_INCARNATION_HEADER, FROM_HEADER, INCARNATION_HEADER, LEASE_RENEWALS_PATH,
-    MIN_CLUSTER_VERSION, MIN_CLUSTER_VERSION_HEADER, SERVER_VERSION_HEADER, header, id_header,
+    CLUSTER_ID_HEADER, COMPRESSED_SNAPSHOT_PATH, CONSUMPTION_PATH, EXPECTED_INCARNATION_HEADER, FROM_HEADER,
+    INCARNATION_HEADER, LEASE_RENEWALS_PATH, MIN_CLUSTER_VERSION, MIN_CLUSTER_VERSION_HEADER, SERVER_VERSION_HEADER,
+    header, id_header,
 };
 use super::transport::Transport;
 use crate::config::VERSION;
@@ -56,11 +57,17 @@ impl Transport {
                 self.add_unknown_sender(request.headers());
                 self.receive_message(request).await
             }
-            "/raft/snapshot" => {
+            COMPRESSED_SNAPSHOT_PATH if request.method() == Method::GET => Ok(response::empty(StatusCode::NO_CONTENT)),
+            "/raft/snapshot" | COMPRESSED_SNAPSHOT_PATH => {
                 expect(Method::POST)?;
                 self.check_sender(request.headers())?;
                 self.add_unknown_sender(request.headers());
-                self.receive_snapshot(request).await
+                self.receive_snapshot(request, path == COMPRESSED_SNAPSHOT_PATH).await
+            }
+            CONSUMPTION_PATH => {
+                expect(Method::POST)?;
+                self.check_sender(request.headers())?;
+                self.consumption(request).await
             }
             "/raft/probing" => Ok(response::probing()),
             "/members" => {

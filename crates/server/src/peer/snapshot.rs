@@ -1,5 +1,5 @@
 //! The body of a snapshot POST: the length of the `MsgSnap`, the `MsgSnap`, then the database file to the end of the
-//! body.
+//! body. Between our own members, the file is a sequence of pieces: the length (u32, big endian) and a zstd frame.
 //!
 //! Invariants: the database is read on a blocking thread, at most [`CHUNKS_AHEAD`] chunks ahead of the socket. Reading
 //! stops when the connection ends.
@@ -13,13 +13,18 @@ use hyper::body::Incoming;
 use prost::Message as _;
 use proto::raftpb::{Message, MessageType};
 use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_stream::{Stream, StreamExt};
+use tokio_util::codec::LengthDelimitedCodec;
+use tokio_util::io::StreamReader;
 
 use super::protocol::PeerBody;
-use crate::handle::OutgoingSnapshot;
+use crate::handle::{Database, OutgoingSnapshot};
 
 const CHUNKS_AHEAD: usize = 8;
+/// The size of a piece before compression.
+const PIECE_BYTES_MAX: usize = 256 * 1024;
+const COMPRESSION_LEVEL: i32 = 1;
 /// The largest `MsgSnap` that is accepted (etcd's limit).
 const MESSAGE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
@@ -32,14 +37,18 @@ pub fn index(message: &Message) -> u64 {
         .map_or(0, |metadata| metadata.index)
 }
 
-pub fn encode(outgoing: OutgoingSnapshot) -> PeerBody {
+/// `on_sent` gets the sizes of the chunks of the body.
+pub fn encode(outgoing: OutgoingSnapshot, compresses: bool, on_sent: impl Fn(u64) + Send + 'static) -> PeerBody {
     let (chunks, stream) = mpsc::channel::<io::Result<Bytes>>(CHUNKS_AHEAD);
     tokio::task::spawn_blocking(move || {
         let mut head = BytesMut::new();
         head.put_u64(outgoing.message.encoded_len() as u64);
         outgoing.message.encode_raw(&mut head);
-        for chunk in std::iter::once(Ok(head.freeze())).chain(outgoing.database) {
-            let failed = chunk.is_err();
+        let database = outgoing
+            .database
+            .map(|chunk| if compresses { compress(&chunk?) } else { chunk });
+        for chunk in std::iter::once(Ok(head.freeze())).chain(database) {
+            let failed = chunk.as_ref().inspect(|chunk| on_sent(chunk.len() as u64)).is_err();
             // Sending fails when the connection has ended.
             if chunks.blocking_send(chunk).is_err() || failed {
                 return;
@@ -50,9 +59,7 @@ pub fn encode(outgoing: OutgoingSnapshot) -> PeerBody {
 }
 
 /// Reads the `MsgSnap` and returns it with the stream of the database. The error is the text of a 400.
-pub async fn decode(
-    mut body: Incoming,
-) -> Result<(Message, impl Stream<Item = io::Result<Bytes>> + Send), &'static str> {
+pub async fn decode(mut body: Incoming, is_compressed: bool) -> Result<(Message, Database), &'static str> {
     let mut buffer = BytesMut::new();
     read_until(&mut body, &mut buffer, 8).await?;
     let length = buffer.get_u64();
@@ -66,7 +73,25 @@ pub async fn decode(
         return Err("wrong raft message type");
     }
     let rest = body.into_data_stream().map(|chunk| chunk.map_err(io::Error::other));
-    Ok((message, tokio_stream::once(Ok(buffer.freeze())).chain(rest)))
+    let database = Box::pin(tokio_stream::once(Ok(buffer.freeze())).chain(rest));
+    Ok((message, if is_compressed { decompress(database) } else { database }))
+}
+
+fn compress(chunk: &[u8]) -> io::Result<Bytes> {
+    let mut pieces = Vec::new();
+    for piece in chunk.chunks(PIECE_BYTES_MAX) {
+        let frame = zstd::bulk::compress(piece, COMPRESSION_LEVEL)?;
+        pieces.put_u32(frame.len() as u32);
+        pieces.extend_from_slice(&frame);
+    }
+    Ok(pieces.into())
+}
+
+fn decompress(pieces: Database) -> Database {
+    let frames = LengthDelimitedCodec::builder()
+        .max_frame_length(2 * PIECE_BYTES_MAX)
+        .new_read(StreamReader::new(pieces));
+    Box::pin(frames.map(|frame| zstd::bulk::decompress(&frame?, PIECE_BYTES_MAX).map(Bytes::from)))
 }
 
 /// Appends to `buffer` until it holds `length` bytes.
@@ -78,4 +103,33 @@ async fn read_until(body: &mut Incoming, buffer: &mut BytesMut, length: usize) -
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn receive(body: &[u8]) -> io::Result<Vec<u8>> {
+        let chunks: Vec<_> = body
+            .chunks(1000)
+            .map(|chunk| Ok(Bytes::copy_from_slice(chunk)))
+            .collect();
+        let pieces: io::Result<Vec<Bytes>> = decompress(Box::pin(tokio_stream::iter(chunks))).collect().await;
+        Ok(pieces?.concat())
+    }
+
+    #[tokio::test]
+    async fn restores_a_compressed_database_and_rejects_a_truncated_or_oversized_piece() {
+        let database: Vec<u8> = (0..200_000_u32).flat_map(|n| (n / 7).to_le_bytes()).collect();
+        let body = compress(&database).unwrap();
+        assert!(body.len() < database.len() / 2);
+        assert!(receive(&body).await.unwrap() == database);
+        assert!(receive(&body[..body.len() - 1]).await.is_err());
+        let frame = zstd::bulk::compress(&database, 1).unwrap();
+        assert!(
+            receive(&[&(frame.len() as u32).to_be_bytes(), &frame[..]].concat())
+                .await
+                .is_err()
+        );
+    }
 }

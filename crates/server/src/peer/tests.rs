@@ -61,6 +61,8 @@ impl RequestHandler for FakeMember {
             ..HashKvResponse::default()
         })
     }
+    fn count_consumption(&self, _: &proto::quoratepb::Consumption) {}
+
     fn version(&self) -> Bytes {
         Bytes::from_static(br#"{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}"#)
     }

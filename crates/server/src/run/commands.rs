@@ -14,17 +14,25 @@ const LEARNER_READY: f64 = 0.9;
 impl RunLoop {
     pub(super) fn handle_command(&mut self, command: Command) -> Result<(), Fatal> {
         match command {
-            Command::Propose { reply, .. } if self.replica.is_stalled() => {
-                self.waiters.reply(reply, Err(Error::Timeout));
+            Command::Propose {
+                id,
+                data,
+                reply,
+                ticket,
+            } => {
+                let error = if self.replica.is_stalled() {
+                    Error::Timeout
+                } else if self.replica.is_overloaded() {
+                    Error::TooManyRequests
+                } else {
+                    self.waiters.add_proposal(id, reply, ticket);
+                    return self.feed(Input::Propose(data));
+                };
+                if let Some(ticket) = ticket {
+                    ticket.withdraw();
+                }
+                self.waiters.reply(reply, Err(error));
                 Ok(())
-            }
-            Command::Propose { reply, .. } if self.replica.is_overloaded() => {
-                self.waiters.reply(reply, Err(Error::TooManyRequests));
-                Ok(())
-            }
-            Command::Propose { id, data, reply } => {
-                self.waiters.add_proposal(id, reply);
-                self.feed(Input::Propose(data))
             }
             Command::WaitCompacted { revision, reply } => {
                 self.waiters.add_compaction(revision, reply);

@@ -5,12 +5,14 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::task::Waker;
+use std::time::{Duration, Instant};
 
 use disk::RealDisk;
 use proto::etcdserverpb::Member;
 use replica::state_machine::{self, FileView, Response};
 use tokio::sync::oneshot;
 
+use crate::clients::audit::Ticket;
 use crate::handle::{Error, Reply};
 
 /// To a task.
@@ -19,6 +21,8 @@ type Sender<T> = oneshot::Sender<Result<T, Error>>;
 #[derive(Default)]
 pub(super) struct Waiters {
     proposals: HashMap<u64, Reply<Response>>,
+    /// Proposals for the audit log, and since when they wait. They outlive their clients.
+    tickets: HashMap<u64, (Ticket, Instant)>,
     /// Proposals that a previous leader may have dropped.
     doubtful: Vec<u64>,
     conf_changes: HashMap<u64, Sender<Vec<Member>>>,
@@ -51,8 +55,9 @@ impl Waiters {
         self.woken.drain(..).for_each(Waker::wake);
     }
 
-    pub fn add_proposal(&mut self, id: u64, reply: Reply<Response>) {
+    pub fn add_proposal(&mut self, id: u64, reply: Reply<Response>, ticket: Option<Ticket>) {
         self.proposals.insert(id, reply);
+        self.tickets.extend(ticket.map(|ticket| (id, (ticket, Instant::now()))));
     }
 
     pub fn pending_proposals(&self) -> usize {
@@ -60,6 +65,11 @@ impl Waiters {
     }
 
     pub fn proposal_applied(&mut self, id: u64, result: Result<Response, state_machine::Error>) {
+        if !self.tickets.is_empty()
+            && let Some((ticket, _)) = self.tickets.remove(&id)
+        {
+            ticket.applied(&result);
+        }
         if let Some(reply) = self.proposals.remove(&id) {
             self.reply(reply, result.map_err(Error::Refused));
         }
@@ -173,8 +183,9 @@ impl Waiters {
         self.reads_timing_out = self.reads_created;
     }
 
-    /// Removes requests whose clients have disconnected.
-    pub fn remove_closed(&mut self) {
+    /// Removes requests whose clients have disconnected, and tickets that have waited for `timeout`.
+    pub fn remove_closed(&mut self, timeout: Duration) {
+        self.tickets.retain(|_, (_, since)| since.elapsed() < timeout);
         self.proposals.retain(|_, reply| !reply.is_closed());
         self.conf_changes.retain(|_, reply| !reply.is_closed());
         self.reads.retain(|(_, reply)| !reply.is_closed());

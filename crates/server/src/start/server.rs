@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 
 use super::sockets::Sockets;
 use super::{corruption, leaderless, serve, versions};
+use crate::clients::limits;
 use crate::member::Member;
 use crate::run::ExitReason;
 use crate::tls::Tls;
@@ -55,6 +56,7 @@ impl Server {
         peer_tasks.spawn(versions::monitor(member.clone()));
         peer_tasks.spawn(corruption::monitor(member.clone()));
         peer_tasks.spawn(leaderless::report(member.clone()));
+        peer_tasks.spawn(limits::share(member.clone()));
         let mut client_tasks = JoinSet::new();
         for listener in sockets.metrics {
             let (tls, member) = (client_tls.clone(), member.clone());
@@ -123,6 +125,9 @@ impl Server {
         tokio::time::timeout(GRACE_PERIOD, peer_tasks).await.ok();
         self.peer_tasks.shutdown().await;
         member.transport.stop();
+        if let Some(audit) = member.clients.audit.clone() {
+            tokio::task::spawn_blocking(move || audit.close()).await.ok();
+        }
         tracing::info!(name = member.config.name, "closed etcd server");
         ended
     }

@@ -9,6 +9,7 @@ use proto::etcdserverpb::RangeRequest;
 
 use crate::admission::Permit;
 use crate::auth::Caller;
+use crate::clients::audit::Origin;
 use crate::grpc::call::Call;
 use crate::handle::{Answer, EncodedRequest, Error, Handle};
 use crate::inbox::Inbox;
@@ -59,8 +60,8 @@ impl Pending {
     }
 
     /// Returns `None` if the request is rejected.
-    pub fn propose(&self, request: EncodedRequest) -> Option<u64> {
-        self.handle.propose_encoded(request, &self.inbox)
+    pub fn propose(&self, origin: Option<Origin>, request: EncodedRequest) -> Option<u64> {
+        self.handle.propose_encoded(origin, request, &self.inbox)
     }
 
     pub fn add_write(&mut self, id: u64, call: PendingCall) {

@@ -43,7 +43,10 @@ async fn enable_auth(member: &Member) {
     });
     requests[3].auth_enable = Some(AuthEnableRequest {});
     for request in requests {
-        member.propose("Auth", &Caller::AuthDisabled, request).await.unwrap();
+        member
+            .propose("Auth", &Caller::AuthDisabled, None, request)
+            .await
+            .unwrap();
     }
 }
 

@@ -1,30 +1,40 @@
 //! The messages of the calls that are served directly.
 
-use bytes::Bytes;
 use http2::Connection;
-use prost::Message;
-use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest};
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 
-use super::{DirectCalls, encode};
+use super::DirectCalls;
+use super::encode::Sender;
 use crate::grpc::call::Call;
 use crate::grpc::kv::Execute;
 use crate::grpc::propose::unexpected;
-use crate::handle::Response;
+use crate::handle::{Error, Response};
+use crate::member::Member;
 
-pub(super) trait Unary: Execute<Response: Message> + Default + 'static {
-    /// Encodes a response of the service.
-    fn encode_response(response: Self::Response) -> impl Future<Output = Vec<Bytes>> + Send {
-        std::future::ready(encode::whole(&response))
-    }
+pub(super) trait Unary: Execute + Default + 'static {
+    /// Sends the message of a response of the service.
+    fn send_response(
+        response: Self::Response,
+        member: &Member,
+        sender: &Sender,
+    ) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
-impl Unary for PutRequest {}
-impl Unary for DeleteRangeRequest {}
-impl Unary for TxnRequest {}
+macro_rules! whole {
+    ($($request:ty),*) => {
+        $(impl Unary for $request {
+            async fn send_response(response: Self::Response, _: &Member, sender: &Sender) -> Result<(), Error> {
+                sender.whole(&response);
+                Ok(())
+            }
+        })*
+    };
+}
+whole!(PutRequest, DeleteRangeRequest, TxnRequest);
 
 impl Unary for RangeRequest {
-    async fn encode_response(response: RangeResponse) -> Vec<Bytes> {
-        encode::range(response).await
+    async fn send_response(listing: Self::Response, member: &Member, sender: &Sender) -> Result<(), Error> {
+        sender.listing(listing, &member.long_reads).await
     }
 }
 

@@ -8,12 +8,15 @@ use replica::state_machine::Error as Refusal;
 use replica::state_machine::quota::{put_cost, txn_cost};
 use replica::state_machine::txn;
 
+use crate::clients::operations::Operation;
 use crate::grpc::method::Method;
 use crate::handle::Error;
 use crate::member::{Member, is_short};
 
 pub(in crate::grpc) trait KvRequest: Message {
     const METHOD: Method;
+
+    fn operation(&self) -> Operation<'_>;
 
     /// Checks what does not depend on the caller or on the keys in the store, in etcd's order.
     fn check(&self, member: &Member) -> Result<(), Error>;
@@ -24,6 +27,10 @@ pub(in crate::grpc) trait KvRequest: Message {
 
 impl KvRequest for RangeRequest {
     const METHOD: Method = Method::Range;
+
+    fn operation(&self) -> Operation<'_> {
+        Operation::Range(self)
+    }
 
     fn check(&self, member: &Member) -> Result<(), Error> {
         if member.is_learner() && !self.serializable {
@@ -40,6 +47,10 @@ impl KvRequest for RangeRequest {
 impl KvRequest for PutRequest {
     const METHOD: Method = Method::Put;
 
+    fn operation(&self) -> Operation<'_> {
+        Operation::Put(self)
+    }
+
     fn check(&self, member: &Member) -> Result<(), Error> {
         member.check_quota(put_cost(self))?;
         Ok(txn::check_put(self)?)
@@ -53,6 +64,10 @@ impl KvRequest for PutRequest {
 impl KvRequest for DeleteRangeRequest {
     const METHOD: Method = Method::DeleteRange;
 
+    fn operation(&self) -> Operation<'_> {
+        Operation::Delete(self)
+    }
+
     fn check(&self, _: &Member) -> Result<(), Error> {
         Ok(txn::check_delete_range(self)?)
     }
@@ -64,6 +79,10 @@ impl KvRequest for DeleteRangeRequest {
 
 impl KvRequest for TxnRequest {
     const METHOD: Method = Method::Txn;
+
+    fn operation(&self) -> Operation<'_> {
+        Operation::Txn(self)
+    }
 
     fn check(&self, member: &Member) -> Result<(), Error> {
         member.check_quota(txn_cost(self))?;

@@ -1,6 +1,6 @@
 //! The gateway's routes (the `google.api.http` options of etcd's `.proto` files).
 //!
-//! Invariant: as in etcd, every method has a route except RangeStream and the health service.
+//! Invariant: as in etcd, every method has a route except RangeStream, the health service and our own.
 
 /// The path after `/v3/`, the service and the method.
 const ROUTES: &[(&str, &str, &str)] = &[
@@ -87,7 +87,9 @@ mod tests {
             [
                 &("etcdserverpb.KV", "RangeStream"),
                 &("grpc.health.v1.Health", "Check"),
-                &("grpc.health.v1.Health", "Watch")
+                &("grpc.health.v1.Health", "Watch"),
+                &("quoratepb.Clients", "SetLimits"),
+                &("quoratepb.Clients", "Statistics")
             ]
         );
         assert!(routed.is_subset(&served));

@@ -85,6 +85,14 @@ impl Transport {
         })
     }
 
+    pub(super) async fn consumption(&self, request: Request<Incoming>) -> Result<Response, HttpError> {
+        let body = read_body(request, REQUEST_BYTES_MAX).await?;
+        let consumption =
+            proto::quoratepb::Consumption::decode(body).map_err(|_| bad_request("error unmarshalling request"))?;
+        self.started_handler()?.count_consumption(&consumption);
+        Ok(super::response::empty(StatusCode::NO_CONTENT))
+    }
+
     pub(super) async fn hash_kv(&self, request: Request<Incoming>) -> Result<Response, HttpError> {
         let cluster_id = header(request.headers(), CLUSTER_ID_HEADER).unwrap_or_default();
         if !cluster_id.is_empty() && cluster_id != self.cluster_id() {

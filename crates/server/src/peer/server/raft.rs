@@ -56,13 +56,19 @@ impl Transport {
         Ok(empty(StatusCode::NO_CONTENT))
     }
 
-    pub(super) async fn receive_snapshot(&self, request: Request<Incoming>) -> Result<Response, HttpError> {
-        let (message, database) = snapshot::decode(request.into_body()).await.map_err(bad_request)?;
+    pub(super) async fn receive_snapshot(
+        &self,
+        request: Request<Incoming>,
+        is_compressed: bool,
+    ) -> Result<Response, HttpError> {
+        let (message, database) = snapshot::decode(request.into_body(), is_compressed)
+            .await
+            .map_err(bad_request)?;
         let (from, index) = (message.from, snapshot::index(&message));
         tracing::info!(from = format!("{from:x}"), index, "receiving database snapshot");
         let handle = self.handle().ok_or_else(not_started)?;
         let size = handle
-            .deliver_snapshot(message, Box::pin(database))
+            .deliver_snapshot(message, database)
             .await
             .map_err(|error| not_delivered(&error))?;
         tracing::info!(
