@@ -9,7 +9,6 @@
 //! - A backup is never overwritten, and is deleted only by the object that describes it.
 //! - A restore never uses an artifact that differs from its manifest, or from what was planned.
 
-pub mod address;
 pub mod cloud;
 pub mod continuous;
 mod directory;

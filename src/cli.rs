@@ -4,7 +4,6 @@
 
 mod plan;
 pub mod plugin;
-mod status_page;
 mod uninstall;
 
 use crate::api;
@@ -13,14 +12,16 @@ use crate::backup::{Etcdutl, pod, trial};
 use crate::controller;
 #[cfg(feature = "local")]
 use crate::demo;
+use crate::platform::{self, KnownCluster};
 use crate::process::Programs;
 use crate::runtime::kubernetes::{data_command, render};
 use crate::runtime::local::records::Layout;
 use crate::runtime::local::{lock, stop_directory, up};
+use crate::status_page;
 use crate::stdout::{self, print_line};
 use anyhow::{Context, bail};
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
-use plugin::{Format, KnownCluster, Selection};
+use plugin::{Format, Selection};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -172,7 +173,7 @@ pub struct Show {
 pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
     let done: anyhow::Result<()> = match cli.command {
         Command::Kubectl(options) => return plugin::run(options).await,
-        Command::Plan(arguments) => return plan::run(arguments, exe).await,
+        Command::Plan(arguments) => return plan::run(arguments).await,
         #[cfg(feature = "local")]
         Command::Demo(options) => return demo::run(&options, exe).await,
         Command::Operator {
@@ -328,7 +329,7 @@ fn interrupted(first: &'static str, second: &'static str) -> watch::Receiver<boo
 
 /// The table of `quorate status`, and the JSON and YAML of earlier releases: an object with the status of each cluster.
 async fn show_status(show: Show) -> anyhow::Result<()> {
-    let statuses = plugin::read_statuses(&show.dir)?.into_iter();
+    let statuses = platform::read_statuses(&show.dir)?.into_iter();
     let all: BTreeMap<String, EtcdClusterStatus> = statuses
         .map(|KnownCluster { name, status, .. }| (name, status))
         .collect();

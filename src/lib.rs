@@ -3,6 +3,7 @@
 // It panics when the reader has closed the pipe: use `stdout`.
 #![deny(clippy::print_stdout)]
 
+pub mod address;
 pub mod api;
 pub mod backup;
 pub mod certificates;
@@ -11,6 +12,7 @@ pub mod clock;
 pub mod controller;
 #[cfg(feature = "local")]
 pub mod demo;
+pub mod describe;
 pub mod environment;
 pub mod etcd_client;
 pub mod files;
@@ -18,7 +20,9 @@ pub mod http_server;
 #[cfg(feature = "local")]
 pub mod object_store;
 pub mod planner;
+pub mod platform;
 pub mod process;
 pub mod reconciler;
 pub mod runtime;
+pub mod status_page;
 pub mod stdout;

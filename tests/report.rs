@@ -67,7 +67,7 @@ fn has_everything_but_secrets_and_values() {
     };
     assert!(find("db/status.yaml").contains("readyReplicas: 1"));
     assert!(find("db/events.txt").contains("the cluster is ready"));
-    assert!(find("db/plan.txt").contains("next: "));
+    assert!(find("db/plan.txt").contains("EtcdCluster db ("));
     assert!(find("db/backups.yaml").contains("credentialsSecretRef"));
     assert!(find("metrics.txt").contains("etcd_server_has_leader"));
     assert!(

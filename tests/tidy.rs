@@ -40,6 +40,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("simulator", &["replica", "disk", "proto", "mutant"]),
     ("simulator-operator", &["quorate", "mutant"]),
+    ("storage-load", &["replica", "disk", "proto", "simulator"]),
     ("e2e", &[]),
 ];
 
@@ -217,6 +218,9 @@ const MODULE_ARROWS: &[(&str, &[&str])] = &[
     ),
     ("runtime/kubernetes", &["runtime::local", "crate::controller"]),
     ("runtime/local", &["runtime::kubernetes", "crate::controller"]),
+    ("platform", &["crate::cli", "crate::status_page"]),
+    ("status_page", &["crate::cli"]),
+    ("cli/plugin", &["crate::runtime", "kube::Api", "Api<", "Api::"]),
 ];
 
 #[test]

@@ -5,12 +5,12 @@ mod harm;
 mod old_cluster;
 mod older_versions;
 
-use crate::load::Load;
-use crate::local::{LocalCluster, Status};
-use crate::ports::ReservedPort;
-use crate::process::{BackgroundProcess, Programs};
-use crate::report::Report;
-use crate::servers::{Servers, Tls};
+use crate::harness::load::Load;
+use crate::harness::local::{LocalCluster, Status};
+use crate::harness::ports::ReservedPort;
+use crate::harness::process::{BackgroundProcess, Programs};
+use crate::harness::report::Report;
+use crate::harness::servers::{Servers, Tls};
 use anyhow::{Context, anyhow, bail, ensure};
 use nix::sys::signal::Signal;
 use std::path::PathBuf;

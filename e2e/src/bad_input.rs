@@ -6,8 +6,8 @@ mod backups;
 mod manifests;
 mod members;
 
-use crate::process::Programs;
-use crate::report::Report;
+use crate::harness::process::Programs;
+use crate::harness::report::Report;
 use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -7,9 +7,9 @@
 //!   a request is one write, the same number of revisions is created.
 //! - Both sides are durable, or the check fails: a write of a single client needs a sync of the log on a majority of the members.
 
-use crate::process::{Programs, command_on, rss_mib, run, run_times};
-use crate::report::Report;
-use crate::servers::{Servers, Tls};
+use crate::harness::process::{Programs, command_on, rss_mib, run, run_times};
+use crate::harness::report::Report;
+use crate::harness::servers::{Servers, Tls};
 use anyhow::{Context, bail};
 use serde::Serialize;
 use std::collections::BTreeMap;

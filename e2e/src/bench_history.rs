@@ -3,10 +3,10 @@
 //! Invariant: times are printed, never asserted.
 
 use crate::bench::median;
-use crate::local::{self, LocalCluster};
-use crate::process::{Programs, cpu_seconds, peak_memory_mib, run};
-use crate::report::Report;
-use crate::servers::Servers;
+use crate::harness::local::{self, LocalCluster};
+use crate::harness::process::{Programs, cpu_seconds, peak_memory_mib, run};
+use crate::harness::report::Report;
+use crate::harness::servers::Servers;
 use anyhow::{Context, ensure};
 use etcd_client::{DeleteOptions, Txn, TxnOp};
 use serde_json::Value;

@@ -3,10 +3,10 @@
 //!
 //! Invariants: times are printed, never asserted. Asserted is that all data is there afterwards.
 
-use crate::access::Access;
 use crate::bench::{Output, median};
-use crate::process::{Programs, peak_memory_mib, reset_peak_memory, run};
-use crate::servers::Servers;
+use crate::harness::access::Access;
+use crate::harness::process::{Programs, peak_memory_mib, reset_peak_memory, run};
+use crate::harness::servers::Servers;
 use anyhow::{Context, bail, ensure};
 use etcd_client::{Client, CompactionOptions, DeleteOptions, GetOptions, MemberAddOptions, WatchOptions};
 use nix::sys::signal::Signal;

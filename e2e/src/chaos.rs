@@ -1,9 +1,9 @@
 //! Members are killed and stalled under a steady load: no acknowledged write may be lost.
 
-use crate::load::Load;
-use crate::local::LocalCluster;
-use crate::process::Programs;
-use crate::report::{Report, summarize};
+use crate::harness::load::Load;
+use crate::harness::local::LocalCluster;
+use crate::harness::process::Programs;
+use crate::harness::report::{Report, summarize};
 use anyhow::Context;
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};

@@ -9,7 +9,7 @@ mod exceptions;
 mod isolation;
 mod workspace;
 
-use crate::process::Programs;
+use crate::harness::process::Programs;
 use anyhow::{Context, bail};
 use isolation::Isolation;
 use std::collections::BTreeMap;

@@ -1,10 +1,10 @@
 //! `quorate kubectl doctor` on real etcd: it must find every planted fault of badly configured clusters and name its remedy,
 //! and find nothing in a well configured one.
 
-use crate::ports::ReservedPort;
-use crate::process::{BackgroundProcess, Programs, run};
-use crate::report::Report;
-use crate::servers::{Servers, Tls};
+use crate::harness::ports::ReservedPort;
+use crate::harness::process::{BackgroundProcess, Programs, run};
+use crate::harness::report::Report;
+use crate::harness::servers::{Servers, Tls};
 use anyhow::Context;
 use etcd_client::{AlarmAction, AlarmType};
 use nix::sys::signal::Signal;

@@ -1,11 +1,11 @@
 //! Members of a running cluster change between upstream etcd and our server, and to etcd's previous minor version, on their own
 //! data and under load.
 
-use crate::load::Load;
-use crate::local::LocalCluster;
-use crate::process::Programs;
-use crate::report::Report;
-use crate::watcher::Watcher;
+use crate::harness::load::Load;
+use crate::harness::local::LocalCluster;
+use crate::harness::process::Programs;
+use crate::harness::report::Report;
+use crate::harness::watcher::Watcher;
 use anyhow::{Context, ensure};
 use std::collections::BTreeMap;
 use std::path::PathBuf;

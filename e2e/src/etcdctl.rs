@@ -1,8 +1,8 @@
 //! Upstream etcdctl on a cluster under `quorate local up` with TLS, as the README describes it.
 
-use crate::local::LocalCluster;
-use crate::process::{BackgroundProcess, CommandOutput, Programs, run};
-use crate::report::Report;
+use crate::harness::local::LocalCluster;
+use crate::harness::process::{BackgroundProcess, CommandOutput, Programs, run};
+use crate::harness::report::Report;
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};

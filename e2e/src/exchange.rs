@@ -2,10 +2,10 @@
 
 mod cluster;
 
-use crate::access::Access;
-use crate::process::{Programs, run};
-use crate::report::Report;
-use crate::servers::Servers;
+use crate::harness::access::Access;
+use crate::harness::process::{Programs, run};
+use crate::harness::report::Report;
+use crate::harness::servers::Servers;
 use anyhow::{Context, bail};
 use etcd_client::{Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp};
 use nix::sys::signal::Signal;

@@ -1,11 +1,11 @@
 //! Real etcd that Quorate looks after, but does not run: three members with TLS, a small quota, and nobody who compacts.
 
-use crate::access::Access;
-use crate::load::{Load, Target};
-use crate::local::{LocalCluster, manifest, read_status};
-use crate::process::Programs;
-use crate::report::Report;
-use crate::servers::{Servers, Tls};
+use crate::harness::access::Access;
+use crate::harness::load::{Load, Target};
+use crate::harness::local::{LocalCluster, manifest, read_status};
+use crate::harness::process::Programs;
+use crate::harness::report::Report;
+use crate::harness::servers::{Servers, Tls};
 use anyhow::{Context, bail, ensure};
 use etcd_client::GetOptions;
 use nix::sys::signal::Signal;
@@ -174,7 +174,7 @@ async fn inspect(local: &LocalCluster) -> anyhow::Result<String> {
 
 async fn fail(local: &LocalCluster, servers: &mut Servers) -> anyhow::Result<String> {
     servers.stop(2, Signal::SIGKILL).await?;
-    let is_reported = |status: &crate::local::Status| {
+    let is_reported = |status: &crate::harness::local::Status| {
         let plan = status.plan.as_ref();
         status.ready_replicas == 2
             && plan.is_some_and(|plan| plan.next_action.contains("repair or replace it where it runs"))

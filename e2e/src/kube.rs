@@ -46,8 +46,8 @@ mod stateful_set;
 mod tenants;
 mod undelete;
 
-use crate::load::{Load, Target};
-use crate::report::{Report, summarize};
+use crate::harness::load::{Load, Target};
+use crate::harness::report::{Report, summarize};
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use cluster::Cluster;

@@ -15,11 +15,11 @@ mod secrets;
 mod watch;
 mod workload;
 
-use crate::hanging_disk::HangingDisk;
+use crate::harness::hanging_disk::HangingDisk;
+use crate::harness::process::Programs;
+use crate::harness::report::Report;
+use crate::harness::servers::{Servers, Tls};
 use crate::kube::kubernetes::Kubernetes;
-use crate::process::Programs;
-use crate::report::Report;
-use crate::servers::{Servers, Tls};
 use anyhow::Context;
 use clap::Args;
 use requests::ApiServers;

@@ -2,7 +2,6 @@
 //!
 //! Every suite prints its checks and figures as it runs. The exit code is 0 only if all checks passed.
 
-mod access;
 mod adoption;
 mod bad_input;
 mod bench;
@@ -15,29 +14,20 @@ mod engines;
 mod etcdctl;
 mod exchange;
 mod external;
-mod hanging_disk;
-mod history;
+mod harness;
 mod kube;
 mod kubernetes_store;
-mod load;
-mod local;
 mod mixed;
 mod overload;
-mod ports;
 mod power_cuts;
-mod process;
 mod recovery;
 mod repair;
-mod report;
 mod rotation;
-mod servers;
 mod stores;
-mod tmpfs;
-mod watcher;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use process::Programs;
+use harness::process::Programs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

@@ -1,9 +1,9 @@
 //! Clusters with members of real etcd and ours: the peer protocol in both directions, with leaders killed.
 
-use crate::load::{Load, Target};
-use crate::process::Programs;
-use crate::report::Report;
-use crate::servers::Servers;
+use crate::harness::load::{Load, Target};
+use crate::harness::process::Programs;
+use crate::harness::report::Report;
+use crate::harness::servers::Servers;
 use anyhow::Context;
 use nix::sys::signal::Signal;
 use std::path::{Path, PathBuf};

@@ -5,10 +5,10 @@
 //! - Times are printed, never asserted. Asserted are a bound on memory, and that all members run, agree and serve afterwards.
 //! - All requests go to members of this suite on the loopback address, bounded in number and time.
 
-use crate::access::Access;
-use crate::process::{Programs, rss_mib};
-use crate::report::Report;
-use crate::servers::{Servers, Tls};
+use crate::harness::access::Access;
+use crate::harness::process::{Programs, rss_mib};
+use crate::harness::report::Report;
+use crate::harness::servers::{Servers, Tls};
 use anyhow::{Context, ensure};
 use etcd_client::{Client, GetOptions, SortOrder, SortTarget};
 use std::collections::BTreeMap;

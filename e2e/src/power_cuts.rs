@@ -12,8 +12,8 @@ mod server;
 mod storage;
 mod volume;
 
-use crate::process::Programs;
-use crate::report::Report;
+use crate::harness::process::Programs;
+use crate::harness::report::Report;
 use anyhow::Context;
 use std::path::PathBuf;
 use std::time::Instant;

@@ -1,10 +1,10 @@
 //! Recovery of a lost quorum, and of a cluster that lost all data: unless the loss is proven, a plan is wait_for_plan, and only
 //! the acknowledgement of exactly this plan starts it.
 
-use crate::load::{Load, Summary};
-use crate::local::{LocalCluster, Status, StatusRecovery};
-use crate::process::Programs;
-use crate::report::Report;
+use crate::harness::load::{Load, Summary};
+use crate::harness::local::{LocalCluster, Status, StatusRecovery};
+use crate::harness::process::Programs;
+use crate::harness::report::Report;
 use anyhow::{Context, bail, ensure};
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
@@ -49,7 +49,7 @@ impl AvailabilityMonitor {
         let task = tokio::spawn(async move {
             let mut statuses = Vec::new();
             while !stopped.load(Ordering::Relaxed) {
-                statuses.extend(crate::local::read_status(&path));
+                statuses.extend(crate::harness::local::read_status(&path));
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
             statuses

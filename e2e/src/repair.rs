@@ -1,9 +1,9 @@
 //! Repairs by the operator: lost directories, a lost quorum, scaling, an exceeded quota, and crashes of the operator.
 
-use crate::load::Load;
-use crate::local::{LocalCluster, Status};
-use crate::process::Programs;
-use crate::report::Report;
+use crate::harness::load::Load;
+use crate::harness::local::{LocalCluster, Status};
+use crate::harness::process::Programs;
+use crate::harness::report::Report;
 use anyhow::{Context, bail, ensure};
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;

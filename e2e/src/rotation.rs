@@ -1,9 +1,9 @@
 //! Rotation of certificates and CAs under load, without restarts and failed calls. Afterwards the old ones are rejected.
 
-use crate::load::Load;
-use crate::local::{LocalCluster, Status};
-use crate::process::Programs;
-use crate::report::Report;
+use crate::harness::load::Load;
+use crate::harness::local::{LocalCluster, Status};
+use crate::harness::process::Programs;
+use crate::harness::report::Report;
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
@@ -218,7 +218,7 @@ async fn health(local: &LocalCluster, ca: &Path, identity: &Path) -> anyhow::Res
         .arg(format!("--cert={}", identity.join("client.crt").display()))
         .arg(format!("--key={}", identity.join("client.key").display()))
         .args(["endpoint", "health", "--command-timeout=3s"]);
-    let output = crate::process::run(command, Duration::from_secs(30)).await?;
+    let output = crate::harness::process::run(command, Duration::from_secs(30)).await?;
     let text = format!("{}{}", output.stdout, output.stderr);
     ensure!(output.code == Some(0), "{}", text.trim());
     Ok(format!("{} endpoints healthy", text.matches("is healthy").count()))

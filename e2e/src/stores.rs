@@ -4,9 +4,9 @@
 
 mod servers;
 
-use crate::local::LocalCluster;
-use crate::process::Programs;
-use crate::report::Report;
+use crate::harness::local::LocalCluster;
+use crate::harness::process::Programs;
+use crate::harness::report::Report;
 use anyhow::{Context, ensure};
 use servers::{BUCKET, Expiry, Store};
 use std::time::{Duration, Instant};

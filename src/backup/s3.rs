@@ -28,8 +28,8 @@ use base64::prelude::BASE64_STANDARD;
 use md5::{Digest, Md5};
 use tokio::io::AsyncRead;
 
-use super::address;
 use super::store::{Error, PART, Reader, in_time, read_part};
+use crate::address;
 
 mod versions;
 

@@ -1,25 +1,12 @@
 //! `quorate plan`: what applying a manifest would do, locally or on Kubernetes, without changing anything.
 
-mod backups;
-mod kubernetes;
-
-pub use kubernetes::open_live;
-
 use super::plugin::table;
-use super::plugin::{Format, Selection, read_statuses};
-use crate::environment::{Environment, SystemEnvironment};
+use super::plugin::{Format, Selection};
 use crate::planner::estimate;
-use crate::process::Programs;
-use crate::reconciler::preview::{ClusterPlan, Ending, PlannedStep, preview};
-use crate::runtime::local::LocalObserver;
-use crate::runtime::local::backups::{home, objects};
-use crate::runtime::local::manifests::{Manifests, read_stdin, read_texts};
-use std::sync::Arc;
-
-use backups::BackupPlan;
+use crate::platform::ManifestPlan;
+use crate::reconciler::preview::{ClusterPlan, Ending, PlannedStep};
+use crate::runtime::local::manifests::{read_stdin, read_texts};
 use clap::Args;
-use kube::ResourceExt;
-use serde::Serialize;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -57,17 +44,7 @@ pub struct PlanArgs {
     pub output: Format,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct PlanReport {
-    clusters: Vec<ClusterPlan>,
-    /// New and changed ones.
-    backups: Vec<BackupPlan>,
-    /// Clusters of the directory that are not in the manifest. They keep running.
-    not_in_manifest: Vec<String>,
-}
-
-pub async fn run(arguments: PlanArgs, exe: &Path) -> anyhow::Result<ExitCode> {
+pub async fn run(arguments: PlanArgs) -> anyhow::Result<ExitCode> {
     let PlanArgs {
         options,
         dir,
@@ -84,35 +61,17 @@ pub async fn run(arguments: PlanArgs, exe: &Path) -> anyhow::Result<ExitCode> {
         dir: is_local.then_some(dir),
         ..Selection::default()
     };
-    run_in(&selection, &options, output, exe).await
+    run_in(&selection, &options, output).await
 }
 
 /// Plans for the selected platform.
-pub async fn run_in(
-    selection: &Selection,
-    options: &PlanOptions,
-    output: Format,
-    exe: &Path,
-) -> anyhow::Result<ExitCode> {
+pub async fn run_in(selection: &Selection, options: &PlanOptions, output: Format) -> anyhow::Result<ExitCode> {
     let (file, texts) = match options.file.as_os_str() == "-" {
         true => (Path::new("stdin"), read_stdin()?),
         false => (options.file.as_path(), read_texts(&options.file)?),
     };
-    let report = match &selection.dir {
-        Some(directory) => {
-            let manifests = Manifests::from_texts(file, texts)?;
-            plan_directory(directory, &manifests, exe).await?
-        }
-        None => {
-            let (clusters, backups) = kubernetes::plan(selection, file, texts).await?;
-            PlanReport {
-                clusters,
-                backups,
-                not_in_manifest: Vec::new(),
-            }
-        }
-    };
-    table::print(&report, output, |_| report.text(selection.dir.as_deref()))?;
+    let report = selection.platform().await?.plan_manifest(file, texts).await?;
+    table::print(&report, output, |_| text(&report, selection.dir.as_deref()))?;
     let changes = !report.backups.is_empty() || report.clusters.iter().any(|cluster| !cluster.steps.is_empty());
     Ok(match changes && options.exit_code {
         true => ExitCode::from(2),
@@ -120,62 +79,22 @@ pub async fn run_in(
     })
 }
 
-async fn plan_directory(directory: &Path, manifests: &Manifests, exe: &Path) -> anyhow::Result<PlanReport> {
-    let directory = std::fs::canonicalize(directory).unwrap_or_else(|_| directory.to_owned());
-    let mut clusters = Vec::new();
-    for name in manifests.clusters.keys() {
-        clusters.push(preview(&mut open_local(&directory, name, manifests, Programs::from_env(exe))?).await?);
+fn text(plan: &ManifestPlan, directory: Option<&Path>) -> String {
+    let mut text: String = plan.clusters.iter().map(text_of).collect();
+    for backup in &plan.backups {
+        let _ = writeln!(text, "{backup}");
     }
-    let mut backups = Vec::new();
-    for written in &manifests.backups {
-        let existing = objects(&home(&directory, written))?;
-        let existing = existing
-            .iter()
-            .find(|existing| existing.name_any() == written.name_any());
-        backups.extend(BackupPlan::new(written, existing, SystemEnvironment.timestamp()));
+    for name in &plan.not_in_manifest {
+        let _ = writeln!(
+            text,
+            "EtcdCluster {name}: not in the manifest, keeps running; to delete it: quorate local delete {name} --dir {}",
+            directory.unwrap_or(Path::new("")).display()
+        );
     }
-    let mut not_in_manifest = Vec::new();
-    if directory.is_dir() {
-        let known = read_statuses(&directory)?.into_iter().map(|known| known.name);
-        not_in_manifest.extend(known.filter(|name| !manifests.clusters.contains_key(name)));
+    if text.is_empty() {
+        text.push_str("nothing changes\n");
     }
-    Ok(PlanReport {
-        clusters,
-        backups,
-        not_in_manifest,
-    })
-}
-
-/// Observes a cluster of the manifests.
-pub fn open_local(
-    directory: &Path,
-    name: &str,
-    manifests: &Manifests,
-    programs: Programs,
-) -> anyhow::Result<LocalObserver> {
-    let mut observer = LocalObserver::open(directory, name, programs)?;
-    observer.update(&manifests.clusters[name], Arc::new(manifests.clone()))?;
-    Ok(observer)
-}
-
-impl PlanReport {
-    fn text(&self, directory: Option<&Path>) -> String {
-        let mut text: String = self.clusters.iter().map(text_of).collect();
-        for backup in &self.backups {
-            let _ = writeln!(text, "{backup}");
-        }
-        for name in &self.not_in_manifest {
-            let _ = writeln!(
-                text,
-                "EtcdCluster {name}: not in the manifest, keeps running; to delete it: quorate local delete {name} --dir {}",
-                directory.unwrap_or(Path::new("")).display()
-            );
-        }
-        if text.is_empty() {
-            text.push_str("nothing changes\n");
-        }
-        text
-    }
+    text
 }
 
 /// The expected duration of steps.

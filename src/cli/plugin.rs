@@ -1,10 +1,9 @@
 //! `kubectl quorate`: inspects clusters, and requests maintenance from the operator.
 //!
 //! ```text
-//! target  selects a cluster and connects to it     status explain doctor top report     read only
-//! forward, fetch, exposition, table, events        backup restore request               write objects for the operator
-//! keys    history, get, diff and undelete
-//! cluster_dns  finds the pod behind a name
+//! selection   the options that choose a platform      status explain doctor top report     read only
+//! table, cause, exposition, follow   input and output   backup restore request handover      write objects for the operator
+//! keys        history, get, diff and undelete
 //! ```
 //! Invariants:
 //! 1. Commands never change members directly. They write a request into an object, and the planner executes it when it is safe.
@@ -13,32 +12,25 @@
 //! 3. Colors are used on terminals only, and not with NO_COLOR.
 
 mod backup;
-pub mod cause;
-mod cluster_dns;
+mod cause;
 mod doctor;
-pub mod events;
-pub mod explain;
+mod explain;
 mod exposition;
-mod fetch;
 mod follow;
-pub mod forward;
 mod handover;
 mod keys;
-mod operator;
 mod report;
 mod request;
 mod restore;
+mod selection;
 pub mod status;
 pub mod table;
-mod target;
 mod top;
-pub mod windows;
 
-pub use target::{KnownCluster, Target, read_statuses};
+pub use selection::Selection;
 
 use super::plan;
-use clap::{Args, Parser, Subcommand, ValueEnum};
-use std::path::PathBuf;
+use clap::{Parser, Subcommand, ValueEnum};
 use std::process::ExitCode;
 
 /// Inspect and maintain etcd clusters
@@ -52,49 +44,6 @@ pub struct Options {
     pub output: Format,
     #[command(subcommand)]
     pub command: Command,
-}
-
-/// Selects clusters on Kubernetes, in a directory of `quorate local up`, or at endpoints.
-#[derive(Debug, Clone, Default, Args)]
-pub struct Selection {
-    /// Path of the kubeconfig file [default: KUBECONFIG or ~/.kube/config]
-    #[arg(long, global = true)]
-    pub kubeconfig: Option<PathBuf>,
-    /// Context of the kubeconfig [default: the current one]
-    #[arg(long, global = true)]
-    pub context: Option<String>,
-    /// Namespace [default: that of the context]
-    #[arg(short, long, global = true)]
-    pub namespace: Option<String>,
-    /// Data directory of `quorate local up`, instead of Kubernetes
-    #[arg(long, global = true, conflicts_with_all = ["kubeconfig", "context", "namespace"])]
-    pub dir: Option<PathBuf>,
-    /// Client URLs of any etcd cluster; its other members are discovered
-    #[arg(long, global = true, value_delimiter = ',', conflicts_with_all = ["kubeconfig", "context", "namespace", "dir"])]
-    pub endpoints: Vec<String>,
-    /// CA bundle for the endpoints
-    #[arg(long, global = true, requires = "endpoints")]
-    pub cacert: Option<PathBuf>,
-    /// Client certificate for the endpoints
-    #[arg(long, global = true, requires_all = ["endpoints", "key"])]
-    pub cert: Option<PathBuf>,
-    /// Key of the client certificate
-    #[arg(long, global = true, requires_all = ["endpoints", "cert"])]
-    pub key: Option<PathBuf>,
-    /// User for the endpoints; its password is read from ETCDCTL_PASSWORD [default: ETCDCTL_USER, as NAME or NAME:PASSWORD]
-    #[arg(long, global = true, requires = "endpoints")]
-    pub user: Option<String>,
-}
-
-impl Selection {
-    /// Whether no option was given.
-    pub fn is_default(&self) -> bool {
-        self.kubeconfig.is_none()
-            && self.context.is_none()
-            && self.namespace.is_none()
-            && self.dir.is_none()
-            && self.endpoints.is_empty()
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -173,7 +122,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         Command::Handover(options) => handover::run(&selection, &options, output).await?,
         Command::Top(options) => top::run(&selection, &options, output).await?,
         Command::Report(options) => report::run(&selection, &options, output).await?,
-        Command::Plan(options) => return plan::run_in(&selection, &options, output, &std::env::current_exe()?).await,
+        Command::Plan(options) => return plan::run_in(&selection, &options, output).await,
         Command::Doctor(options) => {
             return Ok(match doctor::run(&selection, &options, output).await? {
                 true => ExitCode::SUCCESS,

@@ -2,8 +2,8 @@
 
 use super::old_cluster::Adoption;
 use super::{TIMEOUT, wait};
-use crate::process::{Programs, run};
-use crate::servers::Tls;
+use crate::harness::process::{Programs, run};
+use crate::harness::servers::Tls;
 use anyhow::{Context, ensure};
 use std::path::Path;
 use tokio::process::Command;

@@ -2,8 +2,8 @@
 
 use super::old_cluster::{Adoption, PLAIN};
 use super::{TIMEOUT, wait};
-use crate::local::Status;
-use crate::process::Programs;
+use crate::harness::local::Status;
+use crate::harness::process::Programs;
 use anyhow::{Context, ensure};
 use etcd_client::GetOptions;
 use nix::sys::signal::Signal;

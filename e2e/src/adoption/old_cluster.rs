@@ -1,9 +1,9 @@
 //! A running etcd, and an operator that is about to adopt it.
 
 use super::TIMEOUT;
-use crate::local::{LocalCluster, Status};
-use crate::process::Programs;
-use crate::servers::{Servers, Tls};
+use crate::harness::local::{LocalCluster, Status};
+use crate::harness::process::Programs;
+use crate::harness::servers::{Servers, Tls};
 use anyhow::Context;
 use std::path::PathBuf;
 

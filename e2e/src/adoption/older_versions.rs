@@ -2,10 +2,10 @@
 
 use super::old_cluster::{Adoption, PLAIN};
 use super::{INTERVAL, TIMEOUT, quiet, wait};
-use crate::load::Load;
-use crate::local::Status;
-use crate::process::Programs;
-use crate::servers::Tls;
+use crate::harness::load::Load;
+use crate::harness::local::Status;
+use crate::harness::process::Programs;
+use crate::harness::servers::Tls;
 use anyhow::{Context, ensure};
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Backups to wrongly configured stores, and restores of corrupt artifacts.
 
 use super::{TIMEOUT, check_contains, files, single_line};
-use crate::local::LocalCluster;
-use crate::process::{BackgroundProcess, Programs, run};
-use crate::report::Report;
+use crate::harness::local::LocalCluster;
+use crate::harness::process::{BackgroundProcess, Programs, run};
+use crate::harness::report::Report;
 use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

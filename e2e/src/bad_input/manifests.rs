@@ -1,9 +1,9 @@
 //! Invalid manifests: of a new cluster, and as edits of a running one.
 
 use super::{TIMEOUT, check_contains};
-use crate::local::{LocalCluster, manifest};
-use crate::process::Programs;
-use crate::report::Report;
+use crate::harness::local::{LocalCluster, manifest};
+use crate::harness::process::Programs;
+use crate::harness::report::Report;
 use anyhow::{Context, ensure};
 
 struct InvalidManifest {

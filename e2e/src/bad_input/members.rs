@@ -1,10 +1,10 @@
 //! Members whose data directory, port or disk is not usable.
 
 use super::{TIMEOUT, check_contains, files, single_line};
-use crate::load::Load;
-use crate::local::{LocalCluster, Status};
-use crate::process::Programs;
-use crate::tmpfs::Tmpfs;
+use crate::harness::load::Load;
+use crate::harness::local::{LocalCluster, Status};
+use crate::harness::process::Programs;
+use crate::harness::tmpfs::Tmpfs;
 use anyhow::{Context, ensure};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;

@@ -2,7 +2,7 @@
 
 use super::isolation::Isolation;
 use super::{Ctl, Package};
-use crate::process::Programs;
+use crate::harness::process::Programs;
 use anyhow::{Context, bail};
 use std::io::Write;
 use std::os::unix::fs::symlink;

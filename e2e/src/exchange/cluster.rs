@@ -2,8 +2,8 @@
 //! every member.
 
 use super::{Content, Implementation, compare, fill, read_content};
-use crate::access::Access;
-use crate::servers::Servers;
+use crate::harness::access::Access;
+use crate::harness::servers::Servers;
 use anyhow::{Context, bail};
 use etcd_client::{
     AlarmAction, AlarmOptions, AlarmType, Client, LeaseTimeToLiveOptions, Permission, PermissionType, PutOptions,

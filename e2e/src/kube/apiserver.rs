@@ -5,7 +5,7 @@ use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::plugin::Plugin;
 use super::s3::{BUCKET, S3Server, backup, create_secrets, wait_verified};
-use crate::process::BackgroundProcess;
+use crate::harness::process::BackgroundProcess;
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

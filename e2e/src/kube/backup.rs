@@ -4,7 +4,7 @@ use super::cluster::{Cluster, count_prefix};
 use super::kubernetes::Kubernetes;
 use super::operator;
 use super::s3::{BUCKET, S3Server, backup, create_secrets, wait_failed, wait_verified};
-use crate::load::Load;
+use crate::harness::load::Load;
 use anyhow::{Context, bail};
 use serde_json::Value;
 use std::time::{Duration, Instant};

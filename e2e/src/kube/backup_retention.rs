@@ -3,7 +3,7 @@
 use super::backup::{scheduled_backups, suspend};
 use super::cluster::Cluster;
 use super::s3::{BUCKET, S3Server, backup, create_secrets, wait_failed, wait_verified};
-use crate::tmpfs::Tmpfs;
+use crate::harness::tmpfs::Tmpfs;
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
 use serde_json::Value;

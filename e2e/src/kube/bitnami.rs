@@ -3,10 +3,10 @@
 use super::adoption::{Stages, check};
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
-use crate::access::Access;
-use crate::load::{Load, Target};
-use crate::process::run;
-use crate::watcher::Watcher;
+use crate::harness::access::Access;
+use crate::harness::load::{Load, Target};
+use crate::harness::process::run;
+use crate::harness::watcher::Watcher;
 use anyhow::{Context, bail, ensure};
 use std::time::Duration;
 use tokio::process::Command;

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, Pod};
 use super::kubernetes::Kubernetes;
 use super::repair::Repair;
-use crate::load::{Load, Target};
+use crate::harness::load::{Load, Target};
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
-use crate::access::Access;
+use crate::harness::access::Access;
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,7 +1,7 @@
 //! An `EtcdCluster`: its status, its pods, and access for clients.
 
 use super::kubernetes::Kubernetes;
-use crate::access::Access;
+use crate::harness::access::Access;
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::repair::Repair;
 use super::rollout::roll_out;
-use crate::load::{Load, Target};
+use crate::harness::load::{Load, Target};
 use anyhow::{Context, bail};
 use std::time::{Duration, Instant};
 

@@ -5,7 +5,7 @@ use super::install::NAMESPACE as OPERATOR_NAMESPACE;
 use super::kubernetes::Kubernetes;
 use super::plugin::Plugin;
 use super::s3::{self, BUCKET, S3Server};
-use crate::process;
+use crate::harness::process;
 use anyhow::{bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -6,7 +6,7 @@
 use super::cluster::{Cluster, Pod, find_condition};
 use super::kubernetes::Kubernetes;
 use super::s3::{BUCKET, S3Server, create_secrets};
-use crate::process::{BackgroundProcess, run};
+use crate::harness::process::{BackgroundProcess, run};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use std::collections::BTreeMap;

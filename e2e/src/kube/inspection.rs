@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::install;
 use super::plugin::Plugin;
-use crate::process::BackgroundProcess;
+use crate::harness::process::BackgroundProcess;
 use anyhow::{Context, bail};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ pub async fn report(cluster: &Cluster, plugin: &Plugin<'_>) -> anyhow::Result<()
     }
     let mut list = Command::new("tar");
     list.args(["-tzf", &file]);
-    let files = crate::process::run(list, TIMEOUT).await?.success()?;
+    let files = crate::harness::process::run(list, TIMEOUT).await?.success()?;
     for part in [
         "/plan.txt",
         "/events.txt",

@@ -1,6 +1,6 @@
 //! The Kubernetes cluster of a suite: e2e/kube/cluster.sh, kubectl and helm.
 
-use crate::process::{CommandOutput, run};
+use crate::harness::process::{CommandOutput, run};
 use anyhow::{Context, bail};
 use serde_json::Value;
 use std::io::Write;

@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::s3::{BUCKET, S3Server, backup, create_secrets};
-use crate::load::{Load, Target};
+use crate::harness::load::{Load, Target};
 use anyhow::{Context, bail};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

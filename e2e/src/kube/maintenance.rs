@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
-use crate::load::{Load, Target};
+use crate::harness::load::{Load, Target};
 use anyhow::{Context, bail};
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::install::NAMESPACE;
 use super::kubernetes::Kubernetes;
 use super::operator;
-use crate::process::{cpu_seconds, rss_mib};
+use crate::harness::process::{cpu_seconds, rss_mib};
 use anyhow::{Context, bail};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

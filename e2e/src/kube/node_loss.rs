@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, Pod};
 use super::kubernetes::Kubernetes;
 use super::repair::Repair;
-use crate::load::Load;
+use crate::harness::load::Load;
 use anyhow::{Context, bail};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

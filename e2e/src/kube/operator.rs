@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::install::{self, NAMESPACE};
 use super::kubernetes::Kubernetes;
 use super::repair::Repair;
-use crate::load::Load;
+use crate::harness::load::Load;
 use anyhow::{Context, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -17,7 +17,7 @@ const KILL_INTERVAL: Duration = Duration::from_secs(25);
 
 /// Pid of the operator. All nodes are on this machine.
 pub fn pid() -> anyhow::Result<i32> {
-    crate::process::other_pids()
+    crate::harness::process::other_pids()
         .find(|pid| {
             std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| {
                 let arguments: Vec<&[u8]> = line.split(|byte| *byte == 0).collect();

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, count_prefix};
 use super::kubernetes::Kubernetes;
 use super::node_loss::{node_command, spread_members, start_node};
-use crate::load::{Load, Summary, Target};
+use crate::harness::load::{Load, Summary, Target};
 use anyhow::{Context, bail};
 use serde_json::Value;
 use std::path::Path;

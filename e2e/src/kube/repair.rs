@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, Pod};
 use super::node_loss::spread_members;
-use crate::load::Load;
+use crate::harness::load::Load;
 use anyhow::{Context, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -75,7 +75,7 @@ pub async fn container_killed(cluster: &Cluster, load: &Load, n: usize) -> anyho
     // In turn, because the kubelet delays repeated restarts of a container.
     let victim = before.get(n % 3).context("no pods")?;
     let flag = format!("--name={}", victim.name);
-    let pid = crate::process::other_pids()
+    let pid = crate::harness::process::other_pids()
         .find(|pid| {
             std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| {
                 line.split(|byte| *byte == 0)

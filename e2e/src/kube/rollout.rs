@@ -4,7 +4,7 @@ use super::cluster::{Cluster, Pod};
 use super::invalid_specs::wait_reported;
 use super::node_loss::spread_members;
 use super::repair::{Repair, names};
-use crate::load::Load;
+use crate::harness::load::Load;
 use anyhow::{Context, bail};
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
 //! An S3 server (versitygw) in a node's network, and backups to it.
 
 use super::kubernetes::Kubernetes;
-use crate::ports::ReservedPort;
-use crate::process::BackgroundProcess;
+use crate::harness::ports::ReservedPort;
+use crate::harness::process::BackgroundProcess;
 use anyhow::bail;
 use nix::sys::signal::Signal;
 use serde_json::Value;

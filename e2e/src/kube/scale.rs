@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::repair::Repair;
-use crate::load::Load;
+use crate::harness::load::Load;
 use anyhow::bail;
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,7 @@
 //! An etcd in a StatefulSet, as users run it without an operator.
 
 use super::kubernetes::Kubernetes;
-use crate::access::Access;
+use crate::harness::access::Access;
 use anyhow::{Context, bail};
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use super::apiserver::{ApiServer, Store};
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
-use crate::access::Access;
+use crate::harness::access::Access;
 use anyhow::{Context, bail, ensure};
 use etcd_client::GetOptions;
 use kube::ResourceExt;

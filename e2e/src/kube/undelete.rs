@@ -5,7 +5,7 @@ use super::continuous::{start_recording, wait_for_archive};
 use super::kubernetes::Kubernetes;
 use super::plugin::Plugin;
 use super::s3::S3Server;
-use crate::access::Access;
+use crate::harness::access::Access;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};

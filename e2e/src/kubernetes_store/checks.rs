@@ -2,7 +2,7 @@
 
 use super::watch::{ChangeType, Event};
 use super::workload::ResourceLog;
-use crate::access::Access;
+use crate::harness::access::Access;
 use anyhow::{Context, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 

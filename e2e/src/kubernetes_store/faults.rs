@@ -2,9 +2,9 @@
 
 use super::deployment;
 use super::workload::{Amount, Progress};
-use crate::hanging_disk::HangingDisk;
+use crate::harness::hanging_disk::HangingDisk;
+use crate::harness::servers::Servers;
 use crate::kube::kubernetes::Kubernetes;
-use crate::servers::Servers;
 use anyhow::Context;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -2,7 +2,7 @@
 
 use super::NAMESPACE;
 use super::requests::ApiServers;
-use crate::servers::Servers;
+use crate::harness::servers::Servers;
 use anyhow::{Context, ensure};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;

@@ -1,9 +1,9 @@
 //! Power cuts of the shipped server under load, as one member and as three members on the same volume.
 
 use super::volume::{Kind, Volume, kinds};
-use crate::history::Outcome;
-use crate::load::{Load, Summary, Target};
-use crate::servers::Servers;
+use crate::harness::history::Outcome;
+use crate::harness::load::{Load, Summary, Target};
+use crate::harness::servers::Servers;
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! The servers of the suite `stores`. Their buckets are created and listed by other clients than ours.
 
-use crate::ports::ReservedPort;
-use crate::process::{BackgroundProcess, Programs, run};
+use crate::harness::ports::ReservedPort;
+use crate::harness::process::{BackgroundProcess, Programs, run};
 use std::time::Duration;
 use tokio::process::Command;
 

@@ -4,18 +4,16 @@
 
 use super::follow::WaitOptions;
 use super::table::{self, bytes};
-use super::target::Target;
 use super::{Format, Selection};
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::etcd_backup::EtcdBackupStatus;
 use crate::api::{EtcdBackup, convert};
 use crate::planner::Timestamp;
-use crate::runtime::local::backups;
-use crate::runtime::local::records::Layout;
+use crate::platform::{KnownCluster, Platform};
 use anyhow::{Context, bail};
 use clap::Args;
-use kube::api::{ObjectMeta, PostParams};
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
+use kube::api::ObjectMeta;
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -41,9 +39,9 @@ struct Outcome {
 }
 
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
-    let target = Target::open(selection).await?;
-    let known = target.one(options.cluster.as_deref()).await?;
-    let existing = target.backups(&known.name).await?;
+    let platform = selection.platform().await?;
+    let known = platform.one(options.cluster.as_deref()).await?;
+    let existing = platform.backups(&known).await?;
     let template = template(&existing, &known.name, options.like.as_deref())?;
     let now = jiff::Timestamp::now();
     let name = match &options.name {
@@ -57,11 +55,11 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         namespace: object.metadata.namespace,
         ..ObjectMeta::default()
     };
-    create(&target, &known.name, object).await?;
+    platform.create_backup(&known, object).await?;
     eprintln!("{name}: created");
     let status = match options.wait.no_wait {
         true => EtcdBackupStatus::default(),
-        false => wait_for(&target, &known.name, &name, &options.wait).await?,
+        false => wait_for(&*platform, &known, &name, &options.wait).await?,
     };
     let failed = status.phase == Some(BackupPhase::Failed);
     let outcome = Outcome { name, status };
@@ -103,34 +101,16 @@ fn template<'a>(existing: &'a [EtcdBackup], cluster: &str, like: Option<&str>) -
     }
 }
 
-async fn create(target: &Target, cluster: &str, object: EtcdBackup) -> anyhow::Result<()> {
-    let name = object.name_any();
-    match target {
-        Target::Kubernetes { client, namespace, .. } => {
-            let api: Api<EtcdBackup> = Api::namespaced(client.clone(), namespace);
-            let params = PostParams {
-                field_manager: Some("kubectl-quorate".to_owned()),
-                ..PostParams::default()
-            };
-            api.create(&params, &object)
-                .await
-                .with_context(|| format!("creating EtcdBackup {name}"))?;
-        }
-        Target::Directory(directory) => {
-            if !backups::create(&Layout::new(directory, cluster), object)? {
-                bail!("EtcdBackup {name} exists: choose another --name");
-            }
-        }
-        Target::Endpoints { .. } => bail!("not supported with --endpoints"),
-    }
-    Ok(())
-}
-
-async fn wait_for(target: &Target, cluster: &str, name: &str, wait: &WaitOptions) -> anyhow::Result<EtcdBackupStatus> {
+async fn wait_for(
+    platform: &dyn Platform,
+    cluster: &KnownCluster,
+    name: &str,
+    wait: &WaitOptions,
+) -> anyhow::Result<EtcdBackupStatus> {
     let end = Instant::now() + Duration::from_secs(wait.timeout);
     let mut printed = String::new();
     loop {
-        let all = target.backups(cluster).await?;
+        let all = platform.backups(cluster).await?;
         let object = all.iter().find(|backup| backup.name_any() == name);
         let status = object
             .context("the EtcdBackup was deleted")?

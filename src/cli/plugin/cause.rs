@@ -1,39 +1,7 @@
 //! What is wrong, in a few words. `-o wide` shows the whole messages.
 
 use super::Format;
-use crate::api::status::{Condition, EtcdClusterStatus};
 use crate::planner::cause::{short, truncate};
-
-/// Conditions that describe a problem of a cluster that works, by the status that they have then.
-const PROBLEMS: [(&str, &str); 8] = [
-    ("MembersCrashed", "True"),
-    ("StorageReady", "False"),
-    ("DiskFull", "True"),
-    ("CertificatesValid", "False"),
-    ("BackupReady", "False"),
-    ("PlatformReady", "False"),
-    ("Spread", "False"),
-    ("VolumesLeft", "True"),
-];
-
-/// Conditions that report a problem.
-pub fn problems(status: &EtcdClusterStatus) -> impl Iterator<Item = &Condition> {
-    status.conditions.iter().filter(|condition| {
-        // A new cluster has no backup yet.
-        PROBLEMS.contains(&(condition.kind.as_str(), condition.status.as_str())) && condition.reason != "NoneVerified"
-    })
-}
-
-/// The message of such a condition as a sentence of its own.
-pub fn problem(condition: &Condition) -> String {
-    match condition.kind.as_str() {
-        "CertificatesValid" => format!(
-            "expired certificates: {}; new connections fail until their issuer renews them",
-            condition.message
-        ),
-        _ => condition.message.clone(),
-    }
-}
 
 /// Why a member fails, from its message.
 pub fn brief(message: &str, output: Format) -> String {

@@ -14,7 +14,6 @@ mod gather;
 mod judge;
 
 use super::table::{self, Paint};
-use super::target::Target;
 use super::{Format, Selection};
 use clap::Args;
 use serde::Serialize;
@@ -81,8 +80,7 @@ struct Report<'a> {
 
 /// Prints the findings. Returns whether no check failed.
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<bool> {
-    let target = Target::open(selection).await?;
-    let facts = gather::gather(&target, options).await?;
+    let facts = gather::gather(selection, options).await?;
     let mut findings = judge::judge(&facts);
     let count = |verdict| findings.iter().filter(|finding| finding.verdict == verdict).count();
     let [passed, warned, failed, unseen] = [Verdict::Pass, Verdict::Warn, Verdict::Fail, Verdict::Unseen].map(count);

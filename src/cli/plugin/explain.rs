@@ -1,14 +1,12 @@
 //! `kubectl quorate explain`: the next planned action, its reason, and anything blocking it.
 
-use super::cause::{brief, line, problem, problems};
-use super::events;
-use super::operator::Operator;
-use super::status::{age, stale};
+use super::cause::{brief, line};
 use super::table::{self, Paint};
-use super::target::Target;
 use super::{Format, Selection};
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::{Condition, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus};
+use crate::describe::age;
+use crate::describe::conditions::{problem, problems};
 use crate::planner::Timestamp;
 use serde::Serialize;
 use std::fmt::Write;
@@ -36,10 +34,10 @@ struct Explanation {
 }
 
 pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -> anyhow::Result<()> {
-    let target = Target::open(selection).await?;
-    let known = target.one(cluster).await?;
+    let platform = selection.platform().await?;
+    let known = platform.one(cluster).await?;
     // They are only a part of the explanation: without permission to read them the rest is still useful.
-    let mut events = events::list(&target, &known).await.unwrap_or_default();
+    let mut events = platform.events(&known).await.unwrap_or_default();
     let events = events.split_off(events.len().saturating_sub(EVENTS_MAX));
     let explained = Explanation {
         observed_at: known.observed_at().map(str::to_owned),
@@ -70,12 +68,9 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
         events: events.into_iter().map(|event| event.line).collect(),
         name: known.name.clone(),
     };
-    let approve = explained
-        .recovery
-        .as_ref()
-        .map(|recovery| approve(&target, &known.name, recovery));
-    let observed_at = Operator::find(&target).await.observed_at(&known);
-    let stale = stale(&target, &known).await;
+    let approve = platform.approval(&known);
+    let observed_at = platform.operator().await.observed_at(&known);
+    let stale = platform.why_stale(&known);
     table::print(&explained, output, |colors| {
         let age = (observed_at, stale.as_deref());
         text(&explained, &known.status, age, approve.as_deref(), output, colors)
@@ -218,20 +213,5 @@ fn write_migration(text: &mut String, migration: &MigrationStatus) {
     }
     for note in &migration.notes {
         let _ = writeln!(text, "    note: {note}");
-    }
-}
-
-/// How to approve a recovery.
-pub fn approve(target: &Target, cluster: &str, recovery: &RecoveryStatus) -> String {
-    let hash = &recovery.hash;
-    match target {
-        Target::Kubernetes { namespace, .. } => format!(
-            "kubectl patch etcd {cluster} -n {namespace} --type merge -p '{{\"spec\":{{\"recovery\":{{\"acknowledge\":\"{hash}\"}}}}}}'"
-        ),
-        Target::Directory(directory) => format!(
-            "quorate kubectl recover {cluster} --approve {hash} --dir {}",
-            directory.display()
-        ),
-        Target::Endpoints { .. } => String::new(),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a timeout does not cancel the request.
 
-use super::target::{KnownCluster, Target};
+use crate::platform::{KnownCluster, Platform};
 use anyhow::bail;
 use clap::Args;
 use std::fmt;
@@ -43,7 +43,7 @@ impl fmt::Display for Progress {
 
 /// Prints each new action to stderr until `done` returns true.
 pub(super) async fn follow(
-    target: &Target,
+    platform: &dyn Platform,
     cluster: &str,
     wait: &WaitOptions,
     mut progress: impl FnMut(&KnownCluster) -> Option<Progress>,
@@ -52,7 +52,7 @@ pub(super) async fn follow(
     let end = Instant::now() + Duration::from_secs(wait.timeout);
     let mut printed = (String::new(), None);
     loop {
-        let known = target.one(Some(cluster)).await?;
+        let known = platform.one(Some(cluster)).await?;
         if done(&known) {
             return Ok(known);
         }

@@ -5,7 +5,6 @@
 use super::follow::{WaitOptions, follow, settled};
 use super::request;
 use super::table::{self, Paint};
-use super::target::{KnownCluster, Target};
 use super::{Format, Selection};
 use crate::api::convert::HANDOVER_ANNOTATION;
 use crate::api::status::MemberStatus;
@@ -13,6 +12,7 @@ use crate::certificates::{Identity, Policy, Usage};
 use crate::etcd_client::Listed;
 use crate::files;
 use crate::planner::spec::MinorVersion;
+use crate::platform::{KnownCluster, Platform};
 use crate::reconciler::certificates::{CLIENT, PEER, Side};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
@@ -70,8 +70,8 @@ struct Step {
 
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
     let cluster = options.request.cluster.as_deref();
-    let target = Target::open(selection).await?;
-    let known = target.one(cluster).await?;
+    let platform = selection.platform().await?;
+    let known = platform.one(cluster).await?;
     if known.is_external() && known.status.migration.is_none() {
         bail!(
             "{} is external already: the operator does not run its members",
@@ -86,12 +86,12 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         );
     }
     if options.join || options.leave || options.cancel {
-        return change(&target, &known, options).await;
+        return change(&*platform, &known, options).await;
     }
-    let members = list(&target, &known).await?;
+    let members = list(&*platform, &known).await?;
     let new_member = NewMember::from(options)?;
     if let (Some(directory), Some(new)) = (&options.certificates, &new_member) {
-        issue(&target, &known, new, directory).await?;
+        issue(&*platform, &known, new, directory).await?;
     }
     let handover = Handover {
         steps: steps(&known, &members, new_member.as_ref(), options.certificates.as_ref()),
@@ -101,7 +101,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
 }
 
 /// Requests the next goal, and waits until it is reached.
-async fn change(target: &Target, known: &KnownCluster, options: &Options) -> anyhow::Result<()> {
+async fn change(platform: &dyn Platform, known: &KnownCluster, options: &Options) -> anyhow::Result<()> {
     let (value, stage) = match (options.join, options.leave) {
         (true, _) => ("Join", "Joined"),
         (_, true) => ("Leave", "Left"),
@@ -110,8 +110,8 @@ async fn change(target: &Target, known: &KnownCluster, options: &Options) -> any
     if options.leave && outside(known).all(|member| !is_healthy_voter(member)) {
         bail!("nobody would be left: {} has no healthy external voter", known.name);
     }
-    request::must_be_managed(target)?;
-    request::annotate(target, known, HANDOVER_ANNOTATION, value).await?;
+    platform.require_operator()?;
+    request::annotate(platform, known, HANDOVER_ANNOTATION, value).await?;
     let wait: &WaitOptions = &options.request.wait;
     if wait.no_wait {
         return Ok(());
@@ -120,9 +120,9 @@ async fn change(target: &Target, known: &KnownCluster, options: &Options) -> any
         Some(migration) if !stage.is_empty() => migration.stage == stage && settled(known),
         _ => stage.is_empty() && settled(known) && outside(known).next().is_none(),
     };
-    follow(target, &known.name, wait, |_| None, is_done).await?;
+    follow(platform, &known.name, wait, |_| None, is_done).await?;
     if options.cancel {
-        request::annotate(target, known, HANDOVER_ANNOTATION, "").await?;
+        request::annotate(platform, known, HANDOVER_ANNOTATION, "").await?;
     }
     eprintln!("{}: done; kubectl quorate handover {0} shows the next step", known.name);
     Ok(())
@@ -137,8 +137,8 @@ fn is_healthy_voter(member: &MemberStatus) -> bool {
 }
 
 /// The member list with peer URLs, from any member that responds.
-async fn list(target: &Target, known: &KnownCluster) -> anyhow::Result<Vec<Listed>> {
-    let connections = target.connect(known).await?;
+async fn list(platform: &dyn Platform, known: &KnownCluster) -> anyhow::Result<Vec<Listed>> {
+    let connections = platform.connect(known).await?;
     let mut problems = Vec::new();
     for endpoint in &connections.endpoints {
         let listed = async { Ok::<_, anyhow::Error>(connections.member(endpoint).await?.members().await?) };
@@ -365,7 +365,7 @@ impl Handover {
 }
 
 /// Writes certificates that both sides of the cluster accept, signed by its authorities.
-async fn issue(target: &Target, known: &KnownCluster, new: &NewMember, directory: &Path) -> anyhow::Result<()> {
+async fn issue(platform: &dyn Platform, known: &KnownCluster, new: &NewMember, directory: &Path) -> anyhow::Result<()> {
     ensure!(
         new.peer_url.starts_with("https://"),
         "--certificates has no effect with an http peer URL"
@@ -388,7 +388,12 @@ async fn issue(target: &Target, known: &KnownCluster, new: &NewMember, directory
             names.sort();
             names.dedup();
         }
-        let authority = target.authority(known, side).await?;
+        let authority = platform.ca(known, side).await?.with_context(|| {
+            format!(
+                "{} has no {} CA of its own: issue the certificates as for its other members",
+                known.name, side.name
+            )
+        })?;
         let identity = authority.issue(&new.name, &names, Usage::Member, &policy, now)?;
         write_side(directory, side, &authority.bundle(), &identity)?;
     }

@@ -7,7 +7,6 @@
 //! Invariant: every result names its source.
 
 mod live;
-mod reader;
 mod sources;
 pub mod undelete;
 

@@ -1,27 +1,18 @@
 //! `kubectl quorate report`: an archive for support, with status, events, plans, logs and metrics.
 //!
 //! Invariants:
-//! 1. Secrets are not collected, and everything passes through [`redact`]: neither secrets nor values of keys get into the archive.
+//! 1. Secrets are not collected, and everything is redacted: neither secrets nor values of keys get into the archive.
 //! 2. What cannot be read is listed in the archive, and the rest is still written.
 
-mod archive;
-mod kubernetes;
-mod local;
-mod redact;
-
-use super::events;
-use super::explain;
 use super::table;
-use super::target::{KnownCluster, Target};
 use super::{Format, Selection};
+use crate::cli::plan::text_of;
+use crate::platform::report::Archive;
+use crate::platform::{KnownCluster, Platform};
 use anyhow::bail;
-use archive::Archive;
 use clap::Args;
 use serde::Serialize;
 use std::path::PathBuf;
-
-/// The last bytes of a log that are included.
-const LOG_BYTES_MAX: u64 = 2 << 20;
 
 const CONTENT: &str = "\
 This archive was written by `quorate report`. For each cluster it has the resource with its status, backups, events, the plan of the
@@ -49,10 +40,10 @@ struct Written {
 }
 
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
-    let target = Target::open(selection).await?;
-    let clusters = target.clusters(options.cluster.as_deref()).await?;
+    let platform = selection.platform().await?;
+    let clusters = platform.clusters(options.cluster.as_deref()).await?;
     if clusters.is_empty() {
-        bail!("{}", target.hint_without_clusters());
+        bail!("{}", platform.hint_without_clusters());
     }
     let name = format!("quorate-report-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ"));
     let file = options
@@ -67,11 +58,9 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     )?;
     for known in &clusters {
         eprintln!("collecting {}", known.name);
-        add_cluster(&mut archive, &target, known).await?;
+        add_cluster(&mut archive, &*platform, known).await?;
     }
-    if let Target::Kubernetes { client, namespace, .. } = &target {
-        kubernetes::add_operator(&mut archive, client, namespace).await?;
-    }
+    platform.add_to_report(&mut archive, &clusters).await?;
     let (files, problems) = archive.finish()?;
     let written = Written { file, files, problems };
     table::print(&written, output, |_| {
@@ -83,28 +72,17 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     })
 }
 
-async fn add_cluster(archive: &mut Archive, target: &Target, known: &KnownCluster) -> anyhow::Result<()> {
+async fn add_cluster(archive: &mut Archive, platform: &dyn Platform, known: &KnownCluster) -> anyhow::Result<()> {
     let name = &known.name;
     let path = |file: &str| format!("{name}/{file}");
     archive.add_yaml(&path("status.yaml"), &known.status)?;
-    match target.backups(name).await {
+    match platform.backups(known).await {
         Ok(backups) => archive.add_yaml(&path("backups.yaml"), &backups)?,
         Err(error) => archive.add_result(&path("backups.yaml"), Err(format!("{error:#}")))?,
     }
-    match target {
-        Target::Kubernetes { client, namespace, .. } => {
-            let events = events::list(target, known).await;
-            let text = events.map(|events| events.iter().map(|event| format!("{}\n", event.line)).collect());
-            archive.add_result(&path("events.txt"), text)?;
-            kubernetes::add_cluster(archive, client, namespace, known).await?;
-        }
-        Target::Directory(directory) => {
-            archive.add(&path("plan.txt"), &explain::next(&known.status, None, Format::Wide))?;
-            local::add_cluster(archive, directory, name)?;
-        }
-        Target::Endpoints { .. } => {}
-    }
-    let members = match target.connect(known).await {
+    let plan = platform.plan(known).await.map(|plan| text_of(&plan));
+    archive.add_result(&path("plan.txt"), plan.map_err(|error| format!("{error:#}")))?;
+    let members = match platform.connect(known).await {
         Ok(members) => members,
         Err(error) => return archive.add_result(&path("metrics"), Err(format!("{error:#}"))),
     };

@@ -7,20 +7,13 @@
 
 use super::follow::{Progress, WaitOptions, follow, settled};
 use super::table;
-use super::target::{KnownCluster, Target};
 use super::{Format, Selection};
-use crate::api::EtcdCluster;
 use crate::api::convert::{DEFRAG_ANNOTATION, MOVE_LEADER_ANNOTATION, RECOVER_ANNOTATION, REPLACE_ANNOTATION};
 use crate::api::etcd_cluster::Engine;
-use crate::runtime::local::lock;
-use crate::runtime::local::records::Layout;
-use crate::runtime::local::up;
+use crate::platform::{KnownCluster, Platform};
 use anyhow::{Context, bail};
 use clap::Args;
-use kube::Api;
-use kube::api::{Patch, PatchParams};
 use serde::Serialize;
-use serde_json::json;
 use std::time::Duration;
 
 #[derive(Debug, Clone, Args)]
@@ -69,13 +62,13 @@ struct Outcome {
 }
 
 pub(super) async fn defrag(selection: &Selection, request: &Request, output: Format) -> anyhow::Result<()> {
-    let (target, known) = open(selection, request).await?;
+    let (platform, known) = open(selection, request).await?;
     let since = token();
     let done =
         |known: &KnownCluster| settled(known) && known.status.last_defrag.as_ref().is_some_and(|at| *at >= since);
     let mut finished = FinishedMembers::new(&since, &known);
     request_and_wait(
-        &target,
+        &*platform,
         &known,
         request,
         output,
@@ -135,7 +128,7 @@ impl FinishedMembers {
 }
 
 pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, output: Format) -> anyhow::Result<()> {
-    let (target, known) = open(selection, &options.request).await?;
+    let (platform, known) = open(selection, &options.request).await?;
     let voters = known.status.members.iter().filter(|member| member.role == "Voter");
     let to = match &options.to {
         Some(name) => {
@@ -158,7 +151,7 @@ pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, out
     let value = format!("{to} {}", token());
     let done = |known: &KnownCluster| settled(known) && known.status.leader.as_ref() == Some(&to);
     request_and_wait(
-        &target,
+        &*platform,
         &known,
         &options.request,
         output,
@@ -170,7 +163,7 @@ pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, out
 }
 
 pub(super) async fn replace(selection: &Selection, options: &Replace, output: Format) -> anyhow::Result<()> {
-    let (target, known) = open(selection, &options.request).await?;
+    let (platform, known) = open(selection, &options.request).await?;
     if known.is_external() {
         bail!(
             "the members of {} are external: replace {} where it runs",
@@ -190,7 +183,7 @@ pub(super) async fn replace(selection: &Selection, options: &Replace, output: Fo
     let gone = |known: &KnownCluster| known.status.members.iter().all(|listed| listed.name != *member);
     let done = |known: &KnownCluster| settled(known) && gone(known);
     request_and_wait(
-        &target,
+        &*platform,
         &known,
         &options.request,
         output,
@@ -202,7 +195,7 @@ pub(super) async fn replace(selection: &Selection, options: &Replace, output: Fo
 }
 
 pub(super) async fn recover(selection: &Selection, options: &Recover, output: Format) -> anyhow::Result<()> {
-    let (target, known) = open(selection, &options.request).await?;
+    let (platform, known) = open(selection, &options.request).await?;
     let hash = &options.approve;
     let proposed = known.status.recovery.as_ref().map(|recovery| &recovery.hash);
     if proposed != Some(hash) {
@@ -212,7 +205,7 @@ pub(super) async fn recover(selection: &Selection, options: &Recover, output: Fo
         );
     }
     request_and_wait(
-        &target,
+        &*platform,
         &known,
         &options.request,
         output,
@@ -223,24 +216,11 @@ pub(super) async fn recover(selection: &Selection, options: &Recover, output: Fo
     .await
 }
 
-async fn open(selection: &Selection, request: &Request) -> anyhow::Result<(Target, KnownCluster)> {
-    let target = Target::open(selection).await?;
-    must_be_managed(&target)?;
-    let known = target.one(request.cluster.as_deref()).await?;
-    Ok((target, known))
-}
-
-/// Fails if no operator would read a request.
-pub(super) fn must_be_managed(target: &Target) -> anyhow::Result<()> {
-    if let Target::Directory(directory) = target
-        && lock::holder(directory).is_none()
-    {
-        bail!(
-            "no operator manages {}: start `quorate local up` first",
-            directory.display()
-        );
-    }
-    Ok(())
+async fn open(selection: &Selection, request: &Request) -> anyhow::Result<(Box<dyn Platform>, KnownCluster)> {
+    let platform = selection.platform().await?;
+    platform.require_operator()?;
+    let known = platform.one(request.cluster.as_deref()).await?;
+    Ok((platform, known))
 }
 
 /// The current time as a unique value.
@@ -250,23 +230,12 @@ pub(super) fn token() -> String {
 
 /// An empty value withdraws a request.
 pub(super) async fn annotate(
-    target: &Target,
+    platform: &dyn Platform,
     known: &KnownCluster,
     annotation: &str,
     value: &str,
 ) -> anyhow::Result<()> {
-    match target {
-        Target::Kubernetes { client, namespace, .. } => {
-            let api: Api<EtcdCluster> = Api::namespaced(client.clone(), namespace);
-            let patch =
-                json!({ "metadata": { "annotations": { annotation: Some(value).filter(|value| !value.is_empty()) } } });
-            api.patch(&known.name, &PatchParams::default(), &Patch::Merge(patch))
-                .await
-                .with_context(|| format!("annotating EtcdCluster {}", known.name))?;
-        }
-        Target::Directory(directory) => up::request(&Layout::new(directory, &known.name), annotation, value)?,
-        Target::Endpoints { .. } => bail!("not supported with --endpoints"),
-    }
+    platform.annotate(known, annotation, value).await?;
     if !value.is_empty() {
         eprintln!("{}: requested {annotation}={value}", known.name);
     }
@@ -274,7 +243,7 @@ pub(super) async fn annotate(
 }
 
 async fn request_and_wait(
-    target: &Target,
+    platform: &dyn Platform,
     known: &KnownCluster,
     request: &Request,
     output: Format,
@@ -282,7 +251,7 @@ async fn request_and_wait(
     progress: impl FnMut(&KnownCluster) -> Option<Progress>,
     done: impl Fn(&KnownCluster) -> bool,
 ) -> anyhow::Result<()> {
-    annotate(target, known, annotation, &value).await?;
+    annotate(platform, known, annotation, &value).await?;
     // If the approved data is unusable, the operator offers another plan and waits.
     let other_plan = |now: &KnownCluster| {
         let offer = now.status.recovery.clone();
@@ -291,7 +260,10 @@ async fn request_and_wait(
     let done = |now: &KnownCluster| done(now) || other_plan(now).is_some();
     let (known, done) = match request.wait.no_wait {
         true => (known.clone(), false),
-        false => (follow(target, &known.name, &request.wait, progress, done).await?, true),
+        false => (
+            follow(platform, &known.name, &request.wait, progress, done).await?,
+            true,
+        ),
     };
     if let Some(offer) = other_plan(&known) {
         bail!(

@@ -11,26 +11,22 @@ mod manifest;
 mod point;
 
 use super::follow::WaitOptions;
-use super::request::must_be_managed;
 use super::status::now;
 use super::table::{self, bytes};
-use super::target::{KnownCluster, Target};
 use super::{Format, Selection};
 use crate::api::etcd_backup::{BackupPhase, CHECK};
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::parse_when;
+use crate::planner::ClusterId;
 use crate::planner::backup::{Lineage, Phase, Run};
 use crate::planner::continuous::Target as When;
-use crate::planner::{ClusterId, Timestamp};
+use crate::platform::{KnownCluster, Platform};
 use crate::reconciler::backups::lifecycle::{RESTORABLE, is_checked};
-use crate::runtime::local::backups;
-use crate::runtime::local::records::{ClusterRecord, Layout};
 use anyhow::{Context, bail};
 use clap::Args;
-use kube::api::{Patch, PatchParams};
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::cmp::Reverse;
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -101,8 +97,8 @@ struct Plan {
 }
 
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
-    let target = Target::open(selection).await?;
-    let known = target.one(options.cluster.as_deref()).await?;
+    let platform = selection.platform().await?;
+    let known = platform.one(options.cluster.as_deref()).await?;
     let into = options
         .into
         .clone()
@@ -112,20 +108,12 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
             "--into {into}: this cluster exists, and bootstrap applies only to a new one. To roll it back, use --in-place instead of --plan"
         );
     }
-    let record = match &target {
-        Target::Directory(directory) => ClusterRecord::load(&Layout::new(directory, &known.name))?,
-        _ => None,
-    };
-    let since = known
-        .object
-        .as_ref()
-        .and_then(convert::lineage_start)
-        .or(record.as_ref().map(|record| Timestamp(record.created)));
+    let since = platform.creation(&known)?.map(|creation| creation.time);
     let lineage = Lineage {
         cluster_id: known.status.cluster_id.as_deref().and_then(ClusterId::parse),
         since,
     };
-    let objects = target.backups(&known.name).await?;
+    let objects = platform.backups(&known).await?;
     let mut runs: Vec<Run> = objects
         .iter()
         .filter_map(convert::run)
@@ -148,13 +136,13 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         .iter()
         .find(|object| object.name_any() == name)
         .with_context(|| format!("--backup {name}: {} has no such EtcdBackup", known.name))?;
-    let (backup, unchecked) = check(&target, &known.name, backup).await;
+    let (backup, unchecked) = check(&*platform, &known, backup).await;
     let others = runs.iter().filter(|run| run.name != name);
     let alternatives: Vec<String> = others.take(LISTED_MAX).map(|run| describe(run, lineage)).collect();
     let mut plan = plan(
         &known,
         &backup,
-        current_revision(&target, &known).await,
+        current_revision(&*platform, &known).await,
         lineage,
         alternatives,
     )?;
@@ -167,13 +155,9 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         };
     }
     if options.in_place {
-        return in_place::run(&target, &known, options, &plan, output).await;
+        return in_place::run(&*platform, &known, options, &plan, output).await;
     }
-    let spec = known
-        .object
-        .as_ref()
-        .map(|object| object.spec.clone())
-        .or_else(|| Some(record?.accepted()?.spec));
+    let spec = platform.spec(&known)?;
     manifest::add(&mut plan, &known, spec, &objects, &into)?;
     table::print(&plan, output, |_| text(&plan))
 }
@@ -224,27 +208,16 @@ fn newest(runs: &[Run], lineage: Lineage, cluster: &str) -> anyhow::Result<Strin
 }
 
 /// Lets the operator check that the backup can still be restored. Returns the object afterwards, and a warning if that is unknown.
-async fn check(target: &Target, cluster: &str, backup: &EtcdBackup) -> (EtcdBackup, Option<String>) {
+async fn check(platform: &dyn Platform, cluster: &KnownCluster, backup: &EtcdBackup) -> (EtcdBackup, Option<String>) {
     let (name, request) = (backup.name_any(), jiff::Timestamp::now().as_millisecond().to_string());
     let checked = async {
-        must_be_managed(target)?;
+        platform.require_operator()?;
         backup.artifact().context("it is not completed")?;
-        match target {
-            Target::Kubernetes { client, namespace, .. } => {
-                let patch = Patch::Merge(json!({ "metadata": { "annotations": { CHECK: request } } }));
-                Api::<EtcdBackup>::namespaced(client.clone(), namespace)
-                    .patch(&name, &PatchParams::default(), &patch)
-                    .await?;
-            }
-            Target::Directory(directory) => backups::edit(&Layout::new(directory, cluster), &name, |object| {
-                object.annotations_mut().insert(CHECK.to_owned(), request.clone());
-            })?,
-            Target::Endpoints { .. } => bail!("not supported with --endpoints"),
-        }
+        platform.annotate_backup(cluster, &name, CHECK, &request).await?;
         eprintln!("{name}: checking the stored backup");
         loop {
             tokio::time::sleep(Duration::from_millis(300)).await;
-            let mut all = target.backups(cluster).await?.into_iter();
+            let mut all = platform.backups(cluster).await?.into_iter();
             if let Some(object) = all.find(|object| object.name_any() == name && is_checked(object, &request)) {
                 return anyhow::Ok(object);
             }
@@ -270,9 +243,9 @@ async fn check(target: &Target, cluster: &str, backup: &EtcdBackup) -> (EtcdBack
 }
 
 /// The revision that the members report now. The status may be minutes behind.
-async fn current_revision(target: &Target, known: &KnownCluster) -> Option<i64> {
+async fn current_revision(platform: &dyn Platform, known: &KnownCluster) -> Option<i64> {
     let revision = async {
-        let members = target.connect(known).await.ok()?;
+        let members = platform.connect(known).await.ok()?;
         let calls = members
             .endpoints
             .iter()

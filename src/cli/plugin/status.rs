@@ -1,32 +1,23 @@
 //! `quorate status`: clusters, members and backups as the operator last observed them.
 
-use super::cause::{brief, line, problem, problems};
-use super::events;
-use super::explain::{approve, next};
-use super::operator::Operator;
+use super::cause::{brief, line};
+use super::explain::next;
 use super::table::{self, Cell, Paint, bytes, plain};
-use super::target::{KnownCluster, Target};
 use super::{Format, Selection};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::{EtcdClusterStatus, MemberStatus};
+use crate::describe::conditions::{problem, problems};
+use crate::describe::{age, windows};
 use crate::environment::{Environment, SystemEnvironment};
 use crate::planner::Timestamp;
-use crate::runtime::local::arguments::member_process;
-use crate::runtime::local::backups;
-use crate::runtime::local::lock;
-use crate::runtime::local::records::Layout;
-use crate::runtime::local::up;
+use crate::platform::Processes;
 use kube::ResourceExt;
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write;
-use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-/// A running operator that has not written the status of a local cluster for this long cannot write it.
-const STALE_AFTER: Duration = Duration::from_secs(30);
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The JSON output for a cluster.
 #[derive(Debug, Serialize)]
@@ -49,54 +40,26 @@ struct ClusterOutput {
     approve: Option<String>,
 }
 
-/// Process ids of a local cluster.
-#[derive(Debug, Serialize)]
-struct Processes {
-    /// Of `quorate local up`, if it is running.
-    operator: Option<i32>,
-    /// Of the running members, by name.
-    members: BTreeMap<String, i32>,
-}
-
-impl Processes {
-    fn find(directory: &Path, cluster: &KnownCluster) -> Processes {
-        let layout = Layout::new(directory, &cluster.name);
-        let members = cluster.status.members.iter();
-        let running = members.filter_map(|member| {
-            let process = member_process(&layout, &member.name)?;
-            Some((member.name.clone(), process.pid))
-        });
-        Processes {
-            operator: lock::holder(directory),
-            members: running.collect(),
-        }
-    }
-}
-
 pub async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -> anyhow::Result<()> {
-    let target = Target::open(selection).await?;
-    let known = target.clusters(cluster).await?;
+    let platform = selection.platform().await?;
+    let known = platform.clusters(cluster).await?;
     if known.is_empty() {
-        eprintln!("{}", target.hint_without_clusters());
+        eprintln!("{}", platform.hint_without_clusters());
     }
-    let operator = Operator::find(&target).await;
-    let standalone = match &target {
-        Target::Directory(directory) if cluster.is_none() => backups::objects(&backups::standalone(directory))?,
-        _ => Vec::new(),
+    let operator = platform.operator().await;
+    let standalone = match cluster {
+        None => platform.standalone_backups()?,
+        Some(_) => Vec::new(),
     };
     let mut output_of = Vec::new();
     for mut cluster in known {
         cluster.status.journal = None;
-        let backups = target.backups(&cluster.name).await?;
-        let processes = match &target {
-            Target::Directory(directory) => Some(Processes::find(directory, &cluster)),
-            Target::Kubernetes { .. } | Target::Endpoints { .. } => None,
-        };
+        let backups = platform.backups(&cluster).await?;
         output_of.push(ClusterOutput {
-            processes,
+            processes: platform.processes(&cluster),
             observed_at: operator.observed_at(&cluster),
-            stale: stale(&target, &cluster).await,
-            approve: (cluster.status.recovery.as_ref()).map(|recovery| approve(&target, &cluster.name, recovery)),
+            stale: platform.why_stale(&cluster),
+            approve: platform.approval(&cluster),
             // The owner of an external cluster sets its quota.
             quota: match &cluster.object {
                 Some(object) if object.spec.external.is_none() => Some(object.spec.quota().to_string()),
@@ -111,9 +74,7 @@ pub async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -
         let mut texts: Vec<String> = Vec::new();
         if !output_of.is_empty() {
             let mut text = format!("{}\n", operator.describe(SystemEnvironment.timestamp()));
-            if let Target::Directory(directory) = &target
-                && let Some(refused) = up::refusal(directory)
-            {
+            if let Some(refused) = platform.manifest_error() {
                 let _ = writeln!(text, "manifest: {refused}\nthe last good version stays in force");
             }
             texts.push(text);
@@ -139,30 +100,6 @@ pub(super) fn now() -> i64 {
 pub(super) fn days_until(moment: &str, now: i64) -> Option<i64> {
     let moment = i64::try_from(parse_rfc3339(moment)?.0 / 1000).ok()?;
     Some((moment - now).div_euclid(86_400))
-}
-
-/// The time since `then`, such as `5 min`.
-pub fn age(then: Timestamp) -> String {
-    match SystemEnvironment.timestamp().since(then).as_secs() {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", seconds / 60),
-        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
-        seconds => format!("{} days", seconds / 86_400),
-    }
-}
-
-/// Why the operator does not update the status of a local cluster although it runs: its last warning.
-pub async fn stale(target: &Target, cluster: &KnownCluster) -> Option<String> {
-    let Target::Directory(directory) = target else {
-        return None;
-    };
-    let observed = cluster.observed_at().and_then(parse_rfc3339)?;
-    if SystemEnvironment.timestamp().since(observed) < STALE_AFTER || lock::holder(directory).is_none() {
-        return None;
-    }
-    let events = events::list(target, cluster).await.unwrap_or_default();
-    let warning = events.into_iter().rev().find(|event| event.warning);
-    Some(warning.map_or_else(|| "the cause is unknown".to_owned(), |event| event.message))
 }
 
 fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> String {
@@ -244,7 +181,7 @@ fn backups_text(backups: &[EtcdBackup], output: Format, colors: bool) -> String 
         )));
     }
     for policy in backups.iter().filter(|policy| policy.spec.continuous.is_some()) {
-        let lines = super::windows::lines(policy, SystemTime::now().into());
+        let lines = windows::lines(policy, SystemTime::now().into());
         let _ = writeln!(text, "  {} (continuous): {}", policy.name_any(), lines.join("\n    "));
     }
     let mut printed = BTreeSet::new();
@@ -334,15 +271,4 @@ pub(super) fn indented(text: &str) -> String {
         let _ = writeln!(all, "  {line}");
         all
     })
-}
-
-impl KnownCluster {
-    /// When the operator last observed a member.
-    pub fn observed_at(&self) -> Option<&str> {
-        self.status
-            .members
-            .iter()
-            .map(|member| member.observed_at.as_str())
-            .max()
-    }
 }

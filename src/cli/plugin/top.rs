@@ -3,10 +3,10 @@
 //! Invariant: it reads one member's own store at one revision, page by page, and keeps only the counts.
 
 use super::table::{self, bytes, plain};
-use super::target::{MemberConnections, Target};
 use super::{Format, Selection};
 use crate::etcd_client::Member;
 use crate::etcd_client::usage::{Prefix, Usage};
+use crate::platform::MemberConnections;
 use anyhow::Context;
 use clap::Args;
 use serde::Serialize;
@@ -39,13 +39,7 @@ struct TopOutput {
 }
 
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
-    let target = Target::open(selection).await?;
-    let members = match &target {
-        Target::Endpoints { .. } => target.connect_endpoints().await?,
-        Target::Kubernetes { .. } | Target::Directory(_) => {
-            target.connect(&target.one(options.cluster.as_deref()).await?).await?
-        }
-    };
+    let members = selection.connect(options.cluster.as_deref()).await?;
     let (name, member) = select_member(&members, options.member.as_deref()).await?;
     let (started, mut printed) = (Instant::now(), Instant::now());
     let depth = usize::try_from(options.depth)?;

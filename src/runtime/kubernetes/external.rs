@@ -3,7 +3,7 @@
 //! Invariant: addresses of the operator's node are never called, whoever wrote them.
 
 use super::{Failure, KubernetesObserver, pods};
-use crate::backup::address;
+use crate::address;
 use crate::certificates::Usage;
 use crate::etcd_client::Access;
 use crate::planner::Timestamp;

@@ -4,6 +4,7 @@
 
 use crate::cli::plugin::exposition::Samples;
 use crate::etcd_client::{Alarm, HashKv, Listed, Status};
+use crate::platform::Alerting;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Default)]
@@ -110,17 +111,4 @@ pub(crate) struct Backups {
     pub verified: Option<(String, i64)>,
     /// Continuous policies: whether the archive is current, and its description.
     pub archives: Vec<(bool, String)>,
-}
-
-/// Alert rules for elections and disk latency.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) enum Alerting {
-    /// The PrometheusRule that has them.
-    Rules(String),
-    /// No PrometheusRule has them.
-    None,
-    /// Why PrometheusRules could not be read.
-    Unseen(String),
-    #[default]
-    Unknown,
 }

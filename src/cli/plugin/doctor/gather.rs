@@ -5,22 +5,22 @@
 //! 2. Only the prefixes of values are checked, and values are never printed: they may be Secrets.
 
 use super::Options;
-use super::facts::{Alerting, AnonymousAccess, Backups, CertificateFacts, Facts, Managed, MemberFacts, Stored};
+use super::facts::{AnonymousAccess, Backups, CertificateFacts, Facts, Managed, MemberFacts, Stored};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::parse_rfc3339;
-use crate::cli::plugin::cause::problems;
+use crate::cli::plugin::Selection;
 use crate::cli::plugin::exposition::Samples;
-use crate::cli::plugin::fetch::Answer;
 use crate::cli::plugin::status::now;
-use crate::cli::plugin::target::{KnownCluster, MemberConnections, MemberEndpoint, Target};
-use crate::cli::plugin::windows;
+use crate::describe::conditions::problems;
+use crate::describe::windows;
 use crate::etcd_client::Member;
 use crate::etcd_client::range::RangeReader;
+use crate::platform::fetch::Answer;
+use crate::platform::{KnownCluster, MemberConnections, MemberEndpoint};
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
-use kube::{Api, Client, ResourceExt};
+use kube::ResourceExt;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeMap;
@@ -29,28 +29,32 @@ use std::path::Path;
 /// How many values are sampled to check encryption at rest.
 const SAMPLES: usize = 20;
 
-pub(super) async fn gather(target: &Target, options: &Options) -> anyhow::Result<Facts> {
+pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::Result<Facts> {
     let mut facts = Facts {
         now: now(),
         ..Facts::default()
     };
-    let members = match target {
-        Target::Endpoints { urls, .. } => {
-            facts.name = urls.join(",");
-            target.connect_endpoints().await?
+    let mut api_server_cas = Vec::new();
+    let members = match selection.endpoints()? {
+        Some(endpoints) => {
+            facts.name = endpoints.urls.join(",");
+            endpoints.connect().await
         }
-        Target::Kubernetes { .. } | Target::Directory(_) => {
-            let known = target.one(options.cluster.as_deref()).await?;
+        None => {
+            let platform = selection.platform().await?;
+            let known = platform.one(options.cluster.as_deref()).await?;
             facts.name.clone_from(&known.name);
             facts.managed = (!known.is_external()).then(|| managed(&known));
-            facts.backups = backups(&target.backups(&known.name).await?);
+            facts.backups = backups(&platform.backups(&known).await?);
             let problem = |kind: &str| {
                 problems(&known.status)
                     .find(|found| found.kind == kind)
                     .map(|found| found.message.clone())
             };
             (facts.backups.problem, facts.crashes) = (problem("BackupReady"), problem("MembersCrashed"));
-            target.connect(&known).await?
+            facts.alerting = platform.alerting().await;
+            api_server_cas = platform.api_server_cas().to_vec();
+            platform.connect(&known).await?
         }
     };
     eprintln!("querying {} members of {}", members.endpoints.len(), facts.name);
@@ -71,11 +75,7 @@ pub(super) async fn gather(target: &Target, options: &Options) -> anyhow::Result
             facts.members.iter().any(|member| member.access_denied),
         ));
     }
-    facts.shares_kubernetes_authority = shared_authority(target, options, &members)?;
-    facts.alerting = match target {
-        Target::Kubernetes { client, .. } => rules(client).await,
-        Target::Directory(_) | Target::Endpoints { .. } => Alerting::Unknown,
-    };
+    facts.shares_kubernetes_authority = shared_authority(api_server_cas, options, &members)?;
     Ok(facts)
 }
 
@@ -280,11 +280,15 @@ async fn stored(member: &Member, prefix: &[u8]) -> Stored {
     provider.map_or(Stored::Absent, Stored::Encrypted)
 }
 
-fn shared_authority(target: &Target, options: &Options, members: &MemberConnections) -> anyhow::Result<Option<bool>> {
-    let kubernetes = match (&options.kubernetes_cacert, target) {
-        (Some(path), _) => authorities(path)?,
-        (None, Target::Kubernetes { authorities, .. }) if !authorities.is_empty() => authorities.clone(),
-        (None, _) => return Ok(None),
+fn shared_authority(
+    api_server_cas: Vec<Vec<u8>>,
+    options: &Options,
+    members: &MemberConnections,
+) -> anyhow::Result<Option<bool>> {
+    let kubernetes = match &options.kubernetes_cacert {
+        Some(path) => authorities(path)?,
+        None if api_server_cas.is_empty() => return Ok(None),
+        None => api_server_cas,
     };
     let Some(access) = &members.access else {
         return Ok(None);
@@ -305,31 +309,6 @@ fn authorities(path: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
         bail!("--kubernetes-cacert {} contains no certificate", path.display());
     }
     Ok(found)
-}
-
-/// Searches all namespaces for a PrometheusRule about elections and disk latency.
-async fn rules(client: &Client) -> Alerting {
-    let kind = GroupVersionKind::gvk("monitoring.coreos.com", "v1", "PrometheusRule");
-    let api: Api<DynamicObject> = Api::all_with(
-        client.clone(),
-        &ApiResource::from_gvk_with_plural(&kind, "prometheusrules"),
-    );
-    match api.list(&ListParams::default()).await {
-        Ok(list) => {
-            let watches = |object: &&DynamicObject| {
-                let text = object.data.to_string();
-                text.contains("etcd_server_leader_changes_seen_total") && text.contains("etcd_disk_wal_fsync")
-            };
-            match list.items.iter().find(watches) {
-                Some(rule) => Alerting::Rules(format!("{}/{}", rule.namespace().unwrap_or_default(), rule.name_any())),
-                None => Alerting::None,
-            }
-        }
-        Err(kube::Error::Api(status)) if status.code == 404 => {
-            Alerting::Unseen("the Prometheus operator is not installed".to_owned())
-        }
-        Err(error) => Alerting::Unseen(format!("PrometheusRules could not be listed: {error}")),
-    }
 }
 
 #[cfg(test)]

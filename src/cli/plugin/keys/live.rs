@@ -1,8 +1,8 @@
 //! Reads the history that the members still have: the keys at one revision, and a watch from there.
 
-use crate::cli::plugin::target::MemberConnections;
 use crate::cli::plugin::top::select_member;
 use crate::etcd_client::key_space::KeySpace;
+use crate::platform::MemberConnections;
 use anyhow::{bail, ensure};
 use archive::{Change, Sink};
 use history::excerpt::Writer;

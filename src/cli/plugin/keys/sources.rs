@@ -3,26 +3,18 @@
 //! Invariant: a source that fails is reported. Its absence is never taken for an empty history.
 
 use super::live::Live;
-use super::reader::Reader;
-use crate::api::{EtcdBackup, convert};
-use crate::backup::continuous::query::{self, Query, Span};
-use crate::backup::location::StoreLocation;
+use crate::backup::continuous::query::{Query, Span};
 use crate::backup::{pod, source};
 use crate::cli::plugin::Selection;
-use crate::cli::plugin::target::{KnownCluster, Target as Place};
-use crate::controller::backups::pod::Origin;
 use crate::environment::{Environment, SystemEnvironment};
 use crate::planner::continuous::Target;
-use crate::process::Programs;
-use crate::runtime::local::manifests::Manifests;
-use crate::runtime::local::records::{ClusterRecord, Layout};
-use crate::runtime::local::up;
+use crate::platform::{KnownCluster, Platform, Store};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use history::deletions::LOOK_BACK;
 use history::excerpt::{self, Writer};
 use history::{Excerpt, Filter};
-use kube::{Client, ResourceExt};
+use kube::ResourceExt;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
@@ -49,13 +41,6 @@ pub struct SourceOptions {
     image: Option<String>,
 }
 
-enum Store {
-    Here(Box<StoreLocation>),
-    /// A pod reads it, with the settings of this backup.
-    Pod(Client, Box<(EtcdBackup, Origin)>, Option<Box<Reader>>),
-    Unavailable(String),
-}
-
 pub(super) struct Sources {
     pub filter: Filter,
     /// Or why the members cannot be read.
@@ -63,9 +48,9 @@ pub(super) struct Sources {
     /// A continuous backup is known, or the user has asked for the backups.
     pub has_archive: bool,
     prefers_stored: bool,
-    stores: Vec<Store>,
+    /// Each store, or why it cannot be opened.
+    stores: Vec<Result<Box<dyn Store>, String>>,
     selection: source::Selection,
-    image: Option<String>,
 }
 
 /// The keys at one revision.
@@ -118,26 +103,25 @@ impl Sources {
             prefers_stored: given.is_some() || options.stored,
             stores: given
                 .into_iter()
-                .map(|location| Store::Here(Box::new(location)))
+                .map(|location| Ok(Box::new(location) as Box<dyn Store>))
                 .collect(),
             selection: source::Selection {
                 cluster_id: options.cluster_id.clone(),
                 ..source::Selection::default()
             },
-            image: options.image.clone(),
         };
         if !sources.stores.is_empty() && cluster.is_none() && selection.is_default() {
             return Ok(sources);
         }
-        let place = Place::open(selection).await?;
-        let members = match &place {
-            Place::Endpoints { .. } => place.connect_endpoints().await,
-            Place::Kubernetes { .. } | Place::Directory(_) => {
-                let known = place.one(cluster).await?;
+        let members = match selection.endpoints()? {
+            Some(endpoints) => Ok(endpoints.connect().await),
+            None => {
+                let platform = selection.platform().await?;
+                let known = platform.one(cluster).await?;
                 if sources.stores.is_empty() {
-                    sources.add_stores(&place, &known).await?;
+                    sources.add_stores(&*platform, &known, options.image.as_deref()).await?;
                 }
-                place.connect(&known).await
+                platform.connect(&known).await
             }
         };
         let live = async { Live::connect(members?, &sources.filter).await };
@@ -146,51 +130,25 @@ impl Sources {
     }
 
     /// Adds the destinations of a cluster's backups, those of continuous policies first.
-    async fn add_stores(&mut self, place: &Place, known: &KnownCluster) -> anyhow::Result<()> {
-        let mut objects = place.backups(&known.name).await?;
+    async fn add_stores(
+        &mut self,
+        platform: &dyn Platform,
+        known: &KnownCluster,
+        image: Option<&str>,
+    ) -> anyhow::Result<()> {
+        let mut objects = platform.backups(known).await?;
         objects.sort_by_key(|object| (object.spec.continuous.is_none(), object.spec.schedule.is_none()));
         self.has_archive |= objects.iter().any(|object| object.spec.continuous.is_some());
-        let mut uid = known
-            .object
-            .as_ref()
-            .filter(|object| convert::lineage_start(object).is_some())
-            .and_then(ResourceExt::uid);
+        let uid = platform.creation(known)?.and_then(|creation| creation.uid);
         let mut seen = Vec::new();
         for object in objects {
             if seen.contains(&object.spec.destination) {
                 continue;
             }
             seen.push(object.spec.destination.clone());
-            self.stores.push(match place {
-                Place::Kubernetes { client, .. } => {
-                    let of_cluster = known.object.iter().flat_map(|cluster| &cluster.spec.image_pull_secrets);
-                    let pull_secrets = object
-                        .spec
-                        .image_pull_secrets
-                        .iter()
-                        .chain(of_cluster)
-                        .cloned()
-                        .collect();
-                    let origin = Origin {
-                        pull_secrets,
-                        db_bytes: known.status.db_size,
-                        ..Origin::default()
-                    };
-                    Store::Pod(client.clone(), Box::new((object, origin)), None)
-                }
-                Place::Directory(directory) => {
-                    uid = ClusterRecord::load(&Layout::new(directory, &known.name))?.map(|record| record.uid);
-                    let open = || {
-                        let manifest = up::manifest_path(directory).context("its manifest is unknown: set --source")?;
-                        anyhow::Ok(Manifests::read(&manifest)?.location(&object.spec.destination)?)
-                    };
-                    match open() {
-                        Ok(location) => Store::Here(Box::new(location)),
-                        Err(error) => Store::Unavailable(format!("EtcdBackup {}: {error:#}", object.name_any())),
-                    }
-                }
-                Place::Endpoints { .. } => continue,
-            });
+            let store = platform.store(known, &object, image);
+            self.stores
+                .push(store.map_err(|error| format!("EtcdBackup {}: {error:#}", object.name_any())));
         }
         self.selection.cluster = Some(known.name.clone());
         if self.selection.cluster_id.is_none() {
@@ -201,12 +159,8 @@ impl Sources {
 
     /// Deletes the pods that have read stores. Later queries start new ones.
     pub async fn close(&mut self) -> Filter {
-        for store in &mut self.stores {
-            if let Store::Pod(_, _, reader) = store
-                && let Some(reader) = reader.take()
-            {
-                reader.delete().await;
-            }
+        for store in self.stores.iter_mut().flatten() {
+            store.close().await;
         }
         self.filter.clone()
     }
@@ -218,28 +172,14 @@ impl Sources {
             span,
             selection: self.selection.clone(),
         };
-        let etcdutl = Programs::from_env(&std::env::current_exe()?).etcdutl.as_etcdutl();
         let mut problems = Vec::new();
         for store in &mut self.stores {
             let file = scratch()?;
-            let read = async {
-                match store {
-                    Store::Here(location) => {
-                        Ok(query::run(location, &query, &file, &std::env::temp_dir(), &etcdutl).await?)
-                    }
-                    Store::Pod(client, template, reader) => {
-                        let started = match reader.take() {
-                            Some(started) => started,
-                            None => {
-                                Box::new(Reader::create(client, &template.0, &template.1, self.image.as_deref()).await?)
-                            }
-                        };
-                        reader.insert(started).query(&query, &file).await
-                    }
-                    Store::Unavailable(why) => Err(anyhow!("{why}")),
-                }
+            let read = match store {
+                Ok(store) => store.query(&query, &file).await,
+                Err(why) => Err(anyhow!("{why}")),
             };
-            match read.await {
+            match read {
                 Ok(()) => {
                     problems.iter().for_each(|problem| eprintln!("warning: {problem}"));
                     return Ok(file);

@@ -5,11 +5,11 @@
 use super::{Options, Plan, summary};
 use crate::api::convert::{RECOVER_ANNOTATION, RESTORE_ANNOTATION};
 use crate::cli::plugin::follow::{WaitOptions, follow, settled};
-use crate::cli::plugin::request::{annotate, must_be_managed, token};
-use crate::cli::plugin::target::{KnownCluster, Target};
+use crate::cli::plugin::request::{annotate, token};
 use crate::cli::plugin::{Format, table};
 use crate::planner::resources::short_hash;
 use crate::planner::spec::RestoreRequest;
+use crate::platform::{KnownCluster, Platform};
 use anyhow::{Context, bail};
 use serde::Serialize;
 use std::io::IsTerminal;
@@ -25,13 +25,13 @@ struct Outcome {
 }
 
 pub(super) async fn run(
-    target: &Target,
+    platform: &dyn Platform,
     known: &KnownCluster,
     options: &Options,
     plan: &Plan,
     output: Format,
 ) -> anyhow::Result<()> {
-    must_be_managed(target)?;
+    platform.require_operator()?;
     let name = &known.name;
     match known.status.phase.as_deref() {
         _ if known.is_external() => {
@@ -68,15 +68,15 @@ pub(super) async fn run(
         token(),
         short_hash(&jiff::Timestamp::now().to_string())
     );
-    annotate(target, known, RESTORE_ANNOTATION, request.trim_end()).await?;
-    let (hash, approved) = match confirm(target, known, options, plan).await {
+    annotate(platform, known, RESTORE_ANNOTATION, request.trim_end()).await?;
+    let (hash, approved) = match confirm(platform, known, options, plan).await {
         Ok(confirmed) => confirmed,
         Err(error) => {
-            annotate(target, known, RESTORE_ANNOTATION, "").await?;
+            annotate(platform, known, RESTORE_ANNOTATION, "").await?;
             return Err(error);
         }
     };
-    annotate(target, known, RECOVER_ANNOTATION, &hash).await?;
+    annotate(platform, known, RECOVER_ANNOTATION, &hash).await?;
     let mut outcome = Outcome {
         cluster: name.clone(),
         backup: plan.backup.clone(),
@@ -88,14 +88,14 @@ pub(super) async fn run(
         let is_restored = |now: &KnownCluster| now.status.cluster_id != known.status.cluster_id;
         let has_failed = |now: &KnownCluster| !is_restored(now) && refusal(now, Some(&hash)).is_some();
         let now = follow(
-            target,
+            platform,
             name,
             &options.wait,
             |_| None,
             |now| has_failed(now) || (is_restored(now) && settled(now)),
         )
         .await?;
-        annotate(target, known, RESTORE_ANNOTATION, "").await?;
+        annotate(platform, known, RESTORE_ANNOTATION, "").await?;
         if has_failed(&now) {
             bail!(
                 "{name} was not changed: {}",
@@ -136,7 +136,7 @@ fn refusal<'a>(known: &'a KnownCluster, hash: Option<&str>) -> Option<&'a str> {
 
 /// Waits for the operator's plan and asks the user. Returns its hash and its text.
 async fn confirm(
-    target: &Target,
+    platform: &dyn Platform,
     known: &KnownCluster,
     options: &Options,
     plan: &Plan,
@@ -154,7 +154,7 @@ async fn confirm(
         timeout: 120,
     };
     let now = follow(
-        target,
+        platform,
         &known.name,
         &wait,
         |_| None,

@@ -3,9 +3,9 @@
 use super::Plan;
 use crate::api::EtcdBackup;
 use crate::api::etcd_cluster::{EtcdClusterSpec, RecoverySource};
-use crate::cli::plugin::target::KnownCluster;
 use crate::planner::continuous::Target;
 use crate::planner::resources::short_hash;
+use crate::platform::KnownCluster;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 

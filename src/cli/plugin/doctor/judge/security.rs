@@ -1,8 +1,9 @@
 //! Checks of the guide's security checklist.
 
-use super::super::facts::{Alerting, AnonymousAccess, Facts, Stored};
+use super::super::facts::{AnonymousAccess, Facts, Stored};
 use super::super::{Finding, Section, Verdict};
 use super::{NO_FLAGS, finding, joined, pass_if, plain, published_flags, remedy, serves_plain_text, tuning, unseen};
+use crate::platform::Alerting;
 use std::collections::BTreeSet;
 
 pub(super) fn client_tls(facts: &Facts) -> Finding {

@@ -5,6 +5,7 @@ use super::super::{Finding, Section, Verdict};
 use super::judge;
 use crate::cli::plugin::exposition::Samples;
 use crate::etcd_client::{Alarm, HashKv, Listed, Status};
+use crate::platform::Alerting;
 use std::collections::{BTreeMap, BTreeSet};
 
 const NOW: i64 = 1_800_000_000;

@@ -1,0 +1,13 @@
+//! What the suites share: clusters, child processes, load, faults and reports. The other modules of this crate are suites.
+
+pub mod access;
+pub mod hanging_disk;
+pub mod history;
+pub mod load;
+pub mod local;
+pub mod ports;
+pub mod process;
+pub mod report;
+pub mod servers;
+pub mod tmpfs;
+pub mod watcher;

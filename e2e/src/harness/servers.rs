@@ -1,0 +1,336 @@
+//! Cluster members without an operator: etcd or ours, with plain TCP or TLS.
+
+use crate::harness::access::Access;
+use crate::harness::ports::ReservedPort;
+use crate::harness::process::{BackgroundProcess, command_on};
+use anyhow::Context;
+use nix::sys::signal::Signal;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+#[derive(Debug)]
+pub struct Member {
+    program: PathBuf,
+    pub name: String,
+    pub data: PathBuf,
+    pub client_url: String,
+    pub peer_url: String,
+    /// Without TLS.
+    metrics_address: String,
+    process: Option<BackgroundProcess>,
+    directory: PathBuf,
+    _ports: [ReservedPort; 3],
+}
+
+/// The members of one new cluster.
+#[derive(Debug)]
+pub struct Servers {
+    pub members: Vec<Member>,
+    /// Name and password, once authentication is enabled.
+    pub user: Option<(&'static str, &'static str)>,
+    flags: Vec<String>,
+    tls: Option<Tls>,
+    /// The processors that the members may use, as `taskset -c` takes them. `None` for all.
+    pub cores: Option<String>,
+    /// Whether our members alternate between both thread layouts. Otherwise the number of cores decides.
+    pub mixes_thread_layouts: bool,
+}
+
+/// A CA, and one certificate for all members and clients.
+#[derive(Debug, Clone)]
+pub struct Tls {
+    ca: PathBuf,
+    ca_key: PathBuf,
+    cert: PathBuf,
+    key: PathBuf,
+}
+
+impl Tls {
+    /// Generates the files in `directory`, for members on 127.0.0.1.
+    pub fn generate(directory: &Path) -> anyhow::Result<Tls> {
+        Tls::generate_for(directory, &["127.0.0.1".to_owned(), "localhost".to_owned()])
+    }
+
+    /// Generates the files for members with these names or addresses.
+    pub fn generate_for(directory: &Path, names: &[String]) -> anyhow::Result<Tls> {
+        use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+        let ca_key = KeyPair::generate()?;
+        let mut ca = CertificateParams::new(Vec::new())?;
+        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        ca.distinguished_name.push(rcgen::DnType::CommonName, "e2e");
+        let (ca_cert, ca_key_pem) = (ca.self_signed(&ca_key)?, ca_key.serialize_pem());
+        let key = KeyPair::generate()?;
+        let mut leaf = CertificateParams::new(names)?;
+        leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let cert = leaf.signed_by(&key, &Issuer::new(ca, ca_key))?;
+        std::fs::create_dir_all(directory)?;
+        let write = |name: &str, pem: String| -> anyhow::Result<PathBuf> {
+            let path = directory.join(name);
+            std::fs::write(&path, pem).with_context(|| format!("writing {}", path.display()))?;
+            Ok(path)
+        };
+        Ok(Tls {
+            ca: write("ca.pem", ca_cert.pem())?,
+            ca_key: write("ca-key.pem", ca_key_pem)?,
+            cert: write("cert.pem", cert.pem())?,
+            key: write("key.pem", key.serialize_pem())?,
+        })
+    }
+
+    /// Uses existing files: a CA and its key, and a certificate and its key.
+    pub fn from_files([ca, ca_key, cert, key]: [PathBuf; 4]) -> Tls {
+        Tls { ca, ca_key, cert, key }
+    }
+
+    /// A Secret document of a manifest with the CA and the certificate.
+    pub fn secret(&self, name: &str) -> anyhow::Result<String> {
+        secret(
+            name,
+            &[("ca.crt", &self.ca), ("tls.crt", &self.cert), ("tls.key", &self.key)],
+        )
+    }
+
+    /// The same with the certificate and the key of the CA.
+    pub fn ca_secret(&self, name: &str) -> anyhow::Result<String> {
+        secret(name, &[("tls.crt", &self.ca), ("tls.key", &self.ca_key)])
+    }
+
+    /// Access to servers with this certificate.
+    pub fn access(&self, endpoints: Vec<String>) -> Access {
+        Access::with_tls_files(endpoints, &self.ca, &self.cert, &self.key)
+    }
+
+    /// Paths of the CA's certificate, of the certificate and of its key.
+    pub fn client_files(&self) -> [&Path; 3] {
+        [&self.ca, &self.cert, &self.key]
+    }
+
+    pub fn server_flags(&self) -> [String; 8] {
+        let (ca, cert, key) = (self.ca.display(), self.cert.display(), self.key.display());
+        [
+            format!("--cert-file={cert}"),
+            format!("--key-file={key}"),
+            format!("--trusted-ca-file={ca}"),
+            "--client-cert-auth".to_owned(),
+            format!("--peer-cert-file={cert}"),
+            format!("--peer-key-file={key}"),
+            format!("--peer-trusted-ca-file={ca}"),
+            "--peer-client-cert-auth".to_owned(),
+        ]
+    }
+}
+
+fn secret(name: &str, entries: &[(&str, &PathBuf)]) -> anyhow::Result<String> {
+    let mut document = format!("---\napiVersion: v1\nkind: Secret\nmetadata:\n  name: {name}\nstringData:\n");
+    for (entry, path) in entries {
+        let pem = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
+        document.push_str(&format!("  {entry}: {pem:?}\n"));
+    }
+    Ok(document)
+}
+
+impl Servers {
+    /// One member per program, with its data below `directory`. Starts nothing yet.
+    pub fn new(directory: &Path, programs: &[PathBuf], flags: &[&str]) -> anyhow::Result<Servers> {
+        Servers::with_tls(directory, programs, flags, None)
+    }
+
+    /// Like [`Servers::new`], with TLS for clients and peers if certificates are given.
+    pub fn with_tls(
+        directory: &Path,
+        programs: &[PathBuf],
+        flags: &[&str],
+        tls: Option<Tls>,
+    ) -> anyhow::Result<Servers> {
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        std::fs::create_dir_all(directory)?;
+        let mut members = Vec::new();
+        for (n, program) in programs.iter().enumerate() {
+            let ports = [ReservedPort::local()?, ReservedPort::local()?, ReservedPort::local()?];
+            members.push(Member {
+                program: program.clone(),
+                name: format!("m{n}"),
+                data: directory.join(format!("m{n}.data")),
+                client_url: format!("{scheme}://127.0.0.1:{}", ports[0].number),
+                peer_url: format!("{scheme}://127.0.0.1:{}", ports[1].number),
+                metrics_address: format!("127.0.0.1:{}", ports[2].number),
+                process: None,
+                directory: directory.to_owned(),
+                _ports: ports,
+            });
+        }
+        Ok(Servers {
+            members,
+            user: None,
+            flags: flags
+                .iter()
+                .map(|flag| (*flag).to_owned())
+                .chain(tls.iter().flat_map(Tls::server_flags))
+                .collect(),
+            tls,
+            cores: None,
+            mixes_thread_layouts: true,
+        })
+    }
+
+    pub fn access(&self) -> Access {
+        let endpoints = self.members.iter().map(|member| member.client_url.clone()).collect();
+        let access = match &self.tls {
+            None => Access::plain(endpoints),
+            Some(tls) => tls.access(endpoints),
+        };
+        match self.user {
+            None => access,
+            Some((name, password)) => access.with_user(name, password),
+        }
+    }
+
+    /// TLS flags of etcdctl and benchmark.
+    pub fn client_flags(&self) -> Vec<String> {
+        let Some(Tls { ca, cert, key, .. }) = &self.tls else {
+            return Vec::new();
+        };
+        vec![
+            format!("--cacert={}", ca.display()),
+            format!("--cert={}", cert.display()),
+            format!("--key={}", key.display()),
+        ]
+    }
+
+    /// The value of --initial-cluster.
+    pub fn initial_cluster(&self) -> String {
+        let members = self.members.iter();
+        let members: Vec<String> = members
+            .map(|member| format!("{}={}", member.name, member.peer_url))
+            .collect();
+        members.join(",")
+    }
+
+    pub fn first_peer_url(&self) -> &str {
+        self.members
+            .first()
+            .map(|member| member.peer_url.as_str())
+            .unwrap_or_default()
+    }
+
+    pub fn start(&mut self, n: usize) -> anyhow::Result<()> {
+        self.start_as(n, "new")
+    }
+
+    /// Starts a stopped member without its data. It must have been added to the cluster.
+    pub fn start_empty(&mut self, n: usize) -> anyhow::Result<()> {
+        std::fs::remove_dir_all(&self.members[n].data)?;
+        self.start_as(n, "existing")
+    }
+
+    fn start_as(&mut self, n: usize, cluster_state: &str) -> anyhow::Result<()> {
+        let initial = self.initial_cluster();
+        let member = &mut self.members[n];
+        let mut command = command_on(self.cores.as_deref(), &member.program);
+        command
+            .arg(format!("--name={}", member.name))
+            .arg(format!("--data-dir={}", member.data.display()))
+            .arg(format!("--listen-client-urls={}", member.client_url))
+            .arg(format!("--advertise-client-urls={}", member.client_url))
+            .arg(format!("--listen-peer-urls={}", member.peer_url))
+            .arg(format!("--initial-advertise-peer-urls={}", member.peer_url))
+            .arg(format!("--listen-metrics-urls=http://{}", member.metrics_address))
+            .arg(format!("--initial-cluster={initial}"))
+            .arg(format!("--initial-cluster-state={cluster_state}"))
+            .arg("--log-level=warn")
+            .args(&self.flags);
+        if self.mixes_thread_layouts {
+            // Unlike an unknown flag, etcd ignores it.
+            command.env("ETCD_THREAD_LAYOUT", ["dedicated", "shared"][n % 2]);
+        }
+        let log = member.directory.join(format!("{}.log", member.name));
+        member.process = Some(BackgroundProcess::start(command, &log)?);
+        Ok(())
+    }
+
+    /// Starts all members and waits until they have a leader.
+    pub async fn start_all(&mut self) -> anyhow::Result<()> {
+        for n in 0..self.members.len() {
+            self.start(n)?;
+        }
+        let timeout = Duration::from_secs(30);
+        match self.access().wait_for_leader(self.members.len(), timeout).await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(error.context(self.log_tail())),
+        }
+    }
+
+    pub async fn stop(&mut self, n: usize, signal: Signal) -> anyhow::Result<()> {
+        match self.members[n].process.take() {
+            Some(mut process) => process.stop(signal, Duration::from_secs(20)).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Stops all members gracefully.
+    pub async fn stop_all(&mut self) -> anyhow::Result<()> {
+        for n in 0..self.members.len() {
+            self.stop(n, Signal::SIGTERM).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a member exits by itself.
+    pub async fn wait_for_exit(&mut self, n: usize, timeout: Duration) -> anyhow::Result<()> {
+        let member = &mut self.members[n];
+        if let Some(process) = &mut member.process {
+            process.wait(timeout).await.with_context(|| member.name.clone())?;
+            member.process = None;
+        }
+        Ok(())
+    }
+
+    /// Of the running members.
+    pub fn pids(&self) -> Vec<i32> {
+        self.members
+            .iter()
+            .filter_map(|member| member.process.as_ref()?.pid())
+            .collect()
+    }
+
+    pub fn pid(&self, n: usize) -> Option<i32> {
+        self.members.get(n)?.process.as_ref()?.pid()
+    }
+
+    /// The sum of a metric without labels over all members.
+    pub async fn metric(&self, name: &str) -> anyhow::Result<f64> {
+        let mut sum = 0.0;
+        for member in &self.members {
+            let mut stream = TcpStream::connect(&member.metrics_address).await?;
+            stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
+            let mut text = String::new();
+            stream.read_to_string(&mut text).await?;
+            let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+            let value = value.with_context(|| format!("{} has no metric {name}", member.name))?;
+            sum += value.trim().parse::<f64>()?;
+        }
+        Ok(sum)
+    }
+
+    /// Adds flags for the next start. They override earlier ones.
+    pub fn add_flags(&mut self, flags: impl IntoIterator<Item = String>) {
+        self.flags.extend(flags);
+    }
+
+    /// The program that the member is started with next.
+    pub fn set_program(&mut self, n: usize, program: &Path) {
+        self.members[n].program = program.to_owned();
+    }
+
+    /// The last log lines of each member.
+    pub fn log_tail(&self) -> String {
+        let tail = |member: &Member| {
+            let process = member.process.as_ref();
+            let lines = process.map(|process| process.log_tail(3)).unwrap_or_default();
+            format!("log of {}:\n{lines}", member.name)
+        };
+        self.members.iter().map(tail).collect::<Vec<_>>().join("\n")
+    }
+}

@@ -1,0 +1,100 @@
+//! Describes what the continuous backup of a policy can restore, for `status`, `doctor` and the status page.
+
+use super::quoted;
+use crate::api::EtcdBackup;
+use crate::api::continuous::{ARCHIVING, ArchiveDeletion};
+use crate::api::schedule::parse_rfc3339;
+use crate::planner::Timestamp;
+use crate::planner::reason::rounded;
+use std::time::Duration;
+
+/// A status that is older than this is not evidence that the recorder works.
+const STATUS_MAX_AGE: Duration = Duration::from_secs(120);
+const LISTED_MAX: usize = 5;
+
+/// Why the archive is not known to be current.
+pub fn problem(policy: &EtcdBackup, now: Timestamp) -> Option<String> {
+    let observed = policy
+        .archive()
+        .and_then(|archive| parse_rfc3339(archive.observed_at.as_ref()?));
+    match (policy.condition(ARCHIVING), observed) {
+        (Some(condition), _) if condition.status != "True" => Some(condition.message.clone()),
+        (Some(_), Some(observed)) if now.since(observed) <= STATUS_MAX_AGE => None,
+        (_, Some(observed)) => Some(format!(
+            "its state is unknown since {}: check the operator",
+            observed.exact()
+        )),
+        (_, None) => Some("the recorder has not reported yet".to_owned()),
+    }
+}
+
+/// The lag, then the newest windows and gaps in the order of time.
+pub fn lines(policy: &EtcdBackup, now: Timestamp) -> Vec<String> {
+    let archive = policy.archive().cloned().unwrap_or_default();
+    let lag = archive.lag_seconds.map(|lag| match lag.unsigned_abs() {
+        seconds @ ..60 => format!("{seconds} s"),
+        seconds => rounded(Duration::from_secs(seconds)),
+    });
+    let mut state: Vec<String> = problem(policy, now).into_iter().collect();
+    state.extend(
+        archive
+            .revision
+            .zip(lag)
+            .map(|(revision, lag)| format!("archived up to revision {revision}, lag {lag}")),
+    );
+    state.extend(
+        archive
+            .proven_revision
+            .map(|revision| format!("proven up to revision {revision}")),
+    );
+    let windows = archive
+        .windows
+        .iter()
+        .filter(|window| !window.revisions_only)
+        .map(|window| {
+            let (first, last) = (window.first_revision, window.last_revision);
+            (
+                parse_rfc3339(&window.from),
+                format!(
+                    "restorable: {} to {} (revisions {first} to {last})",
+                    window.from, window.to
+                ),
+            )
+        });
+    let gaps = archive.gaps.iter().map(|gap| {
+        (
+            parse_rfc3339(&gap.from),
+            format!("gap: {} to {} ({})", gap.from, gap.to, gap.reason),
+        )
+    });
+    let mut spans: Vec<_> = windows.chain(gaps).collect();
+    spans.sort_by_key(|(from, _)| *from);
+    let spans = spans.split_off(spans.len().saturating_sub(LISTED_MAX));
+    [state.join("; ")]
+        .into_iter()
+        .chain(spans.into_iter().map(|(_, line)| line))
+        .collect()
+}
+
+/// The command that undoes a deletion. `command` is its start, which selects the cluster.
+pub fn undelete_command(command: &str, deletion: &ArchiveDeletion) -> String {
+    let keys = match &deletion.namespace {
+        Some(namespace) => format!("--kube-namespace={}", quoted(namespace)),
+        None => format!("--prefix={}", quoted(&deletion.prefix)),
+    };
+    let at = deletion.revision_before.map(|revision| format!(" --at {revision}"));
+    format!("{command} {keys}{}", at.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_stays_one_word_in_a_shell() {
+        let prefix = "/it's; $(echo x) `y`/";
+        let script = format!("printf %s {}", quoted(prefix));
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        assert_eq!(output.stdout, prefix.as_bytes());
+    }
+}

@@ -1,0 +1,61 @@
+//! An etcd that is named by its client URLs. It has no EtcdCluster, so only its members can be queried.
+
+use super::{MemberConnections, MemberEndpoint};
+use crate::etcd_client::Access;
+use crate::etcd_client::login::Login;
+
+pub struct Endpoints {
+    pub urls: Vec<String>,
+    pub access: Option<Access>,
+    pub login: Option<Login>,
+}
+
+impl Endpoints {
+    /// Connects to the given endpoints, and to the advertised URLs of all other members.
+    pub async fn connect(&self) -> MemberConnections {
+        let Endpoints { urls, access, login } = self;
+        let endpoint = |url: &String| MemberEndpoint {
+            name: url.clone(),
+            url: url.clone(),
+            host: None,
+        };
+        let mut connections = MemberConnections::new(
+            urls.iter().map(endpoint).collect(),
+            access.clone(),
+            login.clone(),
+            Vec::new(),
+        );
+        let mut list = None;
+        for endpoint in &connections.endpoints {
+            if let Ok(member) = connections.member(endpoint).await
+                && let Ok(members) = member.members().await
+            {
+                list = Some(members);
+                break;
+            }
+        }
+        let mut named: Vec<(u64, usize)> = Vec::new();
+        for (at, endpoint) in connections.endpoints.iter().enumerate() {
+            if let Ok(member) = connections.member(endpoint).await
+                && let Ok(status) = member.status().await
+            {
+                named.push((status.member_id, at));
+            }
+        }
+        for member in list.unwrap_or_default() {
+            match named.iter().find(|(id, _)| *id == member.id) {
+                Some((_, at)) => connections.endpoints[*at].name = member.name,
+                None => {
+                    if let Some(url) = member.client_urls.first() {
+                        connections.endpoints.push(MemberEndpoint {
+                            name: member.name,
+                            url: url.clone(),
+                            host: None,
+                        });
+                    }
+                }
+            }
+        }
+        connections
+    }
+}

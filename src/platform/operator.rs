@@ -1,0 +1,52 @@
+//! Whether an operator keeps the status of clusters up to date, and so how old it is.
+
+use super::KnownCluster;
+use crate::api::schedule::{parse_rfc3339, rfc3339};
+use crate::planner::Timestamp;
+use std::time::Duration;
+
+/// An operator renews its Lease every 2 s. Clocks of other machines may be wrong by a part of this.
+const LEASE_MAX_AGE: Duration = Duration::from_secs(60);
+
+pub enum Operator {
+    /// `quorate local up`, which writes every observation.
+    Local {
+        pid: Option<i32>,
+    },
+    /// It only writes changes, so the status of a cluster holds until the last renewal of its Lease.
+    Kubernetes {
+        renewed: Timestamp,
+        /// An operator that shuts down releases its Lease.
+        is_held: bool,
+    },
+    Unknown,
+}
+
+impl Operator {
+    /// The first line of `status`.
+    pub fn describe(&self, now: Timestamp) -> String {
+        match self {
+            Operator::Local { pid: Some(pid) } => format!("operator: pid {pid}"),
+            Operator::Local { pid: None } => "operator: not running; showing the last known state".to_owned(),
+            Operator::Kubernetes { renewed, is_held: true } if now.since(*renewed) < LEASE_MAX_AGE => {
+                "operator: running".to_owned()
+            }
+            Operator::Kubernetes { renewed, .. } => format!(
+                "operator: not running since {}; showing the last known state",
+                rfc3339(*renewed)
+            ),
+            Operator::Unknown => {
+                "operator: unknown, because its Lease cannot be read; the state may be stale".to_owned()
+            }
+        }
+    }
+
+    /// The time of the state that a status shows.
+    pub fn observed_at(&self, known: &KnownCluster) -> Option<Timestamp> {
+        let written = known.observed_at().and_then(parse_rfc3339);
+        match self {
+            Operator::Kubernetes { renewed, .. } => written.map(|written| written.max(*renewed)),
+            Operator::Local { .. } | Operator::Unknown => written,
+        }
+    }
+}
