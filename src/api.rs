@@ -19,6 +19,7 @@ pub mod parts;
 pub mod quantity;
 pub mod schedule;
 mod schema;
+pub mod spelling;
 pub mod status;
 
 pub use etcd_backup::{EtcdBackup, EtcdBackupSpec};

@@ -3,13 +3,16 @@
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,
 };
-use quorate::api::crds;
+use quorate::api::{crds, spelling};
 use std::fmt::Write;
 
 const HEADER: &str = "# API reference
 
 Generated from the CRDs; `kubectl explain etcdcluster.spec` prints the same descriptions. Fields in bold are required. The validation rules of a
 field are listed as the messages with which the API server rejects a manifest. See also the [conditions](conditions.md).
+
+Some enum values have a second spelling, such as `Auto` for `Automatic` and `survivor` for `Survivor`. Both mean the same, and the API server may
+show the second one as a default.
 ";
 const TABLE: &str = "| Field | Type | Default | Description |\n|---|---|---|---|";
 const UPSTREAM: &str = "https://kubernetes.io/docs/reference/generated/kubernetes-api/v1.34/";
@@ -130,12 +133,15 @@ fn write_fields(text: &mut String, prefix: &str, schema: &JSONSchemaProps) {
         let mark = if is_required { "**" } else { "" };
         // The defaults of an object are listed with its fields.
         let default = field.default.as_ref().filter(|default| !default.0.is_object());
-        let default = default.map_or_else(String::new, |default| format!("`{}`", default.0));
+        let default = default.map_or_else(String::new, |default| match default.0.as_str() {
+            Some(text) => format!("`{:?}`", spelling::documented(&format!("spec.{path}"), text)),
+            None => format!("`{}`", default.0),
+        });
         let upstream = UPSTREAM_TYPES.iter().find(|(end, ..)| path.ends_with(end));
         let object = upstream.map_or("object".to_owned(), |(_, name, group)| {
             format!("[{name}]({UPSTREAM}#{}-v1-{group})", name.to_lowercase())
         });
-        let (kind, description) = (type_of(field).replace("object", &object), describe(field));
+        let (kind, description) = (type_of(field, &path).replace("object", &object), describe(field));
         let _ = writeln!(text, "| {mark}`{path}`{mark} | {kind} | {default} | {description} |");
         match (items(field), &field.additional_properties) {
             _ if upstream.is_some() => {}
@@ -146,14 +152,17 @@ fn write_fields(text: &mut String, prefix: &str, schema: &JSONSchemaProps) {
     }
 }
 
-fn type_of(field: &JSONSchemaProps) -> String {
+fn type_of(field: &JSONSchemaProps, path: &str) -> String {
     if let Some(values) = &field.enum_ {
         let values = values.iter().filter_map(|value| value.0.as_str());
+        let path = format!("spec.{path}");
+        let values = values.filter(|value| spelling::documented(&path, value) == *value);
         return values.map(|value| format!("`{value}`")).collect::<Vec<_>>().join(", ");
     }
     match items(field) {
-        Some(items) => format!("list of {}", type_of(items)),
+        Some(items) => format!("list of {}", type_of(items, path)),
         None if field.x_kubernetes_int_or_string == Some(true) => "integer or string".to_owned(),
+        None if field.format.as_deref() == Some("date-time") => "time (RFC 3339)".to_owned(),
         None => field.type_.clone().unwrap_or_default(),
     }
 }

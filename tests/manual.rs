@@ -137,7 +137,21 @@ fn schemas() -> Vec<Value> {
         .into_iter()
         .map(|(_, crd)| serde_json::to_value(crd).expect("JSON"));
     crds.map(|crd| crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone())
+        .map(|mut schema| {
+            keep_documented_spellings(&mut schema["properties"]["spec"], "spec");
+            schema
+        })
         .collect()
+}
+
+fn keep_documented_spellings(schema: &mut Value, path: &str) {
+    if let Some(values) = schema.get_mut("enum").and_then(Value::as_array_mut) {
+        values.retain(|value| !quorate::api::spelling::others(path).any(|other| value == other));
+    }
+    let fields = schema.get_mut("properties").and_then(Value::as_object_mut);
+    for (name, field) in fields.into_iter().flatten() {
+        keep_documented_spellings(field, &format!("{path}.{name}"));
+    }
 }
 
 /// Checks names, types and enums. A fragment may omit required fields.

@@ -834,10 +834,11 @@ spec:
                         type: string
                       nospace:
                         default: Auto
-                        description: 'NOSPACE: `Auto` compacts, defragments and disarms the alarm; `Detect` only reports it. Default: Auto.'
+                        description: 'NOSPACE: `Automatic` compacts, defragments and disarms the alarm; `Detect` only reports it. Default: Automatic.'
                         enum:
-                        - Auto
+                        - Automatic
                         - Detect
+                        - Auto
                         type: string
                     type: object
                   defrag:
@@ -1025,6 +1026,9 @@ spec:
                     - periodic
                     - revision
                     - 'off'
+                    - Periodic
+                    - Revision
+                    - 'Off'
                     type: string
                   autoCompactionRetention:
                     description: 'How much history to keep: a duration or a number of revisions. Defaults to 1h or 10000.'
@@ -1054,6 +1058,10 @@ spec:
                     - info
                     - warn
                     - error
+                    - Debug
+                    - Info
+                    - Warn
+                    - Error
                     type: string
                   maxConcurrentStreams:
                     description: Maximum number of concurrent streams per client connection. Defaults to etcd's default.
@@ -1074,6 +1082,8 @@ spec:
                     enum:
                     - basic
                     - extensive
+                    - Basic
+                    - Extensive
                     type: string
                   quotaBackendBytes:
                     description: Maximum size of the database. Writes are refused beyond it. Defaults to two thirds of `storage.size` (half of it with engine `etcd`), and at most 8Gi.
@@ -1095,7 +1105,7 @@ spec:
                 - message: options.electionTimeout may be at most 50s, options.heartbeatInterval at least 1ms
                   rule: duration(self.electionTimeout) <= duration('50s') && duration(self.heartbeatInterval) >= duration('1ms')
                 - message: options.autoCompactionRetention is a duration (1h) with mode periodic and a number of revisions ("10000") with mode revision
-                  rule: '!has(self.autoCompactionRetention) || (self.autoCompactionMode == ''revision'' ? self.autoCompactionRetention.matches(''^[0-9]+$'') : self.autoCompactionRetention.matches(''^([0-9]+(\\.[0-9]+)?(ms|s|m|h))+$''))'
+                  rule: '!has(self.autoCompactionRetention) || (self.autoCompactionMode in [''revision'', ''Revision''] ? self.autoCompactionRetention.matches(''^[0-9]+$'') : self.autoCompactionRetention.matches(''^([0-9]+(\\.[0-9]+)?(ms|s|m|h))+$''))'
                 - message: 'options.quotaBackendBytes must be more than 0: write e.g. 8Gi'
                   rule: '!has(self.quotaBackendBytes) || quantity(string(self.quotaBackendBytes)).isGreaterThan(quantity(''0''))'
                 - message: 'options.maxRequestBytes must be more than 0 and less than options.quotaBackendBytes: write e.g. 1536Ki'
@@ -1913,7 +1923,7 @@ spec:
                     - message: 'acknowledge is the hash of a recovery plan, 16 hexadecimal digits: write the value of status.recovery.hash'
                       rule: self.matches('^[0-9a-f]{16}$')
                   backupRef:
-                    description: 'The backup for `from: backup`. Defaults to the newest verified backup.'
+                    description: 'The backup for `from: Backup`. Defaults to the newest verified backup.'
                     properties:
                       name:
                         description: Name of the object.
@@ -1925,8 +1935,11 @@ spec:
                     type: object
                   from:
                     default: survivor
-                    description: 'What to recover from: `survivor`; `backup`, which discards the data of surviving members; or `salvage`, which prefers what can be read from a damaged member to a backup, even if it is incomplete. Default: survivor.'
+                    description: 'What to recover from: `Survivor`; `Backup`, which discards the data of surviving members; or `Salvage`, which prefers what can be read from a damaged member to a backup, even if it is incomplete. Default: Survivor.'
                     enum:
+                    - Survivor
+                    - Backup
+                    - Salvage
                     - survivor
                     - backup
                     - salvage
@@ -1937,18 +1950,20 @@ spec:
                     enum:
                     - Acknowledge
                     - Automatic
+                    - Auto
                     type: string
                   mode:
                     default: Automatic
-                    description: '`Automatic` recovers without approval if the loss of the missing members is proven; `Manual` always requires approval. Default: Automatic.'
+                    description: '`Automatic` recovers without approval if the missing members are proven lost. With engine `quorate`, it also does so after `repair.after` if a survivor provably has every committed write. `Manual` always requires approval. Default: Automatic.'
                     enum:
                     - Automatic
                     - Manual
+                    - Auto
                     type: string
                 type: object
                 x-kubernetes-validations:
-                - message: 'recovery.backupRef is valid only with recovery.from: backup: set that too, or remove backupRef'
-                  rule: '!has(self.backupRef) || self.from == ''backup'''
+                - message: 'recovery.backupRef is valid only with recovery.from: Backup: set that too, or remove backupRef'
+                  rule: '!has(self.backupRef) || self.from in [''Backup'', ''backup'']'
               repair:
                 default:
                   after: 5m
@@ -1976,10 +1991,11 @@ spec:
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   mode:
                     default: Auto
-                    description: '`Auto` replaces members; `Manual` only reports that they need replacement. Default: Auto.'
+                    description: '`Automatic` replaces members; `Manual` only reports that they need replacement. Default: Automatic.'
                     enum:
-                    - Auto
+                    - Automatic
                     - Manual
+                    - Auto
                     type: string
                 type: object
               replicas:
@@ -2114,7 +2130,7 @@ spec:
                     type: string
                   medium:
                     default: Volume
-                    description: 'Storage medium. Only `Volume` is supported: with `Memory`, a member would lose its identity together with its data. Default: Volume.'
+                    description: 'Storage medium. `Volume` is the only valid value. `Memory` is always rejected, because a member that restarts would lose its data and its identity. Default: Volume.'
                     enum:
                     - Volume
                     - Memory
@@ -2206,7 +2222,7 @@ spec:
                         description: 'Require client certificates. Only for `tls.client`; members always require them from each other. Default: true.'
                         type: boolean
                       clientSecretRef:
-                        description: 'Only for `tls.client` with `secretRef`: a Secret of the same form with the certificate for the operator and for users, who find it in the Secret `<cluster>-client`. If unset, users need certificates of their own, and the operator uses the certificate of the members.'
+                        description: Valid only in `tls.client` with `secretRef`, and always rejected in `tls.peer`. A Secret of the same form with the client certificate for the operator and for users, who find it in the Secret `<cluster>-client`. If unset, users need their own certificates, and the operator uses the members' certificate.
                         properties:
                           name:
                             description: Name of the object.
@@ -2339,7 +2355,7 @@ spec:
                         description: 'Require client certificates. Only for `tls.client`; members always require them from each other. Default: true.'
                         type: boolean
                       clientSecretRef:
-                        description: 'Only for `tls.client` with `secretRef`: a Secret of the same form with the certificate for the operator and for users, who find it in the Secret `<cluster>-client`. If unset, users need certificates of their own, and the operator uses the certificate of the members.'
+                        description: Valid only in `tls.client` with `secretRef`, and always rejected in `tls.peer`. A Secret of the same form with the client certificate for the operator and for users, who find it in the Secret `<cluster>-client`. If unset, users need their own certificates, and the operator uses the members' certificate.
                         properties:
                           name:
                             description: Name of the object.
@@ -2492,9 +2508,11 @@ spec:
                   properties:
                     certNotAfter:
                       description: Expiry of the certificate in its Secret.
+                      format: date-time
                       type: string
                     copiesNotAfter:
                       description: When the oldest copy of its Secret that may be in use stops working. Only with `secret.copied`.
+                      format: date-time
                       type: string
                     copiesOutdated:
                       description: The Secret has changed, and the copies must be replaced. Only with `secret.copied`.
@@ -2520,6 +2538,7 @@ spec:
                   properties:
                     lastTransitionTime:
                       description: Time of the last change of the status.
+                      format: date-time
                       type: string
                     message:
                       default: ''
@@ -2940,6 +2959,7 @@ spec:
                 type: string
               lastDefrag:
                 description: Time of the last defragmentation of a member.
+                format: date-time
                 type: string
               leader:
                 description: Name of the leader. Unset without quorum.
@@ -2956,6 +2976,7 @@ spec:
                       type: array
                     certNotAfter:
                       description: Expiry of the certificate that expires first.
+                      format: date-time
                       type: string
                     clientURL:
                       description: Client URL of an external member.
@@ -2972,6 +2993,7 @@ spec:
                       type: string
                     healthSince:
                       description: When the member became healthy or stopped being healthy.
+                      format: date-time
                       type: string
                     id:
                       description: Member id in hexadecimal.
@@ -2991,6 +3013,7 @@ spec:
                       type: string
                     observedAt:
                       description: Time of the observation.
+                      format: date-time
                       type: string
                     raftIndexLag:
                       description: Log entries behind the leader.
@@ -3086,6 +3109,7 @@ spec:
                     type: string
                   since:
                     description: Start of the current step or wait.
+                    format: date-time
                     type: string
                 required:
                 - nextAction

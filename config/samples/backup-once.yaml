@@ -22,5 +22,5 @@ spec:
       forcePathStyle: true
       credentialsSecretRef:
         name: s3-credentials
-  compression: none
+  compression: None
   verify: Hash

@@ -43,12 +43,14 @@ pub struct RestoreTarget {
 pub struct ArchiveStatus {
     /// When the operator last queried the recorder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub observed_at: Option<String>,
     /// The last archived revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
     /// All writes up to this time are archived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub time: Option<String>,
     /// Seconds between `time` and `observedAt`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -78,8 +80,10 @@ pub struct ArchiveStatus {
 #[serde(rename_all = "camelCase")]
 pub struct ArchiveWindow {
     /// The first time.
+    #[schemars(extend("format" = "date-time"))]
     pub from: String,
     /// The last time.
+    #[schemars(extend("format" = "date-time"))]
     pub to: String,
     /// The first revision.
     pub first_revision: i64,
@@ -98,8 +102,10 @@ pub struct ArchiveWindow {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ArchiveGap {
     /// The last time before the gap.
+    #[schemars(extend("format" = "date-time"))]
     pub from: String,
     /// The first time after the gap.
+    #[schemars(extend("format" = "date-time"))]
     pub to: String,
     /// The cause.
     pub reason: String,
@@ -110,6 +116,7 @@ pub struct ArchiveGap {
 #[serde(rename_all = "camelCase")]
 pub struct ArchiveActivity {
     /// Start of the first step.
+    #[schemars(extend("format" = "date-time"))]
     pub from: String,
     /// Length of a step.
     pub step_seconds: i64,
@@ -124,6 +131,7 @@ pub struct ArchiveActivity {
 #[serde(rename_all = "camelCase")]
 pub struct ArchiveDeletion {
     /// Time of the first deletion.
+    #[schemars(extend("format" = "date-time"))]
     pub time: String,
     /// Number of keys.
     pub keys: i64,

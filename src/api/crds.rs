@@ -6,7 +6,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
 
-use super::{EtcdBackup, EtcdCluster};
+use super::{EtcdBackup, EtcdCluster, spelling};
 
 /// The definitions with their file names in `crds/`.
 pub fn definitions() -> Vec<(&'static str, CustomResourceDefinition)> {
@@ -18,14 +18,14 @@ pub fn definitions() -> Vec<(&'static str, CustomResourceDefinition)> {
 
 /// Fixes what the generator cannot know. No field is nullable: the API server then drops an explicit null, and `has()`
 /// in a rule implies a value. Descriptions have no line breaks, because `kubectl explain` wraps them. They name the default, which
-/// `kubectl explain` does not show.
+/// `kubectl explain` does not show. Enums list their documented values first, and then the other [`spelling`]s.
 ///
 /// A new object has a status that is out of date: without any, Flux and `helm --wait` take it for ready until the operator has seen it.
 fn for_kubectl(mut crd: CustomResourceDefinition) -> CustomResourceDefinition {
     for version in &mut crd.spec.versions {
         let root = version.schema.as_mut().and_then(|s| s.open_api_v3_schema.as_mut());
         if let Some(root) = root {
-            normalize(root);
+            normalize(root, "");
             let status = root.properties.as_mut().and_then(|fields| fields.get_mut("status"));
             if let Some(status) = status {
                 status.default = Some(JSON(json!({ "observedGeneration": -1 })));
@@ -35,10 +35,16 @@ fn for_kubectl(mut crd: CustomResourceDefinition) -> CustomResourceDefinition {
     crd
 }
 
-fn normalize(schema: &mut JSONSchemaProps) {
+fn normalize(schema: &mut JSONSchemaProps, path: &str) {
     schema.nullable = None;
     if let Some(values) = &mut schema.enum_ {
         values.retain(|value| !value.0.is_null());
+        for value in values.iter_mut() {
+            if let Value::String(text) = &mut value.0 {
+                *text = spelling::documented(path, text).to_owned();
+            }
+        }
+        values.extend(spelling::others(path).map(|other| JSON(other.into())));
     }
     if let Some(text) = &mut schema.description {
         let paragraphs: Vec<String> = text
@@ -49,19 +55,17 @@ fn normalize(schema: &mut JSONSchemaProps) {
         if let Some(default) = schema.default.as_ref().and_then(|default| written(&default.0))
             && !text.contains("Default")
         {
-            text.push_str(&format!(" Default: {default}."));
+            text.push_str(&format!(" Default: {}.", spelling::documented(path, &default)));
         }
     }
-    schema
-        .properties
-        .iter_mut()
-        .flat_map(|properties| properties.values_mut())
-        .for_each(normalize);
+    for (name, field) in schema.properties.iter_mut().flatten() {
+        normalize(field, format!("{path}.{name}").trim_start_matches('.'));
+    }
     if let Some(JSONSchemaPropsOrArray::Schema(items)) = &mut schema.items {
-        normalize(items);
+        normalize(items, path);
     }
     if let Some(JSONSchemaPropsOrBool::Schema(values)) = &mut schema.additional_properties {
-        normalize(values);
+        normalize(values, path);
     }
 }
 
@@ -111,7 +115,10 @@ mod tests {
         fn check(path: &str, schema: &JSONSchemaProps, missing: &mut Vec<String>) {
             let text = schema.description.as_deref().unwrap_or_default();
             let default = schema.default.as_ref().and_then(|default| written(&default.0));
-            if default.is_some_and(|default| !text.contains("Default") || !text.contains(&default)) {
+            if default.is_some_and(|default| {
+                !text.contains("Default")
+                    || !text.contains(spelling::documented(path.trim_start_matches('.'), &default))
+            }) {
                 missing.push(path.to_owned());
             }
             for (name, field) in schema.properties.iter().flatten() {
@@ -119,9 +126,9 @@ mod tests {
             }
         }
         let mut missing = Vec::new();
-        for (file, crd) in definitions() {
+        for (_, crd) in definitions() {
             let schema = crd.spec.versions[0].schema.as_ref().unwrap();
-            check(file, schema.open_api_v3_schema.as_ref().unwrap(), &mut missing);
+            check("", schema.open_api_v3_schema.as_ref().unwrap(), &mut missing);
         }
         assert!(missing.is_empty(), "{missing:?}");
     }

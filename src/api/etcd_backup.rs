@@ -108,7 +108,7 @@ pub struct EtcdBackupSpec {
     /// Also archives every write between the snapshots, for a restore to any time within `retention.maxAge` (default: 168h).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continuous: Option<Continuous>,
-    /// `full`: a snapshot of the whole key space.
+    /// `Full`: a snapshot of the whole key space.
     #[serde(default)]
     pub method: Method,
     /// Where backups are stored.
@@ -116,7 +116,7 @@ pub struct EtcdBackupSpec {
     /// How many backups of the policy are kept; 7 if omitted. Older ones are deleted from the store, whatever their `deletionPolicy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
-    /// `zstd` or `none`. Upstream tools can only read uncompressed backups.
+    /// `Zstd` or `None`. Upstream tools can only read uncompressed backups.
     #[serde(default)]
     pub compression: Compression,
     /// `Hash` reads the stored backup back and compares its hash; `Restore` also starts a member from it and compares its hash,
@@ -142,7 +142,7 @@ pub struct EtcdBackupSpec {
     /// Additional settings for the backup pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
-    /// `none` keeps the backups of a policy when it is deleted; `self` deletes the backup objects with it.
+    /// `None` keeps the backups of a policy when it is deleted; `Self` deletes the backup objects with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_owner_reference: Option<BackupOwnerReference>,
     /// What happens to the stored backup when this object is deleted.
@@ -210,6 +210,7 @@ pub enum ConcurrencyPolicy {
 #[serde(rename_all = "camelCase")]
 pub enum Method {
     #[default]
+    #[serde(alias = "Full")]
     Full,
 }
 
@@ -254,7 +255,9 @@ impl Default for Retention {
 #[serde(rename_all = "camelCase")]
 pub enum Compression {
     #[default]
+    #[serde(alias = "Zstd")]
     Zstd,
+    #[serde(alias = "None")]
     None,
 }
 
@@ -281,8 +284,9 @@ pub enum Source {
 #[serde(rename_all = "camelCase")]
 pub enum BackupOwnerReference {
     #[default]
+    #[serde(alias = "None")]
     None,
-    #[serde(rename = "self")]
+    #[serde(rename = "self", alias = "Self")]
     Policy,
 }
 
@@ -330,11 +334,13 @@ pub struct EtcdBackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub phase: Option<BackupPhase>,
-    /// Start time of the backup (RFC 3339).
+    /// Start time of the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub started_at: Option<String>,
     /// Completion time of the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub completed_at: Option<String>,
     /// The stored backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -344,12 +350,15 @@ pub struct EtcdBackupStatus {
     pub verified: Option<VerificationResult>,
     /// For a policy: the last tick for which a backup was started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub last_schedule_time: Option<String>,
     /// For a policy: completion time of its last successful backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub last_successful_time: Option<String>,
     /// For a policy: the next tick.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub next_schedule_time: Option<String>,
     /// For a policy with `continuous`: what can be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -401,7 +410,8 @@ pub struct Artifact {
 /// Result of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct VerificationResult {
-    /// Time of the verification (RFC 3339).
+    /// Time of the verification.
+    #[schemars(extend("format" = "date-time"))]
     pub time: String,
     /// HashKV at the revision of the backup, in hexadecimal.
     pub hash: String,

@@ -220,8 +220,8 @@ pub struct Storage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// Storage medium. Only `Volume` is supported: with `Memory`, a member would lose its identity together with its
-    /// data.
+    /// Storage medium. `Volume` is the only valid value. `Memory` is always rejected, because a member that restarts would lose
+    /// its data and its identity.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == 'Volume'")
         .message("storage.medium: Memory is not supported: a member that restarts would lose its data and its identity; write Volume or leave it out"))]
@@ -302,9 +302,9 @@ pub struct TlsSide {
     /// required DNS name: `*.<cluster>-<characters>-peers.<namespace>.svc.<domain>`, which depends on this object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_ref: Option<NameRef>,
-    /// Only for `tls.client` with `secretRef`: a Secret of the same form with the certificate for the operator and for
-    /// users, who find it in the Secret `<cluster>-client`. If unset, users need certificates of their own, and the
-    /// operator uses the certificate of the members.
+    /// Valid only in `tls.client` with `secretRef`, and always rejected in `tls.peer`. A Secret of the same form with the client
+    /// certificate for the operator and for users, who find it in the Secret `<cluster>-client`. If unset, users need their own
+    /// certificates, and the operator uses the members' certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_secret_ref: Option<NameRef>,
     /// Require client certificates. Only for `tls.client`; members always require them from each other.
@@ -383,7 +383,7 @@ pub struct Rotation {
         .message("options.electionTimeout must be at least 5 times options.heartbeatInterval: raise it, or lower heartbeatInterval"),
     validation = Rule::new("duration(self.electionTimeout) <= duration('50s') && duration(self.heartbeatInterval) >= duration('1ms')")
         .message("options.electionTimeout may be at most 50s, options.heartbeatInterval at least 1ms"),
-    validation = Rule::new("!has(self.autoCompactionRetention) || (self.autoCompactionMode == 'revision' ? self.autoCompactionRetention.matches('^[0-9]+$') : self.autoCompactionRetention.matches('^([0-9]+(\\\\.[0-9]+)?(ms|s|m|h))+$'))")
+    validation = Rule::new("!has(self.autoCompactionRetention) || (self.autoCompactionMode in ['revision', 'Revision'] ? self.autoCompactionRetention.matches('^[0-9]+$') : self.autoCompactionRetention.matches('^([0-9]+(\\\\.[0-9]+)?(ms|s|m|h))+$'))")
         .message("options.autoCompactionRetention is a duration (1h) with mode periodic and a number of revisions (\"10000\") with mode revision"),
     validation = Rule::new("!has(self.quotaBackendBytes) || quantity(string(self.quotaBackendBytes)).isGreaterThan(quantity('0'))")
         .message("options.quotaBackendBytes must be more than 0: write e.g. 8Gi"),
@@ -433,8 +433,11 @@ pub struct Options {
 #[serde(rename_all = "camelCase")]
 pub enum AutoCompactionMode {
     #[default]
+    #[serde(alias = "Periodic")]
     Periodic,
+    #[serde(alias = "Revision")]
     Revision,
+    #[serde(alias = "Off")]
     Off,
 }
 
@@ -443,7 +446,9 @@ pub enum AutoCompactionMode {
 #[serde(rename_all = "camelCase")]
 pub enum Metrics {
     #[default]
+    #[serde(alias = "Basic")]
     Basic,
+    #[serde(alias = "Extensive")]
     Extensive,
 }
 
@@ -451,10 +456,14 @@ pub enum Metrics {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum LogLevel {
+    #[serde(alias = "Debug")]
     Debug,
     #[default]
+    #[serde(alias = "Info")]
     Info,
+    #[serde(alias = "Warn")]
     Warn,
+    #[serde(alias = "Error")]
     Error,
 }
 
@@ -620,7 +629,7 @@ pub struct Restore {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Repair {
-    /// `Auto` replaces members; `Manual` only reports that they need replacement.
+    /// `Automatic` replaces members; `Manual` only reports that they need replacement.
     #[serde(default)]
     pub mode: RepairMode,
     /// Time after which an unreachable member is replaced.
@@ -636,6 +645,7 @@ pub struct Repair {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum RepairMode {
     #[default]
+    #[serde(alias = "Automatic")]
     Auto,
     Manual,
 }
@@ -643,11 +653,11 @@ pub enum RepairMode {
 /// What the operator may do when quorum is lost.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("!has(self.backupRef) || self.from == 'backup'")
-    .message("recovery.backupRef is valid only with recovery.from: backup: set that too, or remove backupRef"))]
+#[x_kube(validation = Rule::new("!has(self.backupRef) || self.from in ['Backup', 'backup']")
+    .message("recovery.backupRef is valid only with recovery.from: Backup: set that too, or remove backupRef"))]
 pub struct Recovery {
-    /// `Automatic` recovers without approval if the loss of the missing members is proven; `Manual` always requires
-    /// approval.
+    /// `Automatic` recovers without approval if the missing members are proven lost. With engine `quorate`, it also does so after
+    /// `repair.after` if a survivor provably has every committed write. `Manual` always requires approval.
     #[serde(default)]
     pub mode: RecoveryMode,
     /// Hash of the recovery plan to approve, from `status.recovery.hash`.
@@ -656,11 +666,11 @@ pub struct Recovery {
         .message("acknowledge is the hash of a recovery plan, 16 hexadecimal digits: write the value of status.recovery.hash"))]
     #[schemars(length(max = 64))]
     pub acknowledge: Option<String>,
-    /// What to recover from: `survivor`; `backup`, which discards the data of surviving members; or `salvage`, which prefers
+    /// What to recover from: `Survivor`; `Backup`, which discards the data of surviving members; or `Salvage`, which prefers
     /// what can be read from a damaged member to a backup, even if it is incomplete.
     #[serde(default)]
     pub from: RecoverySource,
-    /// The backup for `from: backup`. Defaults to the newest verified backup.
+    /// The backup for `from: Backup`. Defaults to the newest verified backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<NameRef>,
     /// If no member survived: `Acknowledge` requires approval, `Automatic` restores the newest verified backup without
@@ -673,6 +683,7 @@ pub struct Recovery {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum RecoveryMode {
     #[default]
+    #[serde(alias = "Auto")]
     Automatic,
     Manual,
 }
@@ -682,8 +693,11 @@ pub enum RecoveryMode {
 #[serde(rename_all = "camelCase")]
 pub enum RecoverySource {
     #[default]
+    #[serde(alias = "Survivor")]
     Survivor,
+    #[serde(alias = "Backup")]
     Backup,
+    #[serde(alias = "Salvage")]
     Salvage,
 }
 
@@ -692,6 +706,7 @@ pub enum RecoverySource {
 pub enum FromBackup {
     #[default]
     Acknowledge,
+    #[serde(alias = "Auto")]
     Automatic,
 }
 
@@ -767,7 +782,7 @@ pub struct DefragRule {
 /// How alarms are handled.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Alarms {
-    /// NOSPACE: `Auto` compacts, defragments and disarms the alarm; `Detect` only reports it.
+    /// NOSPACE: `Automatic` compacts, defragments and disarms the alarm; `Detect` only reports it.
     #[serde(default)]
     pub nospace: NoSpacePolicy,
     /// CORRUPT: `Replace` replaces corrupt members while they are a minority; `Detect` only reports them.
@@ -779,6 +794,7 @@ pub struct Alarms {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum NoSpacePolicy {
     #[default]
+    #[serde(alias = "Automatic")]
     Auto,
     Detect,
 }

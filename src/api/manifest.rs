@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::convert::{self, FieldError};
 use super::quantity::{DURATION_PATTERN, ParseError};
-use super::{EtcdBackup, EtcdCluster, crds};
+use super::{EtcdBackup, EtcdCluster, crds, spelling};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Document {
@@ -347,7 +347,8 @@ fn walk(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, Stri
     if let Some(allowed) = schema.get("enum").and_then(Value::as_array)
         && !allowed.contains(value)
     {
-        let names: Vec<&str> = allowed.iter().filter_map(Value::as_str).collect();
+        let mut names: Vec<&str> = allowed.iter().filter_map(Value::as_str).collect();
+        names.retain(|name| spelling::documented(path, name) == *name);
         let close = value.as_str().map(|v| hint(v, &names)).unwrap_or_default();
         return wrong(format!("{value} is not one of {}{close}", names.join(", ")));
     }

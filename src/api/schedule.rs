@@ -102,7 +102,9 @@ fn timestamp(moment: Zoned) -> Option<Timestamp> {
 /// RFC 3339 in UTC with seconds, as in Kubernetes.
 pub fn rfc3339(moment: Timestamp) -> String {
     let seconds = i64::try_from(moment.0 / 1000).unwrap_or(i64::MAX);
-    jiff::Timestamp::from_second(seconds).map_or_else(|_| String::new(), |t| t.to_string())
+    // Certificates without an expiry end on 9999-12-31, a day after the last time that jiff knows.
+    let time = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX);
+    time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 /// Parses RFC 3339 to the millisecond.
@@ -114,6 +116,12 @@ pub fn parse_rfc3339(text: &str) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_time_is_formatted_as_rfc_3339() {
+        assert_eq!(rfc3339(Timestamp(1999)), "1970-01-01T00:00:01Z");
+        assert_eq!(rfc3339(Timestamp(u64::MAX)), "9999-12-30T22:00:00Z");
+    }
 
     fn at(text: &str) -> Timestamp {
         parse_rfc3339(text).expect("a moment")

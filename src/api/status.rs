@@ -90,6 +90,7 @@ pub struct EtcdClusterStatus {
     pub last_backup: Option<String>,
     /// Time of the last defragmentation of a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub last_defrag: Option<String>,
     /// Conditions of the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -107,9 +108,11 @@ pub struct ClientStatus {
     /// Name of the client.
     pub name: String,
     /// Expiry of the certificate in its Secret.
+    #[schemars(extend("format" = "date-time"))]
     pub cert_not_after: String,
     /// When the oldest copy of its Secret that may be in use stops working. Only with `secret.copied`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub copies_not_after: Option<String>,
     /// The Secret has changed, and the copies must be replaced. Only with `secret.copied`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -136,8 +139,10 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// When the member became healthy or stopped being healthy.
+    #[schemars(extend("format" = "date-time"))]
     pub health_since: String,
     /// Time of the observation.
+    #[schemars(extend("format" = "date-time"))]
     pub observed_at: String,
     /// Version of the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -162,6 +167,7 @@ pub struct MemberStatus {
     pub alarms: Vec<String>,
     /// Expiry of the certificate that expires first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub cert_not_after: Option<String>,
     /// Client URL of an external member.
     #[serde(default, rename = "clientURL", skip_serializing_if = "Option::is_none")]
@@ -179,6 +185,7 @@ pub struct PlanStatus {
     pub blocked_by: Option<String>,
     /// Start of the current step or wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub since: Option<String>,
 }
 
@@ -252,6 +259,7 @@ pub struct Condition {
     #[serde(default)]
     pub message: String,
     /// Time of the last change of the status.
+    #[schemars(extend("format" = "date-time"))]
     pub last_transition_time: String,
     /// Generation of the spec that the condition is based on.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -47,8 +47,10 @@ spec:
             description: Desired state of a backup or a backup policy.
             properties:
               backupOwnerReference:
-                description: '`none` keeps the backups of a policy when it is deleted; `self` deletes the backup objects with it.'
+                description: '`None` keeps the backups of a policy when it is deleted; `Self` deletes the backup objects with it.'
                 enum:
+                - None
+                - Self
                 - none
                 - self
                 type: string
@@ -76,8 +78,10 @@ spec:
                 type: object
               compression:
                 default: zstd
-                description: '`zstd` or `none`. Upstream tools can only read uncompressed backups. Default: zstd.'
+                description: '`Zstd` or `None`. Upstream tools can only read uncompressed backups. Default: Zstd.'
                 enum:
+                - Zstd
+                - None
                 - zstd
                 - none
                 type: string
@@ -415,8 +419,9 @@ spec:
                 type: boolean
               method:
                 default: full
-                description: '`full`: a snapshot of the whole key space. Default: full.'
+                description: '`Full`: a snapshot of the whole key space. Default: Full.'
                 enum:
+                - Full
                 - full
                 type: string
               passwordSecretRef:
@@ -1375,6 +1380,7 @@ spec:
                         type: array
                       from:
                         description: Start of the first step.
+                        format: date-time
                         type: string
                       stepSeconds:
                         description: Length of a step.
@@ -1413,6 +1419,7 @@ spec:
                           type: integer
                         time:
                           description: Time of the first deletion.
+                          format: date-time
                           type: string
                       required:
                       - keys
@@ -1427,12 +1434,14 @@ spec:
                       properties:
                         from:
                           description: The last time before the gap.
+                          format: date-time
                           type: string
                         reason:
                           description: The cause.
                           type: string
                         to:
                           description: The first time after the gap.
+                          format: date-time
                           type: string
                       required:
                       - from
@@ -1446,6 +1455,7 @@ spec:
                     type: integer
                   observedAt:
                     description: When the operator last queried the recorder.
+                    format: date-time
                     type: string
                   provenRevision:
                     description: The last revision at which a replay was compared with a snapshot and had its hash.
@@ -1461,6 +1471,7 @@ spec:
                     type: integer
                   time:
                     description: All writes up to this time are archived.
+                    format: date-time
                     type: string
                   windows:
                     description: What can be restored, oldest first; at most the newest 64.
@@ -1476,6 +1487,7 @@ spec:
                           type: integer
                         from:
                           description: The first time.
+                          format: date-time
                           type: string
                         lastRevision:
                           description: The last revision.
@@ -1489,6 +1501,7 @@ spec:
                           type: string
                         to:
                           description: The last time.
+                          format: date-time
                           type: string
                       required:
                       - base
@@ -1552,6 +1565,7 @@ spec:
                 type: object
               completedAt:
                 description: Completion time of the backup.
+                format: date-time
                 type: string
               conditions:
                 description: Conditions `Ready`, `Verified`, `Restorable`, `Archiving` and `Stalled`.
@@ -1560,6 +1574,7 @@ spec:
                   properties:
                     lastTransitionTime:
                       description: Time of the last change of the status.
+                      format: date-time
                       type: string
                     message:
                       default: ''
@@ -1595,15 +1610,18 @@ spec:
                 type: integer
               lastScheduleTime:
                 description: 'For a policy: the last tick for which a backup was started.'
+                format: date-time
                 type: string
               lastSuccessfulTime:
                 description: 'For a policy: completion time of its last successful backup.'
+                format: date-time
                 type: string
               message:
                 description: The last error, with the remedy.
                 type: string
               nextScheduleTime:
                 description: 'For a policy: the next tick.'
+                format: date-time
                 type: string
               observedGeneration:
                 description: Generation of the spec that this status is based on.
@@ -1613,7 +1631,8 @@ spec:
                 description: '`Pending`, `Running`, `Verifying`, `Completed`, `Unusable` (it cannot be restored any more) or `Failed`; for a policy `Scheduled` or `Suspended`.'
                 type: string
               startedAt:
-                description: Start time of the backup (RFC 3339).
+                description: Start time of the backup.
+                format: date-time
                 type: string
               verified:
                 description: Result of the last successful verification.
@@ -1630,7 +1649,8 @@ spec:
                     format: int64
                     type: integer
                   time:
-                    description: Time of the verification (RFC 3339).
+                    description: Time of the verification.
+                    format: date-time
                     type: string
                 required:
                 - hash

@@ -1,4 +1,4 @@
-# error: recovery.backupRef is valid only with recovery.from: backup
+# error: recovery.backupRef is valid only with recovery.from: Backup
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -413,7 +413,7 @@ fn recovery(check: &mut Checker, recovery: &spec::Recovery) -> plan::Recovery {
     check.require(
         recovery.backup_ref.is_none() || from_backup,
         "spec.recovery.backupRef",
-        "is valid only with recovery.from: backup",
+        "is valid only with recovery.from: Backup",
     );
     if let Some(hash) = &recovery.acknowledge {
         let hex = hash.len() == 16 && hash.chars().all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c));

@@ -282,7 +282,7 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
         let from = source(view, BackupSource::Salvage(member.name.clone()), (content, None), &hash).map_err(blocked)?;
         let other = run.map_or(String::new(), |run| {
             format!(
-                ". Backup {} has revision {} (recovery.from: backup)",
+                ". Backup {} has revision {} (recovery.from: Backup)",
                 run.name,
                 reached(run)
             )
@@ -316,7 +316,7 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
     let (mut plan, loss_bound) = describe(view, journal, (run, target), &skipped);
     if let Some((member, salvage, _)) = best.filter(|(_, salvage, _)| !salvage.consistent) {
         plan += &format!(
-            ". {} keys of {} could be salvaged instead, as an incomplete state (recovery.from: salvage)",
+            ". {} keys of {} could be salvaged instead, as an incomplete state (recovery.from: Salvage)",
             salvage.keys, member.name
         );
     }
