@@ -13,6 +13,7 @@
 # Environment:
 #   REGISTRY   registry and path of the pushed images (default: localhost, for images loaded into the nodes)
 #   BASE_URL   where the files will be downloaded from, for the krew manifest
+#   SOURCE_URL where the files of this commit can be browsed, for the links in the charts' READMEs (default: they name the files)
 #   PROFILE    cargo profile (default: dist; release builds sooner), or BINARIES as for images/build.sh
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -43,10 +44,18 @@ tar -C "$stage" --owner=0 --group=0 --sort=name --mtime=@0 -czf "$out/$name.tar.
 echo "3 of 4: chart and manifests"
 cp -r charts/quorate "$stage/quorate"
 sed -i "s#localhost/#$registry/#; s/^  tag: dev/  tag: \"\"/" "$stage/quorate/values.yaml"
+# Relative links do not work in a packaged chart.
+resolve_links() { # chart
+  local link='\1 (`\2` in the Quorate repository)'
+  [ -z "${SOURCE_URL:-}" ] || link="[\\1](${SOURCE_URL%/}/\\2\\3)"
+  sed -i -E "s|\]\(\.\./([a-z])|](../../charts/\1|g; s|\[([^]]*)\]\(\.\./\.\./([^)#]*)([^)]*)\)|$link|g" "$stage/$1/README.md"
+}
+resolve_links quorate
 helm package "$stage/quorate" --version "$version" --app-version "$version" --destination "$out" > /dev/null
 cp -r charts/etcd "$stage/etcd"
 rm "$stage/etcd/charts/quorate"
 cp "$out/quorate-$version.tgz" "$stage/etcd/charts/"
+resolve_links etcd
 helm package "$stage/etcd" --version "$version" --app-version "$version" --destination "$out" > /dev/null
 {
   printf 'apiVersion: v1\nkind: Namespace\nmetadata:\n  name: quorate-system\n'

@@ -62,9 +62,7 @@ pub fn host(url: &str) -> &str {
 pub fn check_host(host: &str) -> Result<(), String> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return match refused(address) {
-            Some(kind) => Err(format!(
-                "{address} is a {kind} address: write the address of the server"
-            )),
+            Some(kind) => Err(format!("{address} is a {kind} address: use the server's address")),
             None => Ok(()),
         };
     }
@@ -73,7 +71,7 @@ pub fn check_host(host: &str) -> Result<(), String> {
     let number = |label: &str| label.starts_with("0x") || label.chars().all(|c| c.is_ascii_digit());
     if name == "localhost" || name.ends_with(".localhost") || name.rsplit('.').next().is_some_and(number) {
         return Err(format!(
-            "{host:?} is not a server name: write the name of the server, or its full address"
+            "{host:?} is not a server name: use the server's name or its full address"
         ));
     }
     Ok(())

@@ -32,7 +32,7 @@ use tokio::sync::watch;
 const DATA_DIRECTORY: &str = "quorate-data";
 
 #[cfg(feature = "local")]
-const OTHER_PROGRAMS: &str = "This program also contains the server and etcd's tools, with their own options:
+const OTHER_PROGRAMS: &str = "This binary also contains the server and etcd's tools, with their own options:
   quorate server    Run one member
   quorate etcdctl   Read and write keys, manage members, users and leases
   quorate etcdutl   Work on data directories and snapshot files";

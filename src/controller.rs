@@ -68,7 +68,7 @@ pub struct Options {
     /// Other namespaces in which Secrets of `spec.clients` may be published, separated by commas; `*` for all. Default: none.
     #[arg(long, env = "QUORATE_CLIENT_NAMESPACES", value_delimiter = ',')]
     pub client_namespaces: Vec<String>,
-    /// Image of this operator, for backups and for jobs on the volumes of stopped members.
+    /// Operator image, for backups and for jobs on the volumes of stopped members.
     #[arg(long, env = "QUORATE_IMAGE", default_value = "localhost/quorate:dev")]
     pub image: String,
     /// Default image of members with engine quorate.
@@ -148,7 +148,7 @@ pub fn read_only_client(config: kube::Config) -> anyhow::Result<Client> {
 fn connect(mut config: kube::Config, guard: &Guard) -> anyhow::Result<Client> {
     // The client would repeat writes below the guard, when the lease may be lost. Reconciliations are repeated anyway.
     config.default_retry = false;
-    let builder = ClientBuilder::try_from(config).context("preparing the client of the API server")?;
+    let builder = ClientBuilder::try_from(config).context("creating the Kubernetes client")?;
     // The lease has a client, and so a limit, of its own.
     let limit = ConcurrencyLimitLayer::new(REQUESTS_MAX);
     Ok(builder.with_layer(guard).with_layer(&limit).build())
@@ -364,7 +364,7 @@ impl Controllers {
         let handle = self
             .context
             .watchdog
-            .watch("sweep of all objects".to_owned(), SWEEP_STUCK);
+            .watch("resyncing all objects".to_owned(), SWEEP_STUCK);
         loop {
             handle.ping();
             self.clusters.sweep(
@@ -393,7 +393,7 @@ async fn serve(
     }
     let address: SocketAddr = options.metrics_address.parse().with_context(|| {
         format!(
-            "--metrics-address: {:?} is not an address and port; write one such as [::]:8080",
+            "--metrics-address: {:?} is not an address and port; use one such as [::]:8080",
             options.metrics_address
         )
     })?;

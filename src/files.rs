@@ -21,7 +21,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The content is not what this program writes.
-    #[error("{} is damaged ({why}); it was written by quorate and must not be edited: restore it, or remove it if you accept that what it says is forgotten", path.display())]
+    #[error("{} is damaged ({why}); it was written by quorate and must not be edited: restore it, or remove it if you accept the loss of its content", path.display())]
     Damaged { path: PathBuf, why: String },
 }
 

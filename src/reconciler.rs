@@ -5,7 +5,7 @@
 //! etcd       calls to running members        volume     the recorded state of a member's volume
 //! data_dir   work on a stopped member's data exit_log   why a process ended, from its last log lines
 //! certificates   what certificates of a cluster are called, and when they expire
-//! preview    all steps to come               backups    reconciles an EtcdBackup
+//! preview    all remaining steps               backups    reconciles an EtcdBackup
 //! access     users and permissions in etcd   client_secret  credentials in the form that a platform reads
 //! external   observation of external members
 //! passwords  reads and generates passwords and token keys

@@ -160,7 +160,7 @@ async fn cluster_survives_failures_and_restarts() {
     let (accepted, output) = cluster.quorate(&second);
     assert!(!accepted && output.contains("another operator"), "{output}");
     cluster.write_replicas("two");
-    cluster.wait_for_log("the last good version stays in force");
+    cluster.wait_for_log("the last valid version remains in effect");
     let operator = cluster.operator.as_mut().expect("is running");
     assert!(operator.try_wait().expect("waits").is_none(), "the operator exited");
     cluster.write_replicas("3");

@@ -19,6 +19,7 @@ jobs:
     - run: release/build.sh files
       env:
         BUILDER: docker
+        SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}
         BASE_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
     - uses: actions/upload-artifact@v7
       with: {name: "${{ runner.arch }}", path: files}

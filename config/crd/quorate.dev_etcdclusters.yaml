@@ -113,7 +113,7 @@ spec:
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
-                        - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                        - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                           rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                         - message: 'auth.token.ttl must be at least 10s: every login costs a password hash and a write'
                           rule: duration(self) >= duration('10s')
@@ -140,7 +140,7 @@ spec:
                     description: Take over a running etcd cluster.
                     properties:
                       attempt:
-                        description: Raise it to continue an adoption that has stopped, once the cause in its status is removed.
+                        description: Increment it to continue an adoption that has stopped, once the cause in its status is removed.
                         format: int32
                         minimum: 0.0
                         type: integer
@@ -232,7 +232,7 @@ spec:
                     - endpoints
                     type: object
                     x-kubernetes-validations:
-                    - message: 'adopt.endpoints are client URLs: start each with https:// and set adopt.clientTLSSecretRef, or start each with http:// and leave it out'
+                    - message: 'adopt.endpoints are client URLs: start each with https:// and set adopt.clientTLSSecretRef, or start each with http:// and omit it'
                       rule: 'self.endpoints.all(e, e.startsWith(has(self.clientTLSSecretRef) ? ''https://'' : ''http://''))'
                   new:
                     description: Start with an empty key space.
@@ -268,14 +268,14 @@ spec:
                         description: Location of the backup. With a prefix, or a directory of backups, the newest verified backup is used. A snapshot written by `etcdctl snapshot save` can be restored by its key or path.
                         properties:
                           azure:
-                            description: Container of Azure Blob Storage.
+                            description: Azure Blob Storage container.
                             properties:
                               account:
                                 description: Name of the storage account.
                                 maxLength: 256
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'the name of a storage account has 3 to 24 characters (a-z and 0-9): write only the name, without .blob.core.windows.net'
+                                - message: 'a storage account name has 3 to 24 characters (a-z and 0-9): use only the name, without .blob.core.windows.net'
                                   rule: self.matches('^[a-z0-9]{3,24}$')
                               allowHTTP:
                                 default: false
@@ -297,7 +297,7 @@ spec:
                                 maxLength: 2048
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'the name of a container has 3 to 63 characters (a-z, 0-9 and -) and starts and ends with a letter or digit: write only the container, without a path'
+                                - message: 'a container name has 3 to 63 characters (a-z, 0-9 and -) and starts and ends with a letter or digit: use only the container, without a path'
                                   rule: self.matches('^[a-z0-9][a-z0-9-]{1,61}[a-z0-9]$')
                               credentialsSecretRef:
                                 description: 'Secret with `accountKey`, `sasToken`, or `clientID`, `clientSecret` and `tenantID`. Defaults to the workload identity of the pod''s service account, which is `quorate-backup` unless the pod template names another one; the pod template also needs the label `azure.workload.identity/use: "true"`.'
@@ -339,13 +339,13 @@ spec:
                             x-kubernetes-validations:
                             - message: 'set key (one object) or prefix (objects are named below it), not both: remove one'
                               rule: '!(has(self.key) && has(self.prefix))'
-                            - message: 'endpoint uses plain http, which can be read in transit: write https://, or set allowHTTP: true'
+                            - message: 'endpoint uses plain http, which can be read in transit: use https://, or set allowHTTP: true'
                               rule: '!has(self.endpoint) || self.allowHTTP || !self.endpoint.startsWith(''http://'')'
                           directory:
                             description: Local directory. Only supported by `quorate local`.
                             properties:
                               path:
-                                description: Path of the directory, relative to that of the manifest.
+                                description: Path of the directory, relative to the manifest's directory.
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
@@ -364,7 +364,7 @@ spec:
                             - name
                             type: object
                           gcs:
-                            description: Bucket of Google Cloud Storage.
+                            description: Google Cloud Storage bucket.
                             properties:
                               allowHTTP:
                                 default: false
@@ -375,7 +375,7 @@ spec:
                                 maxLength: 2048
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'a bucket name has 3 to 222 characters (a-z, 0-9, -, _ and .) and starts and ends with a letter or digit: write only the bucket, without gs:// or a path'
+                                - message: 'a bucket name has 3 to 222 characters (a-z, 0-9, -, _ and .) and starts and ends with a letter or digit: use only the bucket, without gs:// or a path'
                                   rule: self.matches('^[a-z0-9][a-z0-9._-]{1,220}[a-z0-9]$')
                               caSecretRef:
                                 description: Secret with `ca.crt`, which replaces the public CAs.
@@ -389,7 +389,7 @@ spec:
                                 - name
                                 type: object
                               credentialsSecretRef:
-                                description: Secret with the key of a service account in `key.json`. Defaults to the identity of the pod's service account (Workload Identity Federation for GKE), which is `quorate-backup` unless the pod template names another one.
+                                description: Secret with a service account key in `key.json`. Defaults to the identity of the pod's service account (Workload Identity Federation for GKE), which is `quorate-backup` unless the pod template names another one.
                                 properties:
                                   name:
                                     description: Name of the object.
@@ -427,7 +427,7 @@ spec:
                             x-kubernetes-validations:
                             - message: 'set key (one object) or prefix (objects are named below it), not both: remove one'
                               rule: '!(has(self.key) && has(self.prefix))'
-                            - message: 'endpoint uses plain http, which can be read in transit: write https://, or set allowHTTP: true'
+                            - message: 'endpoint uses plain http, which can be read in transit: use https://, or set allowHTTP: true'
                               rule: '!has(self.endpoint) || self.allowHTTP || !self.endpoint.startsWith(''http://'')'
                           pvc:
                             description: A persistent volume claim.
@@ -443,13 +443,13 @@ spec:
                                 minLength: 1
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'subPath is a path below the volume''s root: write it without a leading / and without ..'
+                                - message: 'subPath is a path below the volume''s root: use a path without a leading / and without ..'
                                   rule: '!self.startsWith(''/'') && !self.split(''/'').exists(p, p == ''..'')'
                             required:
                             - claimName
                             type: object
                           s3:
-                            description: Bucket of AWS S3 or a compatible service.
+                            description: Bucket in AWS S3 or a compatible service.
                             properties:
                               allowHTTP:
                                 default: false
@@ -460,7 +460,7 @@ spec:
                                 maxLength: 2048
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'a bucket name has 3 to 63 characters (a-z, 0-9, - and .) and starts and ends with a letter or digit: write only the bucket, without s3:// or a path'
+                                - message: 'a bucket name has 3 to 63 characters (a-z, 0-9, - and .) and starts and ends with a letter or digit: use only the bucket, without s3:// or a path'
                                   rule: self.matches('^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$')
                               caSecretRef:
                                 description: Secret with `ca.crt`, which replaces the public CAs.
@@ -523,7 +523,7 @@ spec:
                                 maxLength: 32
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'sse is AES256 or aws:kms: write one of them, or remove it'
+                                - message: 'sse is AES256 or aws:kms: use one of them, or remove it'
                                   rule: self in ['AES256', 'aws:kms']
                             required:
                             - bucket
@@ -531,7 +531,7 @@ spec:
                             x-kubernetes-validations:
                             - message: 'set key (one object) or prefix (objects are named below it), not both: remove one'
                               rule: '!(has(self.key) && has(self.prefix))'
-                            - message: 'endpoint uses plain http, which can be read in transit: write https://, or set allowHTTP: true'
+                            - message: 'endpoint uses plain http, which can be read in transit: use https://, or set allowHTTP: true'
                               rule: '!has(self.endpoint) || self.allowHTTP || !self.endpoint.startsWith(''http://'')'
                             - message: 'kmsKeyID is valid only with sse: aws:kms: set that too, or remove kmsKeyID'
                               rule: '!has(self.kmsKeyID) || (has(self.sse) && self.sse == ''aws:kms'')'
@@ -574,16 +574,16 @@ spec:
                 - message: 'bootstrap cannot change between an empty key space, a backup and a running cluster: create a new EtcdCluster instead'
                   rule: has(self.restore) == has(oldSelf.restore) && has(self.adopt) == has(oldSelf.adopt)
               clients:
-                description: Clients with credentials of their own, published in the form that their platform reads.
+                description: Clients with their own credentials, published in the format that their platform reads.
                 items:
-                  description: A client with credentials of its own.
+                  description: A client with its own credentials.
                   properties:
                     certificateValidity:
                       description: Lifetime of its certificate, e.g. `26280h`. The certificate is renewed after half of it, and never outlives its CA. Defaults to the validity and renewal of `tls.client.rotation`.
                       maxLength: 32
                       type: string
                       x-kubernetes-validations:
-                      - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                      - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                         rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                       - message: 'certificateValidity must be at least 1m: increase it'
                         rule: duration(self) >= duration('1m')
@@ -593,10 +593,10 @@ spec:
                       minLength: 1
                       type: string
                       x-kubernetes-validations:
-                      - message: 'the name of a client contains only a-z, 0-9 and -, and is not root, client or kube-apiserver-etcd-client, which the operator uses: choose another one'
+                      - message: 'a client name contains only a-z, 0-9 and -, and is not root, client or kube-apiserver-etcd-client, which the operator uses: choose another one'
                         rule: self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && !(self in ['root', 'client', 'kube-apiserver-etcd-client'])
                     password:
-                      description: Lets the client log in with a password, which its Secret gets as `username` and `password`. Write `{}` for a generated one.
+                      description: Lets the client log in with a password, which its Secret gets as `username` and `password`. Use `{}` for a generated one.
                       properties:
                         secretRef:
                           description: If the password in this Secret changes, the operator changes it in etcd. If omitted, a password is generated; deleting the client's Secret generates a new one.
@@ -662,7 +662,7 @@ spec:
                           minLength: 1
                           type: string
                         namespace:
-                          description: Namespace of the Secret. Defaults to that of the cluster. The operator must be allowed to publish in others (value `clientNamespaces` of the chart).
+                          description: Namespace of the Secret. Defaults to the cluster's namespace. The operator must be allowed to publish in others (value `clientNamespaces` of the chart).
                           maxLength: 63
                           minLength: 1
                           type: string
@@ -680,7 +680,7 @@ spec:
                 maxLength: 253
                 type: string
                 x-kubernetes-validations:
-                - message: 'clusterDomain is a DNS name without a trailing dot: write it as in cluster.local'
+                - message: 'clusterDomain is a DNS name without a trailing dot: use a value such as cluster.local'
                   rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')
               deletionPolicy:
                 default: Retain
@@ -712,11 +712,11 @@ spec:
                     - name
                     type: object
                   compactionRetention:
-                    description: 'How much history the operator keeps when it compacts, e.g. `1h`. Leave it out if the members (`--auto-compaction-retention`) or their client (kube-apiserver) compact: then the operator compacts only to clear a space alarm.'
+                    description: 'How much history the operator keeps when it compacts, e.g. `1h`. Omit it if the members (`--auto-compaction-retention`) or their client (kube-apiserver) compact: then the operator compacts only to clear a space alarm.'
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                     - message: 'external.compactionRetention must be at least 1m: watchers need time to read the history'
                       rule: duration(self) >= duration('1m')
@@ -750,7 +750,7 @@ spec:
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: 'a size is a number of bytes or a number with a suffix: write it as in 512Mi, 8Gi or 100G'
+                    - message: 'a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                       rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                   user:
                     description: The user that `passwordSecretRef` belongs to. It needs the role `root`. Defaults to `root`.
@@ -761,7 +761,7 @@ spec:
                 - endpoints
                 type: object
                 x-kubernetes-validations:
-                - message: 'external.endpoints are client URLs: start each with https:// and set external.clientTLSSecretRef, or start each with http:// and leave it out'
+                - message: 'external.endpoints are client URLs: start each with https:// and set external.clientTLSSecretRef, or start each with http:// and omit it'
                   rule: 'self.endpoints.all(e, e.startsWith(has(self.clientTLSSecretRef) ? ''https://'' : ''http://''))'
                 - message: 'user needs a password: set passwordSecretRef, or remove user'
                   rule: '!has(self.user) || has(self.passwordSecretRef)'
@@ -874,7 +874,7 @@ spec:
                             maxLength: 32
                             x-kubernetes-int-or-string: true
                             x-kubernetes-validations:
-                            - message: 'a size is a number of bytes or a number with a suffix: write it as in 512Mi, 8Gi or 100G'
+                            - message: 'a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                               rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                           minReclaim:
                             default: 32Mi
@@ -882,7 +882,7 @@ spec:
                             maxLength: 32
                             x-kubernetes-int-or-string: true
                             x-kubernetes-validations:
-                            - message: 'a size is a number of bytes or a number with a suffix: write it as in 512Mi, 8Gi or 100G'
+                            - message: 'a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                               rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                           quotaUsageAbove:
                             default: 80%
@@ -890,7 +890,7 @@ spec:
                             maxLength: 8
                             type: string
                             x-kubernetes-validations:
-                            - message: 'quotaUsageAbove is a share in percent from 0% to 100%: write it as in "80%"'
+                            - message: 'quotaUsageAbove is a percentage from 0% to 100%: use a value such as "80%"'
                               rule: self.matches('^([0-9]|[1-9][0-9]|100)%$')
                         type: object
                       schedule:
@@ -898,7 +898,7 @@ spec:
                         maxLength: 128
                         type: string
                         x-kubernetes-validations:
-                        - message: 'schedule has five fields: minute hour day month weekday, e.g. "30 3 * * *"; or write @daily, @hourly, @weekly'
+                        - message: 'schedule has five fields: minute hour day month weekday, e.g. "30 3 * * *"; or use @daily, @hourly, @weekly'
                           rule: self.matches('^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|(\\S+ +){4}\\S+)$')
                       settle:
                         default: 36s
@@ -906,7 +906,7 @@ spec:
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
-                        - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                        - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                           rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                       timeZone:
                         description: Time zone of the schedule, e.g. `Europe/Berlin`. Defaults to UTC.
@@ -917,15 +917,15 @@ spec:
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
-                        - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                        - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                           rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
-                        - message: 'defrag.window must be at least 1m: write e.g. 2h'
+                        - message: 'defrag.window must be at least 1m: use e.g. 2h'
                           rule: duration(self) >= duration('1m')
                     type: object
                     x-kubernetes-validations:
-                    - message: 'defrag.timeZone is valid only with defrag.schedule: write a schedule, or remove timeZone'
+                    - message: 'defrag.timeZone is valid only with defrag.schedule: set a schedule, or remove timeZone'
                       rule: '!has(self.timeZone) || has(self.schedule)'
-                    - message: 'defrag.window is valid only with defrag.schedule: write a schedule, or remove window'
+                    - message: 'defrag.window is valid only with defrag.schedule: set a schedule, or remove window'
                       rule: '!has(self.window) || has(self.schedule)'
                 type: object
               networkPolicy:
@@ -1040,7 +1040,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   heartbeatInterval:
                     default: 100ms
@@ -1048,7 +1048,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   logLevel:
                     default: info
@@ -1074,7 +1074,7 @@ spec:
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: 'a size is a number of bytes or a number with a suffix: write it as in 512Mi, 8Gi or 100G'
+                    - message: 'a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                       rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                   metrics:
                     default: basic
@@ -1090,7 +1090,7 @@ spec:
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: 'a size is a number of bytes or a number with a suffix: write it as in 512Mi, 8Gi or 100G'
+                    - message: 'a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                       rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                   snapshotCount:
                     default: 10000
@@ -1106,13 +1106,13 @@ spec:
                   rule: duration(self.electionTimeout) <= duration('50s') && duration(self.heartbeatInterval) >= duration('1ms')
                 - message: options.autoCompactionRetention is a duration (1h) with mode periodic and a number of revisions ("10000") with mode revision
                   rule: '!has(self.autoCompactionRetention) || (self.autoCompactionMode in [''revision'', ''Revision''] ? self.autoCompactionRetention.matches(''^[0-9]+$'') : self.autoCompactionRetention.matches(''^([0-9]+(\\.[0-9]+)?(ms|s|m|h))+$''))'
-                - message: 'options.quotaBackendBytes must be more than 0: write e.g. 8Gi'
+                - message: 'options.quotaBackendBytes must be more than 0: use e.g. 8Gi'
                   rule: '!has(self.quotaBackendBytes) || quantity(string(self.quotaBackendBytes)).isGreaterThan(quantity(''0''))'
-                - message: 'options.maxRequestBytes must be more than 0 and less than options.quotaBackendBytes: write e.g. 1536Ki'
+                - message: 'options.maxRequestBytes must be more than 0 and less than options.quotaBackendBytes: use e.g. 1536Ki'
                   rule: 'quantity(string(self.maxRequestBytes)).isGreaterThan(quantity(''0'')) && quantity(string(self.maxRequestBytes)).isLessThan(quantity(has(self.quotaBackendBytes) ? string(self.quotaBackendBytes) : ''8Gi''))'
               paused:
                 default: false
-                description: 'Stops reconciliation: the operator changes nothing while this is true. Default: false.'
+                description: 'Suspends the operator''s work on this cluster. A paused cluster can still be deleted. Default: false.'
                 type: boolean
               podDisruptionBudget:
                 default:
@@ -1920,7 +1920,7 @@ spec:
                     maxLength: 64
                     type: string
                     x-kubernetes-validations:
-                    - message: 'acknowledge is the hash of a recovery plan, 16 hexadecimal digits: write the value of status.recovery.hash'
+                    - message: 'acknowledge is the hash of a recovery plan, 16 hexadecimal digits: use the value of status.recovery.hash'
                       rule: self.matches('^[0-9a-f]{16}$')
                   backupRef:
                     description: 'The backup for `from: Backup`. Defaults to the newest verified backup.'
@@ -1977,7 +1977,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                     - message: 'repair.after must be at least 30s: shorter outages usually resolve on their own'
                       rule: duration(self) >= duration('30s')
@@ -1987,7 +1987,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   mode:
                     default: Auto
@@ -2006,7 +2006,7 @@ spec:
                 minimum: 0.0
                 type: integer
                 x-kubernetes-validations:
-                - message: 'replicas must be odd (or 0 to hibernate): an even number raises the quorum without tolerating another failure; write one less or one more'
+                - message: 'replicas must be odd (or 0 to hibernate): an even number raises the quorum without tolerating another failure; use one less or one more'
                   rule: self == 0 || self % 2 == 1
               resources:
                 description: Resource requests and limits of each member.
@@ -2066,14 +2066,14 @@ spec:
                         - message: 'keys that start with quorate.dev/ are reserved for the operator: use another prefix'
                           rule: self.all(k, !k.startsWith('quorate.dev/'))
                       externalAddresses:
-                        description: 'DNS names and IP addresses at which clients outside reach the members, each with a port if it is another one than that of the Service: `etcd.example.org`, `etcd.example.org:443`, `[2001:db8::1]:2379`. The members'' certificates become valid for them without a restart. The address of a load balancer is added automatically.'
+                        description: 'DNS names and IP addresses at which clients outside reach the members, each with a port if that differs from the Service''s port: `etcd.example.org`, `etcd.example.org:443`, `[2001:db8::1]:2379`. The members'' certificates become valid for them without a restart. The address of a load balancer is added automatically.'
                         items:
                           maxLength: 260
                           type: string
                         maxItems: 32
                         type: array
                         x-kubernetes-validations:
-                        - message: 'externalAddresses are DNS names or IP addresses, each with an optional port: write them as in etcd.example.org or etcd.example.org:443, without https://'
+                        - message: 'externalAddresses are DNS names or IP addresses, each with an optional port: use values such as etcd.example.org or etcd.example.org:443, without https://'
                           rule: self.all(a, a.matches('^([A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?|[0-9A-Fa-f:.]+|[[][0-9A-Fa-f:.]+[]](:[0-9]{1,5})?)$'))
                       ipFamilyPolicy:
                         description: 'IP families of the Service: `SingleStack`, `PreferDualStack` or `RequireDualStack`. Defaults to `PreferDualStack`.'
@@ -2100,7 +2100,7 @@ spec:
                         maxLength: 63
                         type: string
                         x-kubernetes-validations:
-                        - message: 'trafficDistribution is PreferSameZone, PreferSameNode or PreferClose: write one of them, or remove it'
+                        - message: 'trafficDistribution is PreferSameZone, PreferSameNode or PreferClose: use one of them, or remove it'
                           rule: self in ['PreferSameZone', 'PreferSameNode', 'PreferClose']
                       type:
                         default: ClusterIP
@@ -2136,7 +2136,7 @@ spec:
                     - Memory
                     type: string
                     x-kubernetes-validations:
-                    - message: 'storage.medium: Memory is not supported: a member that restarts would lose its data and its identity; write Volume or leave it out'
+                    - message: 'storage.medium: Memory is not supported: a member that restarts would lose its data and its identity; set it to Volume or omit it'
                       rule: self == 'Volume'
                   reclaimPolicy:
                     default: Retain
@@ -2151,7 +2151,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   size:
                     default: 16Gi
@@ -2159,7 +2159,7 @@ spec:
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: 'a size is a number of bytes or a number with a suffix: write it as in 512Mi, 8Gi or 100G'
+                    - message: 'a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                       rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                   storageClassName:
                     description: Storage class. Defaults to the default class of the Kubernetes cluster.
@@ -2212,7 +2212,7 @@ spec:
                             - name
                             type: object
                             x-kubernetes-validations:
-                            - message: 'issuerRef.kind is Issuer or ClusterIssuer: write one of them, or name the group of an external issuer'
+                            - message: 'issuerRef.kind is Issuer or ClusterIssuer: use one of them, or name the group of an external issuer'
                               rule: self.group != 'cert-manager.io' || self.kind in ['Issuer', 'ClusterIssuer']
                         required:
                         - issuerRef
@@ -2246,7 +2246,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                           caValidity:
                             default: 43800h
@@ -2254,7 +2254,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                           renewBefore:
                             default: 2160h
@@ -2262,7 +2262,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                           validity:
                             default: 8760h
@@ -2270,7 +2270,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                         type: object
                         x-kubernetes-validations:
@@ -2345,7 +2345,7 @@ spec:
                             - name
                             type: object
                             x-kubernetes-validations:
-                            - message: 'issuerRef.kind is Issuer or ClusterIssuer: write one of them, or name the group of an external issuer'
+                            - message: 'issuerRef.kind is Issuer or ClusterIssuer: use one of them, or name the group of an external issuer'
                               rule: self.group != 'cert-manager.io' || self.kind in ['Issuer', 'ClusterIssuer']
                         required:
                         - issuerRef
@@ -2379,7 +2379,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                           caValidity:
                             default: 43800h
@@ -2387,7 +2387,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                           renewBefore:
                             default: 2160h
@@ -2395,7 +2395,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                           validity:
                             default: 8760h
@@ -2403,7 +2403,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                         type: object
                         x-kubernetes-validations:
@@ -2437,9 +2437,9 @@ spec:
                 x-kubernetes-validations:
                 - message: 'tls.insecure: true means plaintext: remove tls.client and tls.peer, or set insecure to false'
                   rule: '!self.insecure || (!has(self.client) && !has(self.peer))'
-                - message: 'tls.peer.clientSecretRef is valid only in tls.client: remove it, members are the only clients of members'
+                - message: 'tls.peer.clientSecretRef is valid only in tls.client: remove it, because only members connect to the peer port'
                   rule: '!has(self.peer) || !has(self.peer.clientSecretRef)'
-                - message: 'tls.insecure cannot be changed, members with and without TLS cannot communicate: create a new EtcdCluster and restore a backup into it'
+                - message: 'tls.insecure cannot be changed, because members with and without TLS cannot communicate: create a new EtcdCluster and restore a backup into it'
                   rule: self.insecure == oldSelf.insecure
               updateStrategy:
                 default:
@@ -2466,13 +2466,13 @@ spec:
                 maxLength: 64
                 type: string
                 x-kubernetes-validations:
-                - message: 'version has three numbers: write it as in 3.7.3'
+                - message: 'version has three numbers: use a value such as 3.7.3'
                   rule: self.matches('^[0-9]{1,4}[.][0-9]{1,4}[.][0-9]{1,4}(-[0-9A-Za-z.]+)?$')
             type: object
             x-kubernetes-validations:
             - message: 'bootstrap applies only when the cluster is created and cannot be added or removed later: create a new EtcdCluster instead'
               rule: has(self.bootstrap) == has(oldSelf.bootstrap)
-            - message: 'engine etcd requires version: write the etcd version to run, e.g. version: 3.7.3'
+            - message: 'engine etcd requires version: set the etcd version to run, e.g. version: 3.7.3'
               rule: self.engine != 'etcd' || has(self.version)
             - message: 'version is valid only for engine etcd: members of engine quorate run the operator''s server image, or the one that image names'
               rule: self.engine == 'etcd' || !has(self.version)
@@ -2480,9 +2480,9 @@ spec:
               rule: '!has(self.options.quotaBackendBytes) || quantity(string(self.storage.size)).asApproximateFloat() >= (self.engine == ''etcd'' ? 2.0 : 1.5) * quantity(string(self.options.quotaBackendBytes)).asApproximateFloat()'
             - message: 'repair.mode: Manual requires recovery.mode: Manual: a cluster that must not replace one member automatically must not replace most of them'
               rule: self.repair.mode != 'Manual' || self.recovery.mode == 'Manual'
-            - message: 'etcd changes by one minor version at a time, and not to one before 3.5 (patch versions are free; engine quorate counts as 3.7): write a version in between first, or restore a backup into a new EtcdCluster'
+            - message: 'etcd changes by one minor version at a time, and not to one before 3.5 (any patch version is allowed; engine quorate counts as 3.7): set an intermediate version first, or restore a backup into a new EtcdCluster'
               rule: '(has(self.version) ? self.version : ''3.7.0'').split(''.'') == (has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'') || ((has(self.version) ? self.version : ''3.7.0'').split(''.'').size() >= 3 && (has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'').size() >= 3 && (has(self.version) ? self.version : ''3.7.0'').split(''.'')[0] == (has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'')[0] && int((has(self.version) ? self.version : ''3.7.0'').split(''.'')[1]) - int((has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'')[1]) in [-1, 0, 1] && (int((has(self.version) ? self.version : ''3.7.0'').split(''.'')[1]) >= int((has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'')[1]) || int((has(self.version) ? self.version : ''3.7.0'').split(''.'')[1]) >= 5))'
-            - message: 'a client without a password needs a certificate of its own: set its password, or use TLS with tls.client.clientCertAuth and selfSigned or certManager'
+            - message: 'a client without a password needs its own certificate: set its password, or use TLS with tls.client.clientCertAuth and selfSigned or certManager'
               rule: '!has(self.clients) || self.clients.all(c, has(c.password)) || (!self.tls.insecure && (!has(self.tls.client) || (self.tls.client.clientCertAuth && !has(self.tls.client.secretRef))))'
             - message: 'a client''s password needs auth.enabled and secret.format Plain: set them, or remove the password'
               rule: '!has(self.clients) || self.clients.all(c, !has(c.password) || (has(self.auth) && self.auth.enabled && c.secret.format == ''Plain''))'
@@ -2490,7 +2490,7 @@ spec:
               rule: '!has(self.clients) || (has(self.auth) && self.auth.enabled ? self.clients.all(c, has(c.permissions) != (c.secret.format == ''Kamaji'')) : !self.clients.exists(c, has(c.permissions)))'
             - message: 'format Kamaji needs the CA key, which cert-manager does not provide: use tls.client.selfSigned'
               rule: '!has(self.clients) || !has(self.tls.client) || !has(self.tls.client.certManager) || !self.clients.exists(c, c.secret.format == ''Kamaji'')'
-            - message: 'clusterDomain cannot be changed, members are registered under it: restore the previous value, or create a new EtcdCluster and restore a backup into it'
+            - message: 'clusterDomain cannot be changed, because members are registered under it: restore the previous value, or create a new EtcdCluster and restore a backup into it'
               rule: has(self.clusterDomain) == has(oldSelf.clusterDomain) && (!has(self.clusterDomain) || self.clusterDomain == oldSelf.clusterDomain)
             - message: 'external cannot be added or removed: create another EtcdCluster, with bootstrap.adopt to take the members over'
               rule: has(self.external) == has(oldSelf.external)
@@ -2576,17 +2576,17 @@ spec:
                 format: int64
                 type: integer
               endpoints:
-                description: Client URLs inside of the Kubernetes cluster.
+                description: Client URLs inside the Kubernetes cluster.
                 items:
                   type: string
                 type: array
               externalEndpoints:
-                description: Client URLs for clients outside, from `service.client` and its load balancer.
+                description: Client URLs for external clients, from `service.client` and its load balancer.
                 items:
                   type: string
                 type: array
               journal:
-                description: Facts that the operator has to remember between two reconciles.
+                description: The operator's internal state.
                 properties:
                   adopted:
                     description: Whether the last old member of an adopted cluster was removed.
@@ -3040,7 +3040,7 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               migration:
-                description: The progress of taking over or giving away a cluster. Unset when it is finished.
+                description: The progress of an adoption or handover. Unset when it is finished.
                 properties:
                   checks:
                     description: Preconditions, until the first member joins.
@@ -3054,7 +3054,7 @@ spec:
                           description: What is checked.
                           type: string
                         passed:
-                          description: Whether it was checked, and holds.
+                          description: Whether the check ran and passed.
                           type: boolean
                         unchecked:
                           description: Whether it could not be checked. That alone does not stop the migration.
@@ -3074,7 +3074,7 @@ spec:
                     description: What the stage means, and how to continue or undo it.
                     type: string
                   notes:
-                    description: What clients notice of these steps.
+                    description: How these steps affect clients.
                     items:
                       type: string
                     type: array
@@ -3082,7 +3082,7 @@ spec:
                     description: '`Checking`, `Joining`, `Joined`, `Replacing`, `Leaving` or `Left`.'
                     type: string
                   steps:
-                    description: The steps to come.
+                    description: The remaining steps.
                     items:
                       type: string
                     type: array
@@ -3131,7 +3131,7 @@ spec:
                     description: 'Whether the recovery is in progress. Default: false.'
                     type: boolean
                   hash:
-                    description: To approve the plan, write this value into `spec.recovery.acknowledge`.
+                    description: To approve the plan, set `spec.recovery.acknowledge` to this value.
                     type: string
                   lossBound:
                     description: Potential data loss.
@@ -3177,9 +3177,9 @@ spec:
         title: EtcdCluster
         type: object
         x-kubernetes-validations:
-        - message: 'storage.storageClassName cannot be changed, volumes keep their class: restore the previous value, or create a new EtcdCluster and restore a backup into it'
+        - message: 'storage.storageClassName cannot be changed, because volumes keep their class: restore the previous value, or create a new EtcdCluster and restore a backup into it'
           rule: '!has(self.status) || !has(self.status.clusterID) || (has(self.spec.storage.storageClassName) == has(oldSelf.spec.storage.storageClassName) && (!has(self.spec.storage.storageClassName) || self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName))'
-        - message: 'storage.size cannot shrink: write the current size or a larger one (if the volumes could not grow, status.volumeSize is their size)'
+        - message: 'storage.size cannot shrink: use the current size or a larger one (if the volumes could not grow, status.volumeSize is their size)'
           rule: quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(self.status) && has(self.status.volumeSize) && quantity(string(self.spec.storage.size)).asApproximateFloat() >= double(self.status.volumeSize))
         - message: 'bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the previous value, or create a new EtcdCluster'
           rule: '!has(self.status) || !has(self.status.clusterID) || !has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap || (has(self.spec.bootstrap.adopt) && has(oldSelf.spec.bootstrap.adopt))'

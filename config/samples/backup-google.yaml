@@ -2,7 +2,7 @@
 #   kubectl create serviceaccount quorate-backup
 #   gcloud storage buckets add-iam-policy-binding gs://etcd-backups --role=roles/storage.objectUser \
 #     --member=principal://iam.googleapis.com/projects/NUMBER/locations/global/workloadIdentityPools/PROJECT.svc.id.goog/subject/ns/NAMESPACE/sa/quorate-backup
-# Elsewhere, name a Secret with the key of a service account in key.json:
+# Elsewhere, name a Secret with a service account key in key.json:
 #   credentialsSecretRef: {name: google}
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup

@@ -142,7 +142,7 @@ async fn plain(programs: &Programs, directory: &Path, report: &mut Report) -> an
         ("TLS between clients", "--cert-file"),
         ("must present a certificate", "--client-cert-auth"),
         ("TLS among members", "--peer-cert-file"),
-        ("PKI", "a separate CA that issues nothing else"),
+        ("PKI", "a dedicated CA"),
         ("of Secrets", "EncryptionConfiguration"),
         ("of ConfigMaps", "EncryptionConfiguration"),
         ("quota with auto-compaction", "--auto-compaction-retention"),
@@ -205,7 +205,7 @@ async fn open(programs: &Programs, directory: &Path, report: &mut Report) -> any
         ("80% of the quota", "top"),
         ("must present a certificate", "--client-cert-auth"),
         ("TLS among members", "--peer-cert-file"),
-        ("PKI", "a separate CA that issues nothing else"),
+        ("PKI", "a dedicated CA"),
         ("port 2379", "firewall"),
     ];
     check_findings(report, "open", &findings, &planted);

@@ -54,7 +54,7 @@ pub(super) const TOKEN_TTL_MESSAGE: &str =
     "auth.token.ttl must be at least 10s: every login costs a password hash and a write";
 pub(super) const CERTIFICATE_RULE: &str = "!has(self.clients) || self.clients.all(c, has(c.password)) || (!self.tls.insecure \
     && (!has(self.tls.client) || (self.tls.client.clientCertAuth && !has(self.tls.client.secretRef))))";
-pub(super) const CERTIFICATE_MESSAGE: &str = "a client without a password needs a certificate of its own: set its password, or use TLS \
+pub(super) const CERTIFICATE_MESSAGE: &str = "a client without a password needs its own certificate: set its password, or use TLS \
     with tls.client.clientCertAuth and selfSigned or certManager";
 pub(super) const PASSWORD_RULE: &str = "!has(self.clients) || self.clients.all(c, !has(c.password) \
     || (has(self.auth) && self.auth.enabled && c.secret.format == 'Plain'))";
@@ -88,12 +88,12 @@ pub struct ClientPassword {
     pub secret_ref: Option<SecretKeyRef>,
 }
 
-/// A client with credentials of its own.
+/// A client with its own credentials.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 pub struct ClusterClient {
     /// Name of the client: the common name of its certificate, and its user in etcd.
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && !(self in ['root', 'client', 'kube-apiserver-etcd-client'])")
-        .message("the name of a client contains only a-z, 0-9 and -, and is not root, client or kube-apiserver-etcd-client, which the operator uses: choose another one"))]
+        .message("a client name contains only a-z, 0-9 and -, and is not root, client or kube-apiserver-etcd-client, which the operator uses: choose another one"))]
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
     /// The keys that the client may use. Only with `auth.enabled`.
@@ -105,7 +105,7 @@ pub struct ClusterClient {
     #[serde(default, rename = "certificateValidity", skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1m')").message("certificateValidity must be at least 1m: increase it"))]
     pub certificate_validity: Option<Duration>,
-    /// Lets the client log in with a password, which its Secret gets as `username` and `password`. Write `{}` for a generated one.
+    /// Lets the client log in with a password, which its Secret gets as `username` and `password`. Use `{}` for a generated one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<ClientPassword>,
     /// The Secret with its credentials.
@@ -140,7 +140,7 @@ pub struct ClientSecret {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 220))]
     pub name: Option<String>,
-    /// Namespace of the Secret. Defaults to that of the cluster. The operator must be allowed to publish in others
+    /// Namespace of the Secret. Defaults to the cluster's namespace. The operator must be allowed to publish in others
     /// (value `clientNamespaces` of the chart).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::parts::NameRef;
 
-/// Location in a bucket of Google Cloud Storage.
+/// Location in a Google Cloud Storage bucket.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -35,7 +35,7 @@ pub struct Gcs {
     /// Allow plain http. Only for trusted networks.
     #[serde(default, rename = "allowHTTP")]
     pub allow_http: bool,
-    /// Secret with the key of a service account in `key.json`. Defaults to the identity of the pod's service account
+    /// Secret with a service account key in `key.json`. Defaults to the identity of the pod's service account
     /// (Workload Identity Federation for GKE), which is `quorate-backup` unless the pod template names another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<NameRef>,
@@ -44,7 +44,7 @@ pub struct Gcs {
     pub ca_secret_ref: Option<NameRef>,
 }
 
-/// Location in a container of Azure Blob Storage.
+/// Location in an Azure Blob Storage container.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -94,9 +94,10 @@ pub(super) const KEY_OR_PREFIX_MESSAGE: &str =
 pub(super) const PLAIN_HTTP_RULE: &str =
     "!has(self.endpoint) || self.allowHTTP || !self.endpoint.startsWith('http://')";
 pub(super) const PLAIN_HTTP_MESSAGE: &str =
-    "endpoint uses plain http, which can be read in transit: write https://, or set allowHTTP: true";
+    "endpoint uses plain http, which can be read in transit: use https://, or set allowHTTP: true";
 pub(super) const URL_RULE: &str = "self.startsWith('https://') || self.startsWith('http://')";
 pub(super) const URL_MESSAGE: &str = "endpoint is a URL: start it with https:// (or http://)";
-pub(super) const GCS_BUCKET_MESSAGE: &str = "a bucket name has 3 to 222 characters (a-z, 0-9, -, _ and .) and starts and ends with a letter or digit: write only the bucket, without gs:// or a path";
-pub(super) const AZURE_ACCOUNT_MESSAGE: &str = "the name of a storage account has 3 to 24 characters (a-z and 0-9): write only the name, without .blob.core.windows.net";
-pub(super) const AZURE_CONTAINER_MESSAGE: &str = "the name of a container has 3 to 63 characters (a-z, 0-9 and -) and starts and ends with a letter or digit: write only the container, without a path";
+pub(super) const GCS_BUCKET_MESSAGE: &str = "a bucket name has 3 to 222 characters (a-z, 0-9, -, _ and .) and starts and ends with a letter or digit: use only the bucket, without gs:// or a path";
+pub(super) const AZURE_ACCOUNT_MESSAGE: &str =
+    "a storage account name has 3 to 24 characters (a-z and 0-9): use only the name, without .blob.core.windows.net";
+pub(super) const AZURE_CONTAINER_MESSAGE: &str = "a container name has 3 to 63 characters (a-z, 0-9 and -) and starts and ends with a letter or digit: use only the container, without a path";

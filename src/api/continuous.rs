@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// The condition of a policy that says whether its archive is current.
 pub const ARCHIVING: &str = "Archiving";
-pub const INTERVAL_MESSAGE: &str = "continuous.interval must be from 1s to 5m: write e.g. 5s";
+pub const INTERVAL_MESSAGE: &str = "continuous.interval must be from 1s to 5m: use e.g. 5s";
 pub const TARGET_MESSAGE: &str = "set exactly one of target.time and target.revision";
 
 /// Records every write between the snapshots of a policy, so that any time can be restored.
@@ -79,10 +79,10 @@ pub struct ArchiveStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ArchiveWindow {
-    /// The first time.
+    /// The earliest time that can be restored.
     #[schemars(extend("format" = "date-time"))]
     pub from: String,
-    /// The last time.
+    /// The latest time that can be restored.
     #[schemars(extend("format" = "date-time"))]
     pub to: String,
     /// The first revision.

@@ -98,7 +98,7 @@ impl Checker {
 
     fn count<T: TryFrom<N> + Default, N: Copy + fmt::Display>(&mut self, path: &str, value: N) -> T {
         T::try_from(value).unwrap_or_else(|_| {
-            self.reject(path, format!("{value} is out of range: write a positive number"));
+            self.reject(path, format!("{value} is out of range: use a positive number"));
             T::default()
         })
     }

@@ -44,7 +44,7 @@ use super::status::Condition;
     validation = Rule::new("has(self.clusterRef) == has(oldSelf.clusterRef) && (!has(self.clusterRef) || self.clusterRef == oldSelf.clusterRef)")
         .message("clusterRef cannot be changed: create another EtcdBackup"),
     validation = Rule::new("has(self.schedule) == has(oldSelf.schedule)")
-        .message("schedule cannot be added or removed, a backup and a policy are separate objects: create another EtcdBackup, or set suspend: true"),
+        .message("schedule cannot be added or removed, because a backup and a policy are separate objects: create another EtcdBackup, or set suspend: true"),
     validation = Rule::new("has(self.schedule) || self == oldSelf")
         .message("a backup without a schedule cannot be changed: create another EtcdBackup"),
     validation = Rule::new("has(self.schedule) || !(has(self.timeZone) || has(self.suspend) || has(self.startingDeadlineSeconds) || has(self.immediate) || has(self.retention) || has(self.backupOwnerReference) || has(self.concurrencyPolicy))")
@@ -58,9 +58,9 @@ use super::status::Condition;
     validation = Rule::new("!has(self.continuous) || (has(self.schedule) && self.verify != 'None')")
         .message("continuous needs verified snapshots to start from: add schedule, and do not set verify to None"),
     validation = Rule::new("!has(self.clientTLSSecretRef) || has(self.endpoints)")
-        .message("clientTLSSecretRef is valid only with endpoints: remove it, the operator knows the certificates of its clusters"),
+        .message("clientTLSSecretRef is valid only with endpoints: remove it, because the operator knows the certificates of its clusters"),
     validation = Rule::new("!has(self.passwordSecretRef) || has(self.endpoints)")
-        .message("passwordSecretRef is valid only with endpoints: remove it, the operator knows the passwords of its clusters"),
+        .message("passwordSecretRef is valid only with endpoints: remove it, because the operator knows the passwords of its clusters"),
     validation = Rule::new(super::external::USER_RULE).message(super::external::USER_MESSAGE),
     validation = Rule::new("!has(self.endpoints) || self.endpoints.all(e, e.startsWith('https://') || (e.startsWith('http://') && !has(self.clientTLSSecretRef)))")
         .message("endpoints are client URLs: start each with https://, or with http:// and no clientTLSSecretRef"),
@@ -128,7 +128,7 @@ pub struct EtcdBackupSpec {
     pub source: Source,
     /// Time after which a backup has failed.
     #[serde(default = "timeout")]
-    #[x_kube(validation = Rule::new("duration(self) >= duration('1s')").message("timeout must be at least 1s: write e.g. 15m"))]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('1s')").message("timeout must be at least 1s: use e.g. 15m"))]
     pub timeout: Duration,
     /// Resource requests and limits of the backup pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -47,10 +47,10 @@ use super::status::EtcdClusterStatus;
     printcolumn(json_path = ".metadata.creationTimestamp", name = "Age", type_ = "date"),
     // A wrong storage class can be corrected until the cluster has an id, because its volumes are still empty.
     validation = Rule::new("!has(self.status) || !has(self.status.clusterID) || (has(self.spec.storage.storageClassName) == has(oldSelf.spec.storage.storageClassName) && (!has(self.spec.storage.storageClassName) || self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName))")
-        .message("storage.storageClassName cannot be changed, volumes keep their class: restore the previous value, or create a new EtcdCluster and restore a backup into it"),
+        .message("storage.storageClassName cannot be changed, because volumes keep their class: restore the previous value, or create a new EtcdCluster and restore a backup into it"),
     // Volumes that could not grow are still as large as before.
     validation = Rule::new("quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(self.status) && has(self.status.volumeSize) && quantity(string(self.spec.storage.size)).asApproximateFloat() >= double(self.status.volumeSize))")
-        .message("storage.size cannot shrink: write the current size or a larger one (if the volumes could not grow, status.volumeSize is their size)"),
+        .message("storage.size cannot shrink: use the current size or a larger one (if the volumes could not grow, status.volumeSize is their size)"),
     // The same holds for a wrong restore source.
     validation = Rule::new("!has(self.status) || !has(self.status.clusterID) || !has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap || (has(self.spec.bootstrap.adopt) && has(oldSelf.spec.bootstrap.adopt))")
         .message("bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the previous value, or create a new EtcdCluster"),
@@ -64,7 +64,7 @@ use super::status::EtcdClusterStatus;
     validation = Rule::new("has(self.bootstrap) == has(oldSelf.bootstrap)")
         .message("bootstrap applies only when the cluster is created and cannot be added or removed later: create a new EtcdCluster instead"),
     validation = Rule::new("self.engine != 'etcd' || has(self.version)")
-        .message("engine etcd requires version: write the etcd version to run, e.g. version: 3.7.3"),
+        .message("engine etcd requires version: set the etcd version to run, e.g. version: 3.7.3"),
     validation = Rule::new("self.engine == 'etcd' || !has(self.version)")
         .message("version is valid only for engine etcd: members of engine quorate run the operator's server image, or the one that image names"),
     validation = Rule::new("!has(self.options.quotaBackendBytes) || quantity(string(self.storage.size)).asApproximateFloat() >= (self.engine == 'etcd' ? 2.0 : 1.5) * quantity(string(self.options.quotaBackendBytes)).asApproximateFloat()")
@@ -79,7 +79,7 @@ use super::status::EtcdClusterStatus;
     validation = Rule::new("!has(self.clients) || !has(self.tls.client) || !has(self.tls.client.certManager) || !self.clients.exists(c, c.secret.format == 'Kamaji')")
         .message("format Kamaji needs the CA key, which cert-manager does not provide: use tls.client.selfSigned"),
     validation = Rule::new("has(self.clusterDomain) == has(oldSelf.clusterDomain) && (!has(self.clusterDomain) || self.clusterDomain == oldSelf.clusterDomain)")
-        .message("clusterDomain cannot be changed, members are registered under it: restore the previous value, or create a new EtcdCluster and restore a backup into it"),
+        .message("clusterDomain cannot be changed, because members are registered under it: restore the previous value, or create a new EtcdCluster and restore a backup into it"),
     validation = Rule::new("has(self.external) == has(oldSelf.external)").message(external::CHANGED_MESSAGE),
     validation = Rule::new(external::ALONE_RULE).message(external::ALONE_MESSAGE),
 )]
@@ -88,7 +88,7 @@ pub struct EtcdClusterSpec {
     /// hibernates the cluster: all processes are stopped and all data is kept.
     #[serde(default = "defaults::replicas")]
     #[x_kube(validation = Rule::new("self == 0 || self % 2 == 1")
-        .message("replicas must be odd (or 0 to hibernate): an even number raises the quorum without tolerating another failure; write one less or one more"))]
+        .message("replicas must be odd (or 0 to hibernate): an even number raises the quorum without tolerating another failure; use one less or one more"))]
     #[schemars(range(min = 0, max = 9))]
     pub replicas: i32,
     /// The server that members run: `quorate`, the bundled etcd-compatible server, or `etcd`, the upstream image. If it
@@ -99,7 +99,7 @@ pub struct EtcdClusterSpec {
     /// case change both. It can change by one minor version at a time, up or down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self.matches('^[0-9]{1,4}[.][0-9]{1,4}[.][0-9]{1,4}(-[0-9A-Za-z.]+)?$')")
-        .message("version has three numbers: write it as in 3.7.3"))]
+        .message("version has three numbers: use a value such as 3.7.3"))]
     #[schemars(length(max = 64))]
     pub version: Option<String>,
     /// Image of the members, by tag or digest. Defaults to the chart's `serverImage`, or with engine `etcd` to its
@@ -123,7 +123,7 @@ pub struct EtcdClusterSpec {
     /// etcd's authentication, which limits clients to the keys of their permissions. If unset, it is left as it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<Auth>,
-    /// Clients with credentials of their own, published in the form that their platform reads.
+    /// Clients with their own credentials, published in the format that their platform reads.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     #[schemars(length(max = 64))]
@@ -148,7 +148,7 @@ pub struct EtcdClusterSpec {
     /// DNS domain of the Kubernetes cluster. Detected by the operator if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')")
-        .message("clusterDomain is a DNS name without a trailing dot: write it as in cluster.local"))]
+        .message("clusterDomain is a DNS name without a trailing dot: use a value such as cluster.local"))]
     #[schemars(length(max = 253))]
     pub cluster_domain: Option<String>,
     /// Limits how many voters may be evicted at the same time.
@@ -176,7 +176,7 @@ pub struct EtcdClusterSpec {
     /// `progressDeadlineSeconds` apply to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external: Option<External>,
-    /// Stops reconciliation: the operator changes nothing while this is true.
+    /// Suspends the operator's work on this cluster. A paused cluster can still be deleted.
     #[serde(default)]
     pub paused: bool,
     /// What happens to the data when this object is deleted.
@@ -224,7 +224,7 @@ pub struct Storage {
     /// its data and its identity.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == 'Volume'")
-        .message("storage.medium: Memory is not supported: a member that restarts would lose its data and its identity; write Volume or leave it out"))]
+        .message("storage.medium: Memory is not supported: a member that restarts would lose its data and its identity; set it to Volume or omit it"))]
     pub medium: Medium,
     /// What happens to the volume of a member that was replaced or scaled in.
     #[serde(default)]
@@ -265,9 +265,9 @@ pub enum ReclaimPolicy {
     validation = Rule::new("!self.insecure || (!has(self.client) && !has(self.peer))")
         .message("tls.insecure: true means plaintext: remove tls.client and tls.peer, or set insecure to false"),
     validation = Rule::new("!has(self.peer) || !has(self.peer.clientSecretRef)")
-        .message("tls.peer.clientSecretRef is valid only in tls.client: remove it, members are the only clients of members"),
+        .message("tls.peer.clientSecretRef is valid only in tls.client: remove it, because only members connect to the peer port"),
     validation = Rule::new("self.insecure == oldSelf.insecure")
-        .message("tls.insecure cannot be changed, members with and without TLS cannot communicate: create a new EtcdCluster and restore a backup into it"),
+        .message("tls.insecure cannot be changed, because members with and without TLS cannot communicate: create a new EtcdCluster and restore a backup into it"),
 )]
 pub struct Tls {
     /// Disables TLS. For experiments only.
@@ -334,7 +334,7 @@ pub struct CertManager {
 /// Reference to a cert-manager issuer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[x_kube(validation = Rule::new("self.group != 'cert-manager.io' || self.kind in ['Issuer', 'ClusterIssuer']")
-    .message("issuerRef.kind is Issuer or ClusterIssuer: write one of them, or name the group of an external issuer"))]
+    .message("issuerRef.kind is Issuer or ClusterIssuer: use one of them, or name the group of an external issuer"))]
 pub struct IssuerRef {
     /// Name of the issuer.
     #[schemars(length(min = 1, max = 253))]
@@ -386,9 +386,9 @@ pub struct Rotation {
     validation = Rule::new("!has(self.autoCompactionRetention) || (self.autoCompactionMode in ['revision', 'Revision'] ? self.autoCompactionRetention.matches('^[0-9]+$') : self.autoCompactionRetention.matches('^([0-9]+(\\\\.[0-9]+)?(ms|s|m|h))+$'))")
         .message("options.autoCompactionRetention is a duration (1h) with mode periodic and a number of revisions (\"10000\") with mode revision"),
     validation = Rule::new("!has(self.quotaBackendBytes) || quantity(string(self.quotaBackendBytes)).isGreaterThan(quantity('0'))")
-        .message("options.quotaBackendBytes must be more than 0: write e.g. 8Gi"),
+        .message("options.quotaBackendBytes must be more than 0: use e.g. 8Gi"),
     validation = Rule::new("quantity(string(self.maxRequestBytes)).isGreaterThan(quantity('0')) && quantity(string(self.maxRequestBytes)).isLessThan(quantity(has(self.quotaBackendBytes) ? string(self.quotaBackendBytes) : '8Gi'))")
-        .message("options.maxRequestBytes must be more than 0 and less than options.quotaBackendBytes: write e.g. 1536Ki"),
+        .message("options.maxRequestBytes must be more than 0 and less than options.quotaBackendBytes: use e.g. 1536Ki"),
 )]
 pub struct Options {
     /// Maximum size of the database. Writes are refused beyond it. Defaults to two thirds of `storage.size` (half of it with
@@ -493,19 +493,19 @@ pub struct ServiceSettings {
     /// Route clients to nearby members: `PreferSameZone` or `PreferSameNode` (Kubernetes 1.34), or `PreferClose`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self in ['PreferSameZone', 'PreferSameNode', 'PreferClose']")
-        .message("trafficDistribution is PreferSameZone, PreferSameNode or PreferClose: write one of them, or remove it"))]
+        .message("trafficDistribution is PreferSameZone, PreferSameNode or PreferClose: use one of them, or remove it"))]
     #[schemars(length(max = 63))]
     pub traffic_distribution: Option<String>,
     /// IP families of the Service: `SingleStack`, `PreferDualStack` or `RequireDualStack`. Defaults to
     /// `PreferDualStack`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip_family_policy: Option<IpFamilyPolicy>,
-    /// DNS names and IP addresses at which clients outside reach the members, each with a port if it is another one than
-    /// that of the Service: `etcd.example.org`, `etcd.example.org:443`, `[2001:db8::1]:2379`. The members' certificates
+    /// DNS names and IP addresses at which clients outside reach the members, each with a port if that differs from
+    /// the Service's port: `etcd.example.org`, `etcd.example.org:443`, `[2001:db8::1]:2379`. The members' certificates
     /// become valid for them without a restart. The address of a load balancer is added automatically.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(validation = Rule::new("self.all(a, a.matches('^([A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?|[0-9A-Fa-f:.]+|[[][0-9A-Fa-f:.]+[]](:[0-9]{1,5})?)$'))")
-        .message("externalAddresses are DNS names or IP addresses, each with an optional port: write them as in etcd.example.org or etcd.example.org:443, without https://"))]
+        .message("externalAddresses are DNS names or IP addresses, each with an optional port: use values such as etcd.example.org or etcd.example.org:443, without https://"))]
     #[schemars(length(max = 32), inner(length(max = 260)))]
     pub external_addresses: Vec<String>,
     /// For clients that list the pods of a StatefulSet: makes `<cluster>-0.<cluster>-headless` to `<cluster>-8.<cluster>-headless`
@@ -663,7 +663,7 @@ pub struct Recovery {
     /// Hash of the recovery plan to approve, from `status.recovery.hash`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self.matches('^[0-9a-f]{16}$')")
-        .message("acknowledge is the hash of a recovery plan, 16 hexadecimal digits: write the value of status.recovery.hash"))]
+        .message("acknowledge is the hash of a recovery plan, 16 hexadecimal digits: use the value of status.recovery.hash"))]
     #[schemars(length(max = 64))]
     pub acknowledge: Option<String>,
     /// What to recover from: `Survivor`; `Backup`, which discards the data of surviving members; or `Salvage`, which prefers
@@ -725,8 +725,8 @@ pub struct Maintenance {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("!has(self.timeZone) || has(self.schedule)").message("defrag.timeZone is valid only with defrag.schedule: write a schedule, or remove timeZone"),
-    validation = Rule::new("!has(self.window) || has(self.schedule)").message("defrag.window is valid only with defrag.schedule: write a schedule, or remove window"),
+    validation = Rule::new("!has(self.timeZone) || has(self.schedule)").message("defrag.timeZone is valid only with defrag.schedule: set a schedule, or remove timeZone"),
+    validation = Rule::new("!has(self.window) || has(self.schedule)").message("defrag.window is valid only with defrag.schedule: set a schedule, or remove window"),
 )]
 pub struct Defrag {
     /// Cron schedule with five fields, or `@daily` and the like. Defaults to any time.
@@ -756,7 +756,7 @@ pub struct Defrag {
     pub settle: Duration,
 }
 
-pub(super) const WINDOW_MESSAGE: &str = "defrag.window must be at least 1m: write e.g. 2h";
+pub(super) const WINDOW_MESSAGE: &str = "defrag.window must be at least 1m: use e.g. 2h";
 
 /// Thresholds for defragmentation: much free space, or a high share of the quota in use and some free space.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
@@ -768,7 +768,7 @@ pub struct DefragRule {
     /// Defragment above this share of the quota, e.g. `80%`, if at least `minReclaim` is free.
     #[serde(default = "defaults::quota_usage_above")]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]|[1-9][0-9]|100)%$')")
-        .message("quotaUsageAbove is a share in percent from 0% to 100%: write it as in \"80%\""))]
+        .message("quotaUsageAbove is a percentage from 0% to 100%: use a value such as \"80%\""))]
     #[schemars(length(max = 8))]
     pub quota_usage_above: String,
     /// Minimum free space for `quotaUsageAbove`.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::parts::{NameRef, SecretKeyRef};
 use super::quantity::{Duration, Quantity};
 
-/// An etcd cluster that the operator does not run. It looks after the cluster through etcd's API only: it defragments,
+/// An etcd cluster that the operator does not run. It maintains the cluster through etcd's API only: it defragments,
 /// compacts, clears space alarms and takes backups, and never creates a pod or a volume for it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
@@ -31,7 +31,7 @@ pub struct External {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub user: Option<String>,
-    /// How much history the operator keeps when it compacts, e.g. `1h`. Leave it out if the members
+    /// How much history the operator keeps when it compacts, e.g. `1h`. Omit it if the members
     /// (`--auto-compaction-retention`) or their client (kube-apiserver) compact: then the operator compacts only to clear
     /// a space alarm.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -43,7 +43,7 @@ pub struct External {
     pub quota_backend_bytes: Option<Quantity>,
 }
 
-/// A running etcd cluster that is taken over without a break. New members join it, and replace the old ones.
+/// A running etcd cluster that is taken over without downtime. New members join it, and replace the old ones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(ENDPOINTS_RULE).message(ADOPT_ENDPOINTS_MESSAGE))]
@@ -78,7 +78,7 @@ pub struct Adopt {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub via: Vec<IntermediateVersion>,
-    /// Raise it to continue an adoption that has stopped, once the cause in its status is removed.
+    /// Increment it to continue an adoption that has stopped, once the cause in its status is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub attempt: Option<i32>,
@@ -107,7 +107,7 @@ pub struct IntermediateVersion {
     pub image: Option<String>,
 }
 
-/// What an adoption is about to reach.
+/// The goal of an adoption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum AdoptGoal {
     #[default]
@@ -120,8 +120,8 @@ pub(super) const USER_RULE: &str = "!has(self.user) || has(self.passwordSecretRe
 pub(super) const USER_MESSAGE: &str = "user needs a password: set passwordSecretRef, or remove user";
 const ENDPOINTS_RULE: &str =
     "self.endpoints.all(e, e.startsWith(has(self.clientTLSSecretRef) ? 'https://' : 'http://'))";
-pub(super) const ENDPOINTS_MESSAGE: &str = "external.endpoints are client URLs: start each with https:// and set external.clientTLSSecretRef, or start each with http:// and leave it out";
-pub(super) const ADOPT_ENDPOINTS_MESSAGE: &str = "adopt.endpoints are client URLs: start each with https:// and set adopt.clientTLSSecretRef, or start each with http:// and leave it out";
+pub(super) const ENDPOINTS_MESSAGE: &str = "external.endpoints are client URLs: start each with https:// and set external.clientTLSSecretRef, or start each with http:// and omit it";
+pub(super) const ADOPT_ENDPOINTS_MESSAGE: &str = "adopt.endpoints are client URLs: start each with https:// and set adopt.clientTLSSecretRef, or start each with http:// and omit it";
 pub(super) const RETENTION_MESSAGE: &str =
     "external.compactionRetention must be at least 1m: watchers need time to read the history";
 pub(super) const CHANGED_MESSAGE: &str =

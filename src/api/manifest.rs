@@ -213,7 +213,7 @@ impl Part<'_> {
             }
         })?;
         let value: Value = serde_json::to_value(&value)
-            .map_err(|error| self.error("", format!("has keys that are not text: {error}")))?;
+            .map_err(|error| self.error("", format!("has keys that are not strings: {error}")))?;
         let is_list = value
             .get("kind")
             .and_then(Value::as_str)
@@ -246,14 +246,14 @@ impl Part<'_> {
                 return Ok(Document::Other(format!("{kind} {name}")));
             }
             let problem = format!(
-                "{kind:?} is not supported: write EtcdCluster, EtcdBackup or Secret{}",
+                "{kind:?} is not supported: use EtcdCluster, EtcdBackup or Secret{}",
                 hint(&kind, &KINDS)
             );
             return Err(vec![self.error("kind", problem)]);
         }
         let expected = if kind == "Secret" { "v1" } else { API_VERSION };
         if api_version != expected {
-            let problem = format!("{api_version:?} is not the version of {kind}: write {expected}");
+            let problem = format!("{api_version:?} is not the version of {kind}: use {expected}");
             return Err(vec![self.error("apiVersion", problem)]);
         }
         match kind.as_str() {
@@ -309,7 +309,7 @@ impl Part<'_> {
         let schema = SCHEMAS.get(kind).and_then(|schema| schema.pointer("/properties/spec"));
         match (value.get("spec"), schema) {
             (Some(spec), Some(schema)) => walk(spec, schema, "spec", &mut found),
-            (None, _) => found.push(("spec".into(), "is required; an empty one is written spec: {}".into())),
+            (None, _) => found.push(("spec".into(), "is required; for the defaults, use spec: {}".into())),
             (Some(_), None) => {}
         }
         if found.is_empty() {
@@ -340,7 +340,7 @@ fn walk(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, Stri
     let mut wrong = |problem: String| found.push((path.to_string(), problem));
     if schema.get("x-kubernetes-int-or-string").is_some() {
         if !(value.is_u64() || value.is_string()) {
-            wrong("is neither a number nor text: write e.g. 8Gi".into());
+            wrong("is neither a number nor a string: use e.g. 8Gi".into());
         }
         return;
     }
@@ -355,7 +355,7 @@ fn walk(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, Stri
     match schema.get("type").and_then(Value::as_str) {
         Some("object") => object(value, schema, path, found),
         Some("array") => match value.as_array() {
-            None => wrong("must be a list: write its entries with \"- \"".into()),
+            None => wrong("must be a list: start each entry with \"- \"".into()),
             Some(items) => {
                 if let Some(items_schema) = schema.get("items") {
                     for (index, item) in items.iter().enumerate() {
@@ -368,7 +368,7 @@ fn walk(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, Stri
             None if is_duration(schema) && value.is_number() => {
                 wrong(ParseError::WithoutUnit(value.to_string()).to_string());
             }
-            None => wrong(format!("{value} must be text: write it in quotes")),
+            None => wrong(format!("{value} must be a string: put it in quotes")),
             Some(text) => {
                 let length = u64::try_from(text.chars().count()).unwrap_or(u64::MAX);
                 let bound = |key: &str| schema.get(key).and_then(Value::as_u64);

@@ -19,11 +19,11 @@ pub struct Duration(pub String);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    #[error("{0:?} is not a size: write a number of bytes or one with a suffix, such as 512Mi, 8Gi or 100G")]
+    #[error("{0:?} is not a size: use a number of bytes or one with a suffix, such as 512Mi, 8Gi or 100G")]
     Quantity(String),
-    #[error("{0} has no unit: write {0}s for seconds, or another of ms, m and h")]
+    #[error("{0} has no unit: use {0}s for seconds, or the unit ms, m or h")]
     WithoutUnit(String),
-    #[error("{0:?} is not a duration: write numbers with ms, s, m or h, such as 500ms, 36s, 5m or 1h30m")]
+    #[error("{0:?} is not a duration: use numbers with ms, s, m or h, such as 500ms, 36s, 5m or 1h30m")]
     Duration(String),
 }
 
@@ -181,7 +181,7 @@ impl JsonSchema for Quantity {
             "maxLength": 32,
             "x-kubernetes-validations": [{
                 "rule": format!("string(self).matches('{QUANTITY_PATTERN}')"),
-                "message": "a size is a number of bytes or a number with a suffix: write it as in 512Mi, 8Gi or 100G",
+                "message": "a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G",
             }],
         })
     }
@@ -202,7 +202,7 @@ impl JsonSchema for Duration {
             "maxLength": 32,
             "x-kubernetes-validations": [{
                 "rule": format!("self.matches('{DURATION_PATTERN}')"),
-                "message": "a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m",
+                "message": "a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m",
             }],
         })
     }
@@ -244,7 +244,7 @@ mod tests {
         assert_eq!(millis("1.5s"), Some(1500));
         assert_eq!(millis("0s"), Some(0));
         let unitless = Duration::from("300").get().unwrap_err();
-        assert!(unitless.to_string().contains("write 300s"), "{unitless}");
+        assert!(unitless.to_string().contains("use 300s"), "{unitless}");
         for bad in ["", "5", "5 m", "m", "5d", "-5s", "1h30", "5mm"] {
             assert_eq!(millis(bad), None, "{bad}");
         }

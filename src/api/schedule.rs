@@ -13,7 +13,7 @@ use crate::planner::Timestamp;
 pub const SCHEDULE_RULE: &str =
     "self.matches('^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|(\\\\S+ +){4}\\\\S+)$')";
 pub const SCHEDULE_MESSAGE: &str =
-    "schedule has five fields: minute hour day month weekday, e.g. \"30 3 * * *\"; or write @daily, @hourly, @weekly";
+    "schedule has five fields: minute hour day month weekday, e.g. \"30 3 * * *\"; or use @daily, @hourly, @weekly";
 
 #[derive(Clone, Debug)]
 pub struct Schedule {
@@ -23,14 +23,12 @@ pub struct Schedule {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScheduleError {
-    #[error(
-        "{text:?} is not a schedule ({why}): write five fields, minute hour day month weekday, e.g. \"30 3 * * *\""
-    )]
+    #[error("{text:?} is not a schedule ({why}): use five fields, minute hour day month weekday, e.g. \"30 3 * * *\"")]
     Cron { text: String, why: String },
     /// For example the 30th of February.
     #[error("{0:?} never occurs: no month has that day")]
     Never(String),
-    #[error("{0:?} is not a time zone: write a name of the IANA database, e.g. Europe/Berlin, or leave it out for UTC")]
+    #[error("{0:?} is not a time zone: use an IANA name, e.g. Europe/Berlin, or omit it for UTC")]
     Zone(String),
 }
 
@@ -43,7 +41,7 @@ impl Schedule {
         };
         let fields = text.split_whitespace().count();
         if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
-            return Err(bad("the time zone is a field of its own, timeZone".into()));
+            return Err(bad("the time zone belongs in the field timeZone".into()));
         }
         if text.starts_with("@every") {
             return Err(bad("@every has no time of day".into()));

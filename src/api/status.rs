@@ -32,10 +32,10 @@ pub struct EtcdClusterStatus {
     /// Label selector of the members' pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
-    /// Client URLs inside of the Kubernetes cluster.
+    /// Client URLs inside the Kubernetes cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<String>,
-    /// Client URLs for clients outside, from `service.client` and its load balancer.
+    /// Client URLs for external clients, from `service.client` and its load balancer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub external_endpoints: Vec<String>,
     /// Cluster id in hexadecimal.
@@ -82,7 +82,7 @@ pub struct EtcdClusterStatus {
     /// The current recovery plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoveryStatus>,
-    /// The progress of taking over or giving away a cluster. Unset when it is finished.
+    /// The progress of an adoption or handover. Unset when it is finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<MigrationStatus>,
     /// Name of the newest verified backup.
@@ -96,7 +96,7 @@ pub struct EtcdClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
-    /// Facts that the operator has to remember between two reconciles.
+    /// The operator's internal state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal: Option<JournalRecord>,
 }
@@ -189,7 +189,7 @@ pub struct PlanStatus {
     pub since: Option<String>,
 }
 
-/// The progress of taking over or giving away a cluster.
+/// The progress of an adoption or handover.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MigrationStatus {
@@ -202,13 +202,13 @@ pub struct MigrationStatus {
     /// Preconditions, until the first member joins.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<MigrationCheck>,
-    /// The steps to come.
+    /// The remaining steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<String>,
     /// How long these steps take, without the waits for a change of the spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_duration: Option<String>,
-    /// What clients notice of these steps.
+    /// How these steps affect clients.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
@@ -219,7 +219,7 @@ pub struct MigrationStatus {
 pub struct MigrationCheck {
     /// What is checked.
     pub name: String,
-    /// Whether it was checked, and holds.
+    /// Whether the check ran and passed.
     pub passed: bool,
     /// Whether it could not be checked. That alone does not stop the migration.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -233,7 +233,7 @@ pub struct MigrationCheck {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecoveryStatus {
-    /// To approve the plan, write this value into `spec.recovery.acknowledge`.
+    /// To approve the plan, set `spec.recovery.acknowledge` to this value.
     pub hash: String,
     /// The planned recovery with its evidence.
     pub plan: String,

@@ -170,8 +170,14 @@ impl Container {
                 credentials,
                 "check the credentials, the expiry of a signature, and the firewall of the storage account",
             ),
-            (Some(404), Service::Google) => ("destination.gcs.bucket", "create the bucket; Quorate does not"),
-            (Some(404), Service::Azure) => ("destination.azure.container", "create the container; Quorate does not"),
+            (Some(404), Service::Google) => (
+                "destination.gcs.bucket",
+                "create the bucket, because Quorate does not create it",
+            ),
+            (Some(404), Service::Azure) => (
+                "destination.azure.container",
+                "create the container, because Quorate does not create it",
+            ),
             _ => (self.service.field(), "check that the service is reachable"),
         };
         Error::Remote {

@@ -259,7 +259,7 @@ pub fn parse_when(text: &str) -> Result<Target, String> {
         }
         Some(target @ (Target::Latest | Target::Revision(1..) | Target::Time(_))) => Ok(target),
         _ => Err(
-            "write a revision (1234), a time with its zone (2026-03-01T14:30:00Z), a time ago (10m), or latest"
+            "use a revision (1234), a time with its zone (2026-03-01T14:30:00Z), a time ago (10m), or latest"
                 .to_owned(),
         ),
     }

@@ -131,7 +131,7 @@ pub(super) async fn fetch_described(
             true => Ok(()),
             false => Err(Error::Damaged {
                 uri,
-                what: format!("its hash is {}, its manifest says {}", found.hash, manifest.hash),
+                what: format!("its hash is {}, but its manifest has {}", found.hash, manifest.hash),
             }),
         });
     if compared.is_err() {

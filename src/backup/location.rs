@@ -68,18 +68,17 @@ impl StoreLocation {
                 None => volume.to_owned(),
                 Some(path) if is_relative(path) => volume.join(path),
                 Some(path) => {
-                    let reason = format!("{path:?} is not a plain relative path; write one such as backups/main");
+                    let reason = format!("{path:?} is not a plain relative path; use one such as backups/main");
                     return invalid("destination.pvc.subPath", reason);
                 }
             },
             (StoreContext::Local(_), _, Some(_)) => {
-                let reason =
-                    "a persistent volume claim needs Kubernetes: write s3, gcs, azure or directory here".into();
+                let reason = "a persistent volume claim needs Kubernetes: use s3, gcs, azure or directory here".into();
                 return invalid("destination.pvc", reason);
             }
             (StoreContext::Pod(_), Some(_), _) => {
                 let reason =
-                    "a local directory is only supported by `quorate local`: write s3, gcs, azure or pvc here".into();
+                    "a local directory is only supported by `quorate local`: use s3, gcs, azure or pvc here".into();
                 return invalid("destination.directory", reason);
             }
             (_, None, None) => return invalid("destination", "set one of s3, gcs, azure, pvc and directory".into()),

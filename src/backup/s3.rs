@@ -94,7 +94,7 @@ pub(super) fn check_endpoint(
         Some(("http", host)) if !host.is_empty() && allow_http => {}
         Some(("http", _)) => {
             let allow = field.replace("endpoint", "allowHTTP");
-            return invalid(format!("{endpoint:?} is plain http: write https, or set {allow}: true"));
+            return invalid(format!("{endpoint:?} is plain http: use https, or set {allow}: true"));
         }
         _ => return invalid(format!("{endpoint:?} is not a URL such as https://s3.example.com:9000")),
     }
@@ -379,11 +379,14 @@ impl Bucket {
             | "KMS.InvalidStateException"
             | "KMS.KMSInvalidStateException" => (
                 "destination.s3.kmsKeyID",
-                "write the id or ARN of an enabled key in the region of the bucket",
+                "use the id or ARN of an enabled key in the bucket's region",
             ),
-            "NoSuchBucket" => ("destination.s3.bucket", "create the bucket; Quorate does not"),
+            "NoSuchBucket" => (
+                "destination.s3.bucket",
+                "create the bucket, because Quorate does not create it",
+            ),
             "PermanentRedirect" | "AuthorizationHeaderMalformed" => {
-                ("destination.s3.region", "write the region that the bucket is in")
+                ("destination.s3.region", "set the region to the bucket's region")
             }
             "QuotaExceeded" | "InsufficientStorage" | "XMinioStorageFull" => (
                 "destination.s3.bucket",

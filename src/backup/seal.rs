@@ -46,7 +46,7 @@ impl Key {
     /// Reads the key from a Secret: 32 bytes, raw or in base64. The error contains the remedy.
     pub fn from_secret(entries: &BTreeMap<String, Vec<u8>>) -> Result<Key, String> {
         let remedy =
-            "make one with: kubectl create secret generic NAME --from-literal=key=$(head -c32 /dev/urandom | base64)";
+            "create one with: kubectl create secret generic NAME --from-literal=key=$(head -c32 /dev/urandom | base64)";
         let value = entries
             .get(ENTRY)
             .ok_or_else(|| format!("has no entry {ENTRY}: {remedy}"))?;
@@ -130,7 +130,7 @@ impl<W: Write> Sealer<W> {
         header[..MAGIC.len()].copy_from_slice(MAGIC);
         SystemRandom::new()
             .fill(&mut header[MAGIC.len()..])
-            .map_err(|_| io::Error::other("the system provides no random numbers"))?;
+            .map_err(|_| io::Error::other("the system's random number generator failed"))?;
         target.write_all(&header)?;
         Ok(Sealer {
             target,

@@ -215,7 +215,7 @@ pub async fn download(
     ) {
         (Ok(None), _) => Ok(uri),
         (Ok(Some(manifest)), _) => Ok(format!(
-            "{uri} by its manifest: backup {} of cluster {} (id {}), revision {}, taken {}",
+            "{uri}, according to its manifest: backup {} of cluster {} (id {}), revision {}, taken {}",
             manifest.backup, manifest.cluster, manifest.cluster_id, manifest.revision, manifest.taken_at
         )),
         (Err(error), Some(older)) if error.defect().is_some() => Err(Error::Search(format!(

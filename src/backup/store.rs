@@ -34,7 +34,7 @@ pub enum Destination {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// An empty key, or one that would escape the directory.
-    #[error("key {key:?} is not a plain relative path; write one such as \"backups/main\"")]
+    #[error("key {key:?} is not a plain relative path; use one such as \"backups/main\"")]
     Key { key: String },
     #[error("{what} {path}: {source}")]
     File {
@@ -74,7 +74,7 @@ pub(super) async fn read_part(uri: String, from: &mut (impl AsyncRead + Unpin)) 
     let mut part = Vec::new();
     let read = from.take(PART as u64).read_to_end(&mut part).await;
     read.map_err(|source| Error::File {
-        what: "reading what goes to",
+        what: "reading the data for",
         path: uri.into(),
         source,
     })?;

@@ -281,7 +281,7 @@ impl BackupJob {
             return Err(broken(format!("truncated after {bytes} bytes")));
         }
         if content.finalize().as_slice() != tail {
-            return Err(broken("corrupt: its SHA-256 differs from that of the member".into()));
+            return Err(broken("corrupt: its SHA-256 differs from the member's checksum".into()));
         }
         Ok(Checksum {
             bytes,
@@ -329,7 +329,7 @@ fn compare<T: PartialEq + std::fmt::Display>(
     }
     Err(Error::Damaged {
         uri: store.uri(key),
-        what: format!("its {what} is {found}, its manifest says {wanted}"),
+        what: format!("its {what} is {found}, but its manifest has {wanted}"),
     })
 }
 

@@ -82,7 +82,7 @@ impl Etcdutl {
         let printed = self.run(args).await?;
         serde_json::from_slice(&printed).map_err(|error| {
             Error::Tool(format!(
-                "{} printed no JSON ({error}): {}",
+                "{} did not print JSON ({error}): {}",
                 self.call(args),
                 String::from_utf8_lossy(&printed)
             ))

@@ -85,7 +85,7 @@ pub(super) fn unpack(from: &Path, into: &Path, keys: &[seal::Key], uri: &str) ->
             return copy(&mut decompress(content).map_err(damaged)?);
         }
     }
-    let found = "and no given key decrypts it".to_owned();
+    let found = "and none of the given keys decrypts it".to_owned();
     Err(Error::Sealed {
         uri: uri.to_owned(),
         wanted: "(of unknown id)".to_owned(),

@@ -112,7 +112,7 @@ pub fn text_of(plan: &ClusterPlan) -> String {
     };
     let summary = match (plan.steps.len(), plan.end) {
         (0, Ending::Settled) => "up to date".to_owned(),
-        (0, _) => "no steps now".to_owned(),
+        (0, _) => "no steps at present".to_owned(),
         (1, _) => format!("1 step, {}", total(&plan.steps)),
         (count, _) => format!("{count} steps, {}", total(&plan.steps)),
     };

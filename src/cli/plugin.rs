@@ -67,7 +67,7 @@ pub enum Command {
         /// Name of the cluster; optional if there is only one
         cluster: Option<String>,
     },
-    /// Show what applying a manifest would do: all steps to come, restarts and possible data loss
+    /// Show what applying a manifest would do: all remaining steps, restarts and possible data loss
     Plan(plan::PlanOptions),
     /// Check performance, monitoring and security of a cluster, or of any etcd with --endpoints. The exit code is 1 if a check fails
     Doctor(doctor::Options),
@@ -91,11 +91,11 @@ pub enum Command {
     Replace(request::Replace),
     /// Approve the recovery of a cluster without quorum, which `explain` shows with its possible data loss
     Recover(request::Recover),
-    /// Give a cluster to external members: shows and checks every step
+    /// Hand a cluster over to external members, with a check of every step
     Handover(handover::Options),
     /// Show the largest key prefixes of the database
     Top(top::Options),
-    /// Write an archive for support: status, events, plans, logs and metrics, without secrets and without values of keys
+    /// Write an archive for support: status, events, plans, logs and metrics, without Secrets or etcd values
     Report(report::Options),
 }
 

@@ -510,7 +510,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
 
     async fn obstacle(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Obstacle>, Error> {
         if object.spec.destination.directory.is_some() {
-            let why = "spec.destination.directory: is for `quorate local`; write s3, gcs, azure or pvc";
+            let why = "spec.destination.directory: is for `quorate local`; use s3, gcs, azure or pvc";
             return Ok(Some(Obstacle::Invalid(why.to_owned())));
         }
         if purpose != Purpose::Take && is_namespace_terminating(&self.context.client, self.namespace).await? {

@@ -189,7 +189,7 @@ async fn refuse(context: &Context, object: &EtcdCluster, why: &str) -> Result<()
     let mut status = EtcdClusterStatus {
         observed_generation: object.metadata.generation,
         plan: Some(PlanStatus {
-            next_action: "wait for an edit of the spec".to_owned(),
+            next_action: "wait for a spec change".to_owned(),
             blocked_by: Some(why.to_owned()),
             since: None,
         }),

@@ -105,7 +105,7 @@ impl Metrics {
         r.register("reconcile_rounds", "Reconciliations by result", self.rounds.clone());
         r.register(
             "reconcile_seconds",
-            "Duration of a reconciliation",
+            "Reconciliation duration",
             self.round_seconds.clone(),
         );
         r.register("steps", "Executed steps by kind and result", self.steps.clone());

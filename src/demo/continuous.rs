@@ -24,7 +24,7 @@ async fn count(client: &mut Client) -> anyhow::Result<(i64, i64)> {
 }
 
 pub(super) async fn run_steps(stage: &mut Stage, writer: &mut Writer) -> anyhow::Result<()> {
-    stage.step("Turn on the continuous backup, delete a prefix, and undelete it");
+    stage.step("Enable the continuous backup, delete a prefix, and undelete it");
     stage.continuous = true;
     stage.write_manifest()?;
     stage.wait_for_archive(1).await?;
@@ -37,7 +37,10 @@ pub(super) async fn run_steps(stage: &mut Stage, writer: &mut Writer) -> anyhow:
     stage.wait_for_archive(revision).await?;
     client.compact(revision, None).await?;
     stage.plugin(&["undelete", "demo", "--prefix", PREFIX, "--yes"]).await?;
-    ensure!(count(&mut client).await?.0 == KEYS, "the deleted keys are not back");
+    ensure!(
+        count(&mut client).await?.0 == KEYS,
+        "the deleted keys were not restored"
+    );
     stage.passed(format!(
         "all {KEYS} keys are back, although the cluster had compacted its history"
     ));

@@ -91,7 +91,7 @@ impl SignedTokens {
     }
 }
 
-/// A client with credentials of its own.
+/// A client with its own credentials.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Client {
     /// Common name and user.

@@ -271,7 +271,7 @@ fn disk_full(view: &ClusterView<'_>) -> Draft {
         return Draft::new("DiskFull", false, "SpaceLeft", "");
     }
     let message = format!(
-        "{}: writes wait for space; raise spec.storage.size, or delete files of other programs on these disks",
+        "{}: writes wait for space; raise spec.storage.size, or delete other files on these disks",
         full.join(", ")
     );
     Draft::new("DiskFull", true, "NoSpaceOnDisk", message)

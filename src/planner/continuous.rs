@@ -183,7 +183,7 @@ pub fn refusal(windows: &[Window], target: Target) -> String {
         .find(|window| matches!(target, Target::Time(time) if (window.from..=window.to).contains(&time)));
     let why = match (untimed, before, after) {
         (Some(window), ..) => format!(
-            "the recorder was behind then, so the writes have no times. Each revision from {} to {} can be restored",
+            "the recorder was behind then, so the writes have no timestamps. Each revision from {} to {} can be restored",
             window.first, window.last
         ),
         (None, None, None) => "there is no backup".to_owned(),

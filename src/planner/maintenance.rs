@@ -68,7 +68,7 @@ fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
     let reason = if view.spec.is_external() {
         Reason::RepairElsewhere {
             member: view.name_of(first.member),
-            detail: "alarm CORRUPT: its data differs from that of the others".into(),
+            detail: "alarm CORRUPT: its data differs from the other members' data".into(),
         }
     } else if view.spec.maintenance.corrupt_replace {
         Reason::CorruptMajority {

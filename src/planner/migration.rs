@@ -40,7 +40,7 @@ pub struct MigrationStatus {
     /// What the stage means for users.
     pub message: String,
     pub checks: Vec<Check>,
-    /// The steps to come.
+    /// The remaining steps.
     pub steps: Vec<String>,
     /// Of all these steps.
     pub expected_duration: Option<String>,

@@ -209,7 +209,7 @@ pub enum Reason {
         /// The state of each member that does not serve.
         members: Vec<String>,
     },
-    /// A rollback waits for a backup of the present state.
+    /// A rollback waits for a backup of the current state.
     BackupBeforeRestore {
         backup: String,
         problem: Option<String>,
@@ -536,7 +536,7 @@ impl fmt::Display for Reason {
                 running,
                 volumes,
             } => {
-                write!(f, "a backup tool has restored an earlier cluster {cluster}, and nothing is started beside it")?;
+                write!(f, "a backup tool has restored an earlier cluster {cluster}, so no members are started")?;
                 if !running.is_empty() {
                     write!(f, " (running: {})", running.join(", "))?;
                 }
@@ -574,7 +574,7 @@ impl fmt::Display for Reason {
             Reason::RepairIsManual { member, cause } => write!(
                 f,
                 "{member} needs to be replaced ({cause}), but repair.mode is Manual: annotate the cluster with \
-                 quorate.dev/replace-member={member}, or set repair.mode to Auto"
+                 quorate.dev/replace-member={member}, or set repair.mode to Automatic"
             ),
             Reason::MemberUnreachable { member, since, after } => write!(
                 f,
@@ -644,23 +644,23 @@ Rejected::Connection => "the operator cannot connect to the ready pods of",
                 f,
                 "{}. Recovery plan {hash}: {plan}. Potential data loss: {loss_bound}. Not automatic because \
                  {approval_reason}. To approve, set spec.recovery.acknowledge to {hash}",
-                if *in_place { "a restore in place is requested" } else { "quorum is lost" }
+                if *in_place { "an in-place restore is requested" } else { "quorum is lost" }
             ),
             Reason::QuorumStuck { cause, cluster, members } => write!(
                 f,
                 "{cause}. What is left: {}. To bring the members back, restart those that hang, and look for the cause with \
-                 kubectl quorate doctor {cluster}. To give their data up, set spec.recovery.from to backup: a plan with its data \
+                 kubectl quorate doctor {cluster}. To discard their data, set spec.recovery.from to Backup: a plan with its data \
                  loss is then offered",
                 members.join("; ")
             ),
-            Reason::BackupBeforeRestore { backup, problem: None } => write!(f, "the restore waits for backup {backup} of the present state"),
+            Reason::BackupBeforeRestore { backup, problem: None } => write!(f, "the restore waits for backup {backup} of the current state"),
             Reason::BackupBeforeRestore { backup, problem: Some(problem) } => write!(
                 f,
-                "the restore waits for backup {backup} of the present state. Request the restore again to retry, or with --no-backup. \
+                "the restore waits for backup {backup} of the current state. Request the restore again to retry, or with --no-backup. \
                  The backup reports: {problem}"
             ),
             Reason::RestoreRefused { why } => write!(f, "correct or remove the annotation quorate.dev/restore: {why}"),
-            Reason::SpecRefused { why } => write!(f, "the last accepted spec stays in force, because {why}"),
+            Reason::SpecRefused { why } => write!(f, "the last accepted spec remains in effect, because {why}"),
 // The plan and its loss bound are in status.recovery and in the event of the decision.
             Reason::Recovering { hash, .. } => write!(f, "recovery {hash} is in progress"),
             Reason::AllMembersLost { unusable } => {
@@ -678,14 +678,14 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             } => write!(f, "{member} changes from {change}"),
             Reason::Downgrade { to } => write!(
                 f,
-                "spec.version asks for etcd {to}: members restart with it once their data is converted"
+                "spec.version requests etcd {to}: members restart with it once their data is converted"
             ),
             Reason::DowngradeBackup { to, policy } => write!(
                 f,
                 "the downgrade to etcd {to} waits for a verified backup of EtcdBackup {policy}. If it fails, its status has the \
-                 cause. To go on without one, set suspend: true there"
+                 cause. To continue without one, set suspend: true there"
             ),
-            Reason::DowngradeUnwanted { to } => write!(f, "the spec no longer asks for etcd {to}"),
+            Reason::DowngradeUnwanted { to } => write!(f, "the spec no longer requests etcd {to}"),
             Reason::JoinsDuringDowngrade { member } => write!(f, "{member} cannot join the cluster during a downgrade"),
             Reason::ChangeUnfinished { program } => write!(f, "all members have to run {program} first"),
             Reason::VersionTooFar { from, to } if next_to(*from, *to) => write!(
@@ -704,12 +704,12 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             Reason::VolumeTooSmall { member } => write!(f, "the volume of {member} is smaller than spec.storage.size"),
             Reason::DiskFull { member } => write!(
                 f,
-                "the disk of {member} is full, so it cannot write: raise spec.storage.size, or delete files of other programs on \
+                "the disk of {member} is full, so it cannot write: raise spec.storage.size, or delete other files on \
                  that disk; {member} then continues by itself"
             ),
             Reason::VolumeNotGrown { member, size, quota } => write!(
                 f,
-                "{member} keeps its previous settings: its volume was asked to grow but still has {}, too little for a quota of {}. \
+                "{member} keeps its previous settings: its volume expansion was requested, but it still has {}, too little for a quota of {}. \
                  kubectl describe pvc {member} shows why. If it cannot grow while in use, set storage.expansion: Replace, or set \
                  storage.size back to status.volumeSize",
                 in_units(*size),
@@ -772,7 +772,7 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             ),
             Reason::RepairElsewhere { member, detail } => write!(
                 f,
-                "{member} is unhealthy ({detail}): repair or replace it where it runs, the operator only looks after this cluster"
+                "{member} is unhealthy ({detail}): repair or replace it where it runs, because the operator only maintains this cluster"
             ),
         }
     }

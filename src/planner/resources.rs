@@ -58,7 +58,7 @@ impl Ensure {
             Ensure::Certificates { .. } => "certificates",
             Ensure::Login(_) => "root password and token key",
             Ensure::Access { .. } => "users and permissions",
-            Ensure::ClientSecrets(_) => "Secrets of clients",
+            Ensure::ClientSecrets(_) => "client Secrets",
             Ensure::UnboundVolumes => "unbound PersistentVolumeClaims",
             Ensure::PeerService => "peer Service",
             Ensure::ClientService(_) => "client Service",

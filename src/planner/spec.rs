@@ -348,7 +348,7 @@ pub struct RestoreSource {
 pub struct RestoreRequest(pub String);
 
 impl RestoreRequest {
-    /// The word with which no backup of the present state is taken.
+    /// The word with which no backup of the current state is taken.
     pub const NO_BACKUP: &str = "no-backup";
 
     pub fn backup(&self) -> &str {

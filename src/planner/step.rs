@@ -321,7 +321,7 @@ impl fmt::Display for Step {
             Step::RetireMember { member } => write!(f, "retire {member} and retain its volume"),
             Step::InspectLog { member } => write!(f, "read the last log entry of {member}"),
             Step::InspectDamage { member } => {
-                write!(f, "find out what can be salvaged from the damaged data of {member}")
+                write!(f, "determine what can be salvaged from the damaged data of {member}")
             }
             Step::CopyVolume { member } => write!(f, "copy the data of {member}"),
             Step::RecoverQuorum { survivor, .. } => write!(f, "recover the cluster from {survivor}"),

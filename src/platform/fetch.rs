@@ -46,7 +46,7 @@ pub async fn get(url: &str, path: &str, tls: RequestTls<'_>) -> anyhow::Result<A
 async fn request(url: &str, path: &str, tls: RequestTls<'_>) -> anyhow::Result<Answer> {
     let uri: http::Uri = url.parse().context("not a URL")?;
     let (Some(scheme), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
-        bail!("write http://HOST:PORT or https://HOST:PORT");
+        bail!("use http://HOST:PORT or https://HOST:PORT");
     };
     let host = authority.host().trim_matches(['[', ']']);
     let port = authority.port_u16().unwrap_or(2379);

@@ -22,7 +22,7 @@ pub struct Credentials {
     pub authorities: String,
     /// Key of the first authority. Only Kamaji gets it.
     pub authority_key: Option<String>,
-    /// Client URLs inside of the Kubernetes cluster.
+    /// Client URLs inside the Kubernetes cluster.
     pub endpoints: Vec<String>,
     /// Client URLs for clients outside.
     pub external_endpoints: Vec<String>,

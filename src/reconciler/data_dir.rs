@@ -40,7 +40,7 @@ pub enum Error {
     Tool { command: String, output: String },
     #[error("the damaged data has changed since the plan was made: it now yields {0}")]
     Changed(Fingerprint),
-    #[error("{name} does not serve alone: {why}")]
+    #[error("{name} does not start as a single member: {why}")]
     ServesNotAlone { name: String, why: String },
 }
 

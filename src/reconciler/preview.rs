@@ -1,4 +1,4 @@
-//! Previews the reconciliation of a cluster: all steps to come with their reasons, restarts and possible data loss.
+//! Previews the reconciliation of a cluster: all remaining steps with their reasons, restarts and possible data loss.
 
 use super::observe;
 use super::runtime::{Error, Observer};

@@ -4,7 +4,7 @@
 //! 1. What guards data is stored before a process can touch it: `started` before the first start, and facts about the
 //!    content are cleared before it can change.
 //! 2. Membership is changed through the leader, on a member list that was read from it in this step.
-//! 3. A voter is removed only while a majority of the remaining voters answers.
+//! 3. A voter is removed only while a majority of the remaining voters responds.
 
 use super::etcd::{self, error_contains};
 use super::runtime::{Error, MemberRuntime, MemberVolume, Observer, Runtime};
@@ -209,7 +209,7 @@ async fn call<R: Runtime>(runtime: &R, member: &str) -> Result<Member, Error> {
         .observer()
         .endpoints()
         .get(member)
-        .ok_or_else(|| Error::refused(format!("{member} does not answer")))?;
+        .ok_or_else(|| Error::refused(format!("{member} does not respond")))?;
     Ok(runtime.observer().connections().member(endpoint).await?)
 }
 
@@ -303,7 +303,7 @@ async fn remove_member<R: MemberRuntime>(
         .await;
         if answering < remaining.len() / 2 + 1 {
             return Err(Error::refused(format!(
-                "only {answering} of the {} remaining voters answer",
+                "only {answering} of the {} remaining voters respond",
                 remaining.len()
             )));
         }

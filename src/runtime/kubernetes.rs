@@ -351,7 +351,7 @@ impl Runtime for KubernetesRuntime {
         let api = self.api();
         let Some(record) = &mut self.observer.record else {
             return Err(Error::runtime(format!(
-                "ConfigMap {} with the state of the cluster must be read again first; the operator does so by itself",
+                "ConfigMap {} with the state of the cluster must be read again first; the operator retries automatically",
                 render.names.record()
             )));
         };

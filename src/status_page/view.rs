@@ -238,7 +238,7 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
         "Refused" => (
             Level::Warning,
             "Invalid spec",
-            "The last accepted spec stays in force".to_owned(),
+            "The last accepted spec remains in effect".to_owned(),
         ),
         "QuorumLost" if is_recovering => (Level::Critical, "Recovering from a lost quorum", healthy),
         "QuorumLost" => (Level::Critical, "Quorum lost: writes fail", healthy),
@@ -252,7 +252,7 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
         "Hibernating" => (
             Level::Healthy,
             "Hibernating",
-            "No member runs, and all data is kept".to_owned(),
+            "All members are stopped, and their data is kept".to_owned(),
         ),
         _ if has_alarm("NOSPACE") => (Level::Critical, "Database full: writes fail", healthy),
         _ if has_alarm("CORRUPT") => (Level::Critical, "Corrupt data", healthy),
@@ -260,7 +260,7 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
         "Degraded" => (Level::Warning, "Needs attention", healthy),
         _ if is_true("Upgrading") => (Level::Working, "Updating", healthy),
         _ if status.ready_replicas < status.replicas => (Level::Warning, "Degraded, repair in progress", healthy),
-        _ if !problems.is_empty() => (Level::Warning, "Works, with a problem", healthy),
+        _ if !problems.is_empty() => (Level::Warning, "Available, with a problem", healthy),
         "Running" => (Level::Healthy, "Healthy", healthy),
         _ => (Level::Working, "Changing", healthy),
     };
@@ -272,7 +272,7 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
     }
 }
 
-/// `plan` has all steps to come, if they were forecast.
+/// `plan` has all remaining steps, if they were forecast.
 pub fn next(status: &EtcdClusterStatus, plan: Option<&ClusterPlan>) -> Next {
     let Some(current) = &status.plan else {
         return Next::unknown();
@@ -285,7 +285,7 @@ pub fn next(status: &EtcdClusterStatus, plan: Option<&ClusterPlan>) -> Next {
     }
     if current.blocked_by.is_some() {
         return Next {
-            text: "Nothing, until somebody acts".to_owned(),
+            text: "Nothing, until you act".to_owned(),
             ..Next::default()
         };
     }
@@ -520,7 +520,7 @@ mod tests {
         let tasks = todo(&status, Some("approve ab12".into()), &[]);
         assert_eq!(tasks[1].command.as_deref(), Some("approve ab12"));
         assert!(tasks[1].text.contains("7 revisions"), "{tasks:?}");
-        assert_eq!(next(&status, None).text, "Nothing, until somebody acts");
+        assert_eq!(next(&status, None).text, "Nothing, until you act");
     }
 
     #[test]

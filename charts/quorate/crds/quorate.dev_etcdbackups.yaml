@@ -99,9 +99,9 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
-                    - message: 'continuous.interval must be from 1s to 5m: write e.g. 5s'
+                    - message: 'continuous.interval must be from 1s to 5m: use e.g. 5s'
                       rule: duration(self) >= duration('1s') && duration(self) <= duration('5m')
                 type: object
               deletionPolicy:
@@ -115,14 +115,14 @@ spec:
                 description: Where backups are stored.
                 properties:
                   azure:
-                    description: Container of Azure Blob Storage.
+                    description: Azure Blob Storage container.
                     properties:
                       account:
                         description: Name of the storage account.
                         maxLength: 256
                         type: string
                         x-kubernetes-validations:
-                        - message: 'the name of a storage account has 3 to 24 characters (a-z and 0-9): write only the name, without .blob.core.windows.net'
+                        - message: 'a storage account name has 3 to 24 characters (a-z and 0-9): use only the name, without .blob.core.windows.net'
                           rule: self.matches('^[a-z0-9]{3,24}$')
                       allowHTTP:
                         default: false
@@ -144,7 +144,7 @@ spec:
                         maxLength: 2048
                         type: string
                         x-kubernetes-validations:
-                        - message: 'the name of a container has 3 to 63 characters (a-z, 0-9 and -) and starts and ends with a letter or digit: write only the container, without a path'
+                        - message: 'a container name has 3 to 63 characters (a-z, 0-9 and -) and starts and ends with a letter or digit: use only the container, without a path'
                           rule: self.matches('^[a-z0-9][a-z0-9-]{1,61}[a-z0-9]$')
                       credentialsSecretRef:
                         description: 'Secret with `accountKey`, `sasToken`, or `clientID`, `clientSecret` and `tenantID`. Defaults to the workload identity of the pod''s service account, which is `quorate-backup` unless the pod template names another one; the pod template also needs the label `azure.workload.identity/use: "true"`.'
@@ -186,13 +186,13 @@ spec:
                     x-kubernetes-validations:
                     - message: 'set key (one object) or prefix (objects are named below it), not both: remove one'
                       rule: '!(has(self.key) && has(self.prefix))'
-                    - message: 'endpoint uses plain http, which can be read in transit: write https://, or set allowHTTP: true'
+                    - message: 'endpoint uses plain http, which can be read in transit: use https://, or set allowHTTP: true'
                       rule: '!has(self.endpoint) || self.allowHTTP || !self.endpoint.startsWith(''http://'')'
                   directory:
                     description: Local directory. Only supported by `quorate local`.
                     properties:
                       path:
-                        description: Path of the directory, relative to that of the manifest.
+                        description: Path of the directory, relative to the manifest's directory.
                         maxLength: 4096
                         minLength: 1
                         type: string
@@ -211,7 +211,7 @@ spec:
                     - name
                     type: object
                   gcs:
-                    description: Bucket of Google Cloud Storage.
+                    description: Google Cloud Storage bucket.
                     properties:
                       allowHTTP:
                         default: false
@@ -222,7 +222,7 @@ spec:
                         maxLength: 2048
                         type: string
                         x-kubernetes-validations:
-                        - message: 'a bucket name has 3 to 222 characters (a-z, 0-9, -, _ and .) and starts and ends with a letter or digit: write only the bucket, without gs:// or a path'
+                        - message: 'a bucket name has 3 to 222 characters (a-z, 0-9, -, _ and .) and starts and ends with a letter or digit: use only the bucket, without gs:// or a path'
                           rule: self.matches('^[a-z0-9][a-z0-9._-]{1,220}[a-z0-9]$')
                       caSecretRef:
                         description: Secret with `ca.crt`, which replaces the public CAs.
@@ -236,7 +236,7 @@ spec:
                         - name
                         type: object
                       credentialsSecretRef:
-                        description: Secret with the key of a service account in `key.json`. Defaults to the identity of the pod's service account (Workload Identity Federation for GKE), which is `quorate-backup` unless the pod template names another one.
+                        description: Secret with a service account key in `key.json`. Defaults to the identity of the pod's service account (Workload Identity Federation for GKE), which is `quorate-backup` unless the pod template names another one.
                         properties:
                           name:
                             description: Name of the object.
@@ -274,7 +274,7 @@ spec:
                     x-kubernetes-validations:
                     - message: 'set key (one object) or prefix (objects are named below it), not both: remove one'
                       rule: '!(has(self.key) && has(self.prefix))'
-                    - message: 'endpoint uses plain http, which can be read in transit: write https://, or set allowHTTP: true'
+                    - message: 'endpoint uses plain http, which can be read in transit: use https://, or set allowHTTP: true'
                       rule: '!has(self.endpoint) || self.allowHTTP || !self.endpoint.startsWith(''http://'')'
                   pvc:
                     description: A persistent volume claim.
@@ -290,13 +290,13 @@ spec:
                         minLength: 1
                         type: string
                         x-kubernetes-validations:
-                        - message: 'subPath is a path below the volume''s root: write it without a leading / and without ..'
+                        - message: 'subPath is a path below the volume''s root: use a path without a leading / and without ..'
                           rule: '!self.startsWith(''/'') && !self.split(''/'').exists(p, p == ''..'')'
                     required:
                     - claimName
                     type: object
                   s3:
-                    description: Bucket of AWS S3 or a compatible service.
+                    description: Bucket in AWS S3 or a compatible service.
                     properties:
                       allowHTTP:
                         default: false
@@ -307,7 +307,7 @@ spec:
                         maxLength: 2048
                         type: string
                         x-kubernetes-validations:
-                        - message: 'a bucket name has 3 to 63 characters (a-z, 0-9, - and .) and starts and ends with a letter or digit: write only the bucket, without s3:// or a path'
+                        - message: 'a bucket name has 3 to 63 characters (a-z, 0-9, - and .) and starts and ends with a letter or digit: use only the bucket, without s3:// or a path'
                           rule: self.matches('^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$')
                       caSecretRef:
                         description: Secret with `ca.crt`, which replaces the public CAs.
@@ -370,7 +370,7 @@ spec:
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
-                        - message: 'sse is AES256 or aws:kms: write one of them, or remove it'
+                        - message: 'sse is AES256 or aws:kms: use one of them, or remove it'
                           rule: self in ['AES256', 'aws:kms']
                     required:
                     - bucket
@@ -378,7 +378,7 @@ spec:
                     x-kubernetes-validations:
                     - message: 'set key (one object) or prefix (objects are named below it), not both: remove one'
                       rule: '!(has(self.key) && has(self.prefix))'
-                    - message: 'endpoint uses plain http, which can be read in transit: write https://, or set allowHTTP: true'
+                    - message: 'endpoint uses plain http, which can be read in transit: use https://, or set allowHTTP: true'
                       rule: '!has(self.endpoint) || self.allowHTTP || !self.endpoint.startsWith(''http://'')'
                     - message: 'kmsKeyID is valid only with sse: aws:kms: set that too, or remove kmsKeyID'
                       rule: '!has(self.kmsKeyID) || (has(self.sse) && self.sse == ''aws:kms'')'
@@ -1269,7 +1269,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   minKeep:
                     default: 1
@@ -1286,7 +1286,7 @@ spec:
                 maxLength: 128
                 type: string
                 x-kubernetes-validations:
-                - message: 'schedule has five fields: minute hour day month weekday, e.g. "30 3 * * *"; or write @daily, @hourly, @weekly'
+                - message: 'schedule has five fields: minute hour day month weekday, e.g. "30 3 * * *"; or use @daily, @hourly, @weekly'
                   rule: self.matches('^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|(\\S+ +){4}\\S+)$')
               source:
                 default: Follower
@@ -1314,9 +1314,9 @@ spec:
                 maxLength: 32
                 type: string
                 x-kubernetes-validations:
-                - message: 'a duration consists of numbers with ms, s, m or h: write it as in 500ms, 36s, 5m or 1h30m'
+                - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                   rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
-                - message: 'timeout must be at least 1s: write e.g. 15m'
+                - message: 'timeout must be at least 1s: use e.g. 15m'
                   rule: duration(self) >= duration('1s')
               user:
                 description: The user that `passwordSecretRef` belongs to. It needs the role `root`. Defaults to `root`.
@@ -1339,7 +1339,7 @@ spec:
               rule: has(self.clusterRef) != has(self.endpoints)
             - message: 'clusterRef cannot be changed: create another EtcdBackup'
               rule: has(self.clusterRef) == has(oldSelf.clusterRef) && (!has(self.clusterRef) || self.clusterRef == oldSelf.clusterRef)
-            - message: 'schedule cannot be added or removed, a backup and a policy are separate objects: create another EtcdBackup, or set suspend: true'
+            - message: 'schedule cannot be added or removed, because a backup and a policy are separate objects: create another EtcdBackup, or set suspend: true'
               rule: has(self.schedule) == has(oldSelf.schedule)
             - message: 'a backup without a schedule cannot be changed: create another EtcdBackup'
               rule: has(self.schedule) || self == oldSelf
@@ -1353,9 +1353,9 @@ spec:
               rule: '!has(self.schedule) || !has(self.destination.azure) || !has(self.destination.azure.key)'
             - message: 'continuous needs verified snapshots to start from: add schedule, and do not set verify to None'
               rule: '!has(self.continuous) || (has(self.schedule) && self.verify != ''None'')'
-            - message: 'clientTLSSecretRef is valid only with endpoints: remove it, the operator knows the certificates of its clusters'
+            - message: 'clientTLSSecretRef is valid only with endpoints: remove it, because the operator knows the certificates of its clusters'
               rule: '!has(self.clientTLSSecretRef) || has(self.endpoints)'
-            - message: 'passwordSecretRef is valid only with endpoints: remove it, the operator knows the passwords of its clusters'
+            - message: 'passwordSecretRef is valid only with endpoints: remove it, because the operator knows the passwords of its clusters'
               rule: '!has(self.passwordSecretRef) || has(self.endpoints)'
             - message: 'user needs a password: set passwordSecretRef, or remove user'
               rule: '!has(self.user) || has(self.passwordSecretRef)'
@@ -1486,7 +1486,7 @@ spec:
                           format: int64
                           type: integer
                         from:
-                          description: The first time.
+                          description: The earliest time that can be restored.
                           format: date-time
                           type: string
                         lastRevision:
@@ -1500,7 +1500,7 @@ spec:
                           description: The cluster id, and the start of the recording in milliseconds. Every restore and every break starts a new timeline.
                           type: string
                         to:
-                          description: The last time.
+                          description: The latest time that can be restored.
                           format: date-time
                           type: string
                       required:

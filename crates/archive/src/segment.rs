@@ -256,7 +256,7 @@ pub fn read(file: &[u8], timeline: TimelineId, segment: &Segment, sink: &mut dyn
         let frame = take_frame(&mut rest)?;
         let size = zstd::zstd_safe::get_frame_content_size(frame).ok().flatten();
         let size = size.filter(|size| *size <= BLOCK_BYTES_MAX);
-        let size = size.ok_or_else(|| malformed("a block has no valid size"))?;
+        let size = size.ok_or_else(|| malformed("a block has an invalid size"))?;
         let mut block = Bytes::from(zstd::bulk::decompress(frame, size as usize).map_err(malformed)?);
         while block.has_remaining() {
             let mut change = Change::decode_length_delimited(&mut block).map_err(malformed)?;

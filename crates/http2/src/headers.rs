@@ -96,19 +96,19 @@ fn check_fields(fields: &[Field]) -> Result<Option<u64>, &'static str> {
     let mut content_length = None;
     for Field { name, value } in fields {
         if name.is_empty() || !name.iter().copied().all(is_name_byte) {
-            return Err("the name of a header field has an invalid character");
+            return Err("a header field name has an invalid character");
         }
         if value.iter().any(|byte| matches!(byte, b'\0' | b'\r' | b'\n')) {
-            return Err("the value of a header field has an invalid character");
+            return Err("a header field value has an invalid character");
         }
         match name.as_ref() {
             b"connection" | b"proxy-connection" | b"keep-alive" | b"transfer-encoding" | b"upgrade" => {
-                return Err("a request has a header field of HTTP/1.1 connections");
+                return Err("a request has a connection-specific header field");
             }
-            b"te" if value != "trailers" => return Err("the field te accepts more than trailers"),
+            b"te" if value != "trailers" => return Err("the header field te has a value other than trailers"),
             b"content-length" => {
                 let length = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
-                content_length = Some(length.ok_or("the content length is no number")?);
+                content_length = Some(length.ok_or("the content length is not a number")?);
             }
             _ => {}
         }

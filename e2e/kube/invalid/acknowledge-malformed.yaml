@@ -1,4 +1,4 @@
-# error: write the value of status.recovery.hash
+# error: use the value of status.recovery.hash
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -1,4 +1,4 @@
-# error: write only the name, without .blob.core.windows.net
+# error: use only the name, without .blob.core.windows.net
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata:

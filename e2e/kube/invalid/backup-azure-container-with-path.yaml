@@ -1,4 +1,4 @@
-# error: write only the container, without a path
+# error: use only the container, without a path
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata:

@@ -1,4 +1,4 @@
-# error: write only the bucket, without s3:// or a path
+# error: use only the bucket, without s3:// or a path
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata:

@@ -1,4 +1,4 @@
-# error: write only the bucket, without gs://
+# error: use only the bucket, without gs://
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata:

@@ -1,4 +1,4 @@
-# error: write https://, or set allowHTTP: true
+# error: use https://, or set allowHTTP: true
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata:

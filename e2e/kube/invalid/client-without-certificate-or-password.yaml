@@ -1,4 +1,4 @@
-# error: a client without a password needs a certificate of its own
+# error: a client without a password needs its own certificate
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -1,4 +1,4 @@
-# error: engine etcd requires version: write the etcd version to run
+# error: engine etcd requires version: set the etcd version to run
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -1,4 +1,4 @@
-# error: write one of them, or name the group of an external issuer
+# error: use one of them, or name the group of an external issuer
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -1,4 +1,4 @@
-# error: write one less or one more
+# error: use one less or one more
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -1,4 +1,4 @@
-# error: members are the only clients of members
+# error: only members connect to the peer port
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

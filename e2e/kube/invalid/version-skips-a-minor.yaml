@@ -1,4 +1,4 @@
-# error: write a version in between first
+# error: set an intermediate version first
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

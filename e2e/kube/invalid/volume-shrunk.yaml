@@ -1,4 +1,4 @@
-# error: storage.size cannot shrink: write the current size or a larger one
+# error: storage.size cannot shrink: use the current size or a larger one
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -54,7 +54,7 @@ pub async fn owner(programs: &Programs) -> anyhow::Result<String> {
     let members = client.member_list().await?;
     let new = members.members().iter().find(|member| member.name() != "m0");
     client.member_remove(new.context("no new member")?.id()).await?;
-    adoption.blocked_by("somebody else removed").await?;
+    adoption.blocked_by("another client removed").await?;
     let count = client.member_list().await?.members().len();
     ensure!(count == 1, "the cluster has {count} members");
     adoption.write(PLAIN, "goal: Join, attempt: 1")?;

@@ -34,7 +34,7 @@ fn invalid_manifests() -> Vec<InvalidManifest> {
         new(
             "even number of members",
             manifest("replicas: 4"),
-            &["spec.replicas", "write 3 or 5"],
+            &["spec.replicas", "use 3 or 5"],
         ),
         new(
             "unknown kind",
@@ -76,7 +76,7 @@ async fn rejected_by_up(programs: &Programs, manifest: &InvalidManifest) -> anyh
     check_contains(&output.stderr.replace(&*file, "FILE"), manifest.error)
 }
 
-/// The last valid manifest stays in force.
+/// The last valid manifest remains in effect.
 async fn rejected_as_edits(programs: &Programs, manifests: &[InvalidManifest]) -> anyhow::Result<String> {
     let local = LocalCluster::create(programs, "replicas: 3", 3).await?;
     for manifest in manifests {
@@ -85,7 +85,7 @@ async fn rejected_as_edits(programs: &Programs, manifests: &[InvalidManifest]) -
             local.wait_for_log(part, TIMEOUT).await?;
         }
         local
-            .wait_for_log("the last good version stays in force", TIMEOUT)
+            .wait_for_log("the last valid version remains in effect", TIMEOUT)
             .await?;
     }
     let status = local.status().context("no status")?;

@@ -99,7 +99,7 @@ pub async fn busy_port(programs: &Programs) -> anyhow::Result<String> {
         .context("after the port was free")?;
     Ok(format!(
         "{}; 2 members serve; 3 members {:.1} s after the port was free",
-        check_contains(&line, &["is in use by another program", "stop that program"])?,
+        check_contains(&line, &["is in use by another process", "stop that process"])?,
         elapsed.as_secs_f64()
     ))
 }

@@ -45,7 +45,7 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
     check.require(
         timeout.as_secs() >= 1,
         "spec.timeout",
-        "must be at least 1s: write e.g. 15m",
+        "must be at least 1s: use e.g. 15m",
     );
     for endpoint in spec.endpoints.iter().flatten() {
         let secure = endpoint.starts_with("https://");

@@ -29,17 +29,17 @@ pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, created: bool)
     check.require(
         !created || old.storage.storage_class_name == new.storage.storage_class_name,
         "spec.storage.storageClassName",
-        "storage.storageClassName cannot be changed, volumes keep their class: restore the previous value, or create a new EtcdCluster and restore a backup into it",
+        "storage.storageClassName cannot be changed, because volumes keep their class: restore the previous value, or create a new EtcdCluster and restore a backup into it",
     );
     check.require(
         old.tls.insecure == new.tls.insecure,
         "spec.tls.insecure",
-        "tls.insecure cannot be changed, members with and without TLS cannot communicate: create a new EtcdCluster and restore a backup into it",
+        "tls.insecure cannot be changed, because members with and without TLS cannot communicate: create a new EtcdCluster and restore a backup into it",
     );
     check.require(
         old.cluster_domain == new.cluster_domain,
         "spec.clusterDomain",
-        "clusterDomain cannot be changed, members are registered under it: restore the previous value, or create a new EtcdCluster and restore a backup into it",
+        "clusterDomain cannot be changed, because members are registered under it: restore the previous value, or create a new EtcdCluster and restore a backup into it",
     );
     check.require(
         old.version == new.version || is_next_minor(&version(old), &version(new)),
@@ -47,7 +47,7 @@ pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, created: bool)
         VERSION_CHANGE_MESSAGE,
     );
     if let (Ok(before), Ok(after)) = (old.storage.size.bytes(), new.storage.size.bytes()) {
-        let problem = format!("storage.size cannot shrink: write {} or more", old.storage.size);
+        let problem = format!("storage.size cannot shrink: set it to {} or more", old.storage.size);
         check.require(after >= before, "spec.storage.size", &problem);
     }
     check.errors
@@ -102,4 +102,4 @@ pub(in crate::api) fn version_change_rule() -> String {
     )
 }
 
-pub(in crate::api) const VERSION_CHANGE_MESSAGE: &str = "etcd changes by one minor version at a time, and not to one before 3.5 (patch versions are free; engine quorate counts as 3.7): write a version in between first, or restore a backup into a new EtcdCluster";
+pub(in crate::api) const VERSION_CHANGE_MESSAGE: &str = "etcd changes by one minor version at a time, and not to one before 3.5 (any patch version is allowed; engine quorate counts as 3.7): set an intermediate version first, or restore a backup into a new EtcdCluster";

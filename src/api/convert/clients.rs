@@ -153,7 +153,7 @@ fn client_name(check: &mut Checker, path: &str, name: &str) {
     check.require(
         plain && name.len() <= 63 && !ADMINISTRATORS.contains(&name),
         path,
-        "the name of a client contains only a-z, 0-9 and -, and is not root, client or kube-apiserver-etcd-client, which the operator uses: choose another one",
+        "a client name contains only a-z, 0-9 and -, and is not root, client or kube-apiserver-etcd-client, which the operator uses: choose another one",
     );
 }
 
@@ -195,7 +195,7 @@ pub(super) fn external_addresses(check: &mut Checker, written: &[String]) -> Vec
             None => check.reject(
                 path,
                 format!(
-                    "{text:?} is no DNS name or IP address with an optional port: write it as in etcd.example.org or \
+                    "{text:?} is not a DNS name or IP address with an optional port: use a value such as etcd.example.org or \
                      etcd.example.org:443, without https://"
                 ),
             ),

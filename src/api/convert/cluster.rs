@@ -151,7 +151,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         check.require(
             is_domain(domain),
             "spec.clusterDomain",
-            "clusterDomain is a DNS name without a trailing dot: write it as in cluster.local",
+            "clusterDomain is a DNS name without a trailing dot: use a value such as cluster.local",
         );
     }
     let repair_manual = spec.repair.mode == spec::RepairMode::Manual;
@@ -243,14 +243,14 @@ fn replicas(check: &mut Checker, replicas: i32) {
     if !(0..=9).contains(&replicas) {
         check.reject(
             path,
-            format!("{replicas} is out of range: write 1, 3, 5, 7 or 9, or 0 to hibernate"),
+            format!("{replicas} is out of range: use 1, 3, 5, 7 or 9, or 0 to hibernate"),
         );
     } else if replicas != 0 && replicas % 2 == 0 {
         check.reject(
             path,
             format!(
                 "{replicas} is even: {replicas} members tolerate the loss of {}, as {} members do, but every write needs \
-                 one more; write {} or {} (or 0 to hibernate)",
+                 one more; use {} or {} (or 0 to hibernate)",
                 (replicas - 1) / 2,
                 replicas - 1,
                 replicas - 1,
@@ -264,7 +264,7 @@ fn version(check: &mut Checker, spec: &EtcdClusterSpec) {
     check.require(
         spec.engine != spec::Engine::Etcd || spec.version.is_some(),
         "spec.version",
-        "engine etcd requires version: write the etcd version to run, e.g. version: 3.7.3",
+        "engine etcd requires version: set the etcd version to run, e.g. version: 3.7.3",
     );
     check.require(
         spec.engine != spec::Engine::Quorate || spec.version.is_none(),
@@ -274,7 +274,7 @@ fn version(check: &mut Checker, spec: &EtcdClusterSpec) {
     if let Some(version) = spec.version.as_ref().filter(|v| !is_version(v)) {
         check.reject(
             "spec.version",
-            format!("{version:?} is not a version: write it as in 3.7.3"),
+            format!("{version:?} is not a version: use a value such as 3.7.3"),
         );
     }
 }
@@ -297,7 +297,7 @@ fn storage(check: &mut Checker, storage: &spec::Storage) -> plan::Storage {
     check.require(
         storage.medium == spec::Medium::Volume,
         "spec.storage.medium",
-        "storage.medium: Memory is not supported: a member that restarts would lose its data and its identity; write Volume or leave it out",
+        "storage.medium: Memory is not supported: a member that restarts would lose its data and its identity; set it to Volume or omit it",
     );
     plan::Storage {
         size_bytes: check.bytes("spec.storage.size", &storage.size),
@@ -320,7 +320,7 @@ fn client_service(check: &mut Checker, service: &spec::ServiceSettings) -> plan:
             .as_deref()
             .is_none_or(|t| ["PreferSameZone", "PreferSameNode", "PreferClose"].contains(&t)),
         "spec.service.client.trafficDistribution",
-        "trafficDistribution is PreferSameZone, PreferSameNode or PreferClose: write one of them, or remove it",
+        "trafficDistribution is PreferSameZone, PreferSameNode or PreferClose: use one of them, or remove it",
     );
     plan::ClientService {
         kind: match service.kind {
@@ -420,7 +420,7 @@ fn recovery(check: &mut Checker, recovery: &spec::Recovery) -> plan::Recovery {
         check.require(
             hex,
             "spec.recovery.acknowledge",
-            "write the hash from status.recovery.hash: 16 hexadecimal digits",
+            "use the hash from status.recovery.hash: 16 hexadecimal digits",
         );
     }
     plan::Recovery {
@@ -460,7 +460,7 @@ fn maintenance(check: &mut Checker, maintenance: &spec::Maintenance) -> plan::Ma
     if percent.is_none() {
         check.reject(
             &format!("{path}.rule.quotaUsageAbove"),
-            "write a share in percent, e.g. \"80%\"",
+            "use a percentage, e.g. \"80%\"",
         );
     }
     plan::Maintenance {

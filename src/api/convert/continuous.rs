@@ -58,9 +58,9 @@ impl From<&Window> for ArchiveWindow {
 
 pub fn restore_target(target: &RestoreTarget) -> Result<Target, String> {
     match (&target.time, target.revision) {
-        (Some(time), None) => parse_rfc3339(time).map(Target::Time).ok_or_else(|| {
-            format!("time {time:?} is not in RFC 3339 with a time zone: write e.g. 2026-03-01T14:30:00Z")
-        }),
+        (Some(time), None) => parse_rfc3339(time)
+            .map(Target::Time)
+            .ok_or_else(|| format!("time {time:?} is not in RFC 3339 with a time zone: use e.g. 2026-03-01T14:30:00Z")),
         (None, Some(revision @ 1..)) => Ok(Target::Revision(revision)),
         (None, Some(_)) => Err("revision must be at least 1".to_owned()),
         _ => Err(TARGET_MESSAGE.to_owned()),

@@ -99,7 +99,7 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
     check.require(
         adopt.services.iter().all(is_name),
         &format!("{path}.services"),
-        "are names of Services in this namespace: write them without a domain or port, e.g. app-etcd",
+        "are names of Services in this namespace: list them without a domain or port, e.g. app-etcd",
     );
     converted.mode = plan::Mode::Migrating(plan::Migration {
         goal: match adopt.goal {
@@ -125,7 +125,7 @@ fn authorities(check: &mut Checker, adopt: &Adopt, tls: &mut plan::Tls) {
     check.require(
         client.is_some() || peer.is_some() || !issues_own,
         &path("caSecretRef"),
-        "the old members accept only certificates of their own CA: name a Secret with its certificate and key, or set tls.peer.secretRef, or tls.insecure: true if the old cluster has no TLS",
+        "the old members accept only certificates from their own CA: name a Secret with its certificate and key, or set tls.peer.secretRef, or tls.insecure: true if the old cluster has no TLS",
     );
     for (field, is_used) in [
         ("caSecretRef", client.is_none() || tls.client.is_some()),
@@ -171,7 +171,7 @@ fn via(check: &mut Checker, adopt: &Adopt) -> Vec<plan::Program> {
                     .all(|other| other.minor_version() != added.minor_version()),
             "spec.bootstrap.adopt.via",
             &format!(
-                "cannot use {:?}: write one version per minor version, as in 3.5.37",
+                "cannot use {:?}: list one version per minor version, as in 3.5.37",
                 stage.version
             ),
         );
@@ -188,7 +188,7 @@ pub(super) fn handover(check: &mut Checker, goal: &str, converted: &mut plan::Cl
         "Leave" => plan::Goal::Leave,
         "Cancel" => plan::Goal::Replace,
         other => {
-            let problem = format!("{other:?} is not a goal: write Join, Leave or Cancel, or remove the annotation");
+            let problem = format!("{other:?} is not a goal: use Join, Leave or Cancel, or remove the annotation");
             return check.reject("metadata.annotations[quorate.dev/handover]", problem);
         }
     };

@@ -63,10 +63,7 @@ pub(super) fn extra_args(check: &mut Checker, args: &BTreeMap<String, String>) {
                 .chars()
                 .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
         if !well_formed {
-            check.reject(
-                &path,
-                "write the long name of the flag without dashes, e.g. log-outputs",
-            );
+            check.reject(&path, "use the flag's long name without dashes, e.g. log-outputs");
         } else if OWNED_FLAGS.contains(&flag.as_str()) || OWNED_PREFIXES.iter().any(|p| flag.starts_with(p)) {
             check.reject(
                 &path,
@@ -84,11 +81,11 @@ pub(super) fn options(check: &mut Checker, spec: &spec::EtcdClusterSpec) -> plan
     check.require(
         h >= 1,
         "spec.options.heartbeatInterval",
-        "must be at least 1ms; 100ms suits one data centre",
+        "must be at least 1ms; 100ms suits one data center",
     );
     check.require(e <= 50_000, "spec.options.electionTimeout", "may be at most 50s");
     let problem = format!(
-        "must be at least 5 times options.heartbeatInterval ({}): write {}ms or more",
+        "must be at least 5 times options.heartbeatInterval ({}): use {}ms or more",
         options.heartbeat_interval,
         5 * h
     );
@@ -104,7 +101,7 @@ pub(super) fn options(check: &mut Checker, spec: &spec::EtcdClusterSpec) -> plan
         Some(_) => ("spec.options.quotaBackendBytes", "must be more than 0, e.g. 8Gi"),
         None => (
             "spec.storage.size",
-            "is too small for a database: write it with a suffix, e.g. 10Gi",
+            "is too small for a database: add a suffix, e.g. 10Gi",
         ),
     };
     check.require(quota_bytes > 0, field, problem);
@@ -112,7 +109,7 @@ pub(super) fn options(check: &mut Checker, spec: &spec::EtcdClusterSpec) -> plan
     check.require(
         max_request_bytes > 0 && (max_request_bytes < quota_bytes || quota_bytes == 0),
         "spec.options.maxRequestBytes",
-        "must be more than 0 and less than options.quotaBackendBytes: write e.g. 1536Ki",
+        "must be more than 0 and less than options.quotaBackendBytes: use e.g. 1536Ki",
     );
     plan::Options {
         quota_bytes,
@@ -151,7 +148,7 @@ fn auto_compaction(check: &mut Checker, options: &spec::Options) -> plan::AutoCo
             Err(_) => {
                 check.reject(
                     path,
-                    "with mode revision write a number of revisions in quotes, e.g. \"10000\"",
+                    "with mode revision, use a number of revisions in quotes, e.g. \"10000\"",
                 );
                 plan::AutoCompaction::Off
             }

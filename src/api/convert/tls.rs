@@ -27,7 +27,7 @@ pub(super) fn tls(check: &mut Checker, tls: &spec::Tls) -> plan::Tls {
     check.require(
         peer.client_secret_ref.is_none(),
         "spec.tls.peer.clientSecretRef",
-        "is valid only in tls.client: members are the only clients of members",
+        "is valid only in tls.client: only members connect to the peer port",
     );
     plan::Tls {
         client_cert_auth: client.client_cert_auth,
@@ -58,7 +58,7 @@ fn tls_side(check: &mut Checker, path: &str, side: &spec::TlsSide) -> plan::TlsS
         check.require(
             issuer_ref.group != "cert-manager.io" || ["Issuer", "ClusterIssuer"].contains(&issuer_ref.kind.as_str()),
             &format!("{path}.certManager.issuerRef.kind"),
-            "is Issuer or ClusterIssuer: write one of them, or name the group of an external issuer",
+            "is Issuer or ClusterIssuer: use one of them, or name the group of an external issuer",
         );
     }
     check.require(

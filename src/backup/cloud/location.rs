@@ -81,8 +81,8 @@ impl CloudContext<'_> {
                     kind.map_err(|error| invalid(format!("Secret {:?} has no JSON key: {error}", secret.name)))?;
                 if kind.get("type").is_some_and(|kind| kind != "service_account") {
                     return Err(invalid(format!(
-                        "Secret {:?} has credentials of type {}: create a key of a service account, or leave credentialsSecretRef out \
-                         to use the identity of the pod",
+                        "Secret {:?} has credentials of type {}: create a service account key, or omit credentialsSecretRef \
+                         to use the pod's identity",
                         secret.name, kind["type"]
                     )));
                 }

@@ -339,7 +339,7 @@ impl Watcher<'_> {
                 }
                 _ = ticks.tick() => {
                     if received.elapsed() > STALL {
-                        return Err(Interruption::Other(format!("the watch has sent nothing for {STALL:?}")));
+                        return Err(Interruption::Other(format!("the watch has stalled for {STALL:?}")));
                     }
                     let (is_disproved, latest) = {
                         let state = self.recording.state();
@@ -356,7 +356,9 @@ impl Watcher<'_> {
             }
         }
         self.recorder = None;
-        Err(Interruption::Other("a snapshot has disproved the timeline".to_owned()))
+        Err(Interruption::Other(
+            "the replayed timeline differs from a snapshot".to_owned(),
+        ))
     }
 }
 

@@ -25,7 +25,7 @@ pub struct Options {
     /// EtcdBackup to copy the settings from [default: the only policy of the cluster]
     #[arg(long)]
     pub like: Option<String>,
-    /// Name of the new EtcdBackup [default: that of the policy with the time]
+    /// Name of the new EtcdBackup [default: the policy's name and the time]
     #[arg(long)]
     pub name: Option<String>,
     #[command(flatten)]

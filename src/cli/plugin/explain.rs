@@ -110,10 +110,10 @@ fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, is_lost: boo
     let loss = &recovery.loss_bound;
     match approve.filter(|_| !recovery.acting) {
         Some(approve) if !is_lost => {
-            format!("  a restore in place is requested: {plan}\n  loses: {loss}\n  to approve: {approve}\n")
+            format!("  an in-place restore is requested: {plan}\n  loses: {loss}\n  to approve: {approve}\n")
         }
         Some(approve) => format!(
-            "  quorum is lost, so writes fail until the missing members are back. If they are lost for good:\n  \
+            "  quorum is lost, so writes fail until the missing members are back. If they are lost permanently:\n  \
              recovery: {plan}\n  may lose: {loss}\n  to approve: {approve}\n"
         ),
         None => format!("  recovering: {plan}\n  may lose: {loss}\n"),

@@ -108,7 +108,7 @@ async fn change(platform: &dyn Platform, known: &KnownCluster, options: &Options
         _ => ("Cancel", ""),
     };
     if options.leave && outside(known).all(|member| !is_healthy_voter(member)) {
-        bail!("nobody would be left: {} has no healthy external voter", known.name);
+        bail!("no member would remain: {} has no healthy external voter", known.name);
     }
     platform.require_operator()?;
     request::annotate(platform, known, HANDOVER_ANNOTATION, value).await?;
@@ -165,7 +165,7 @@ impl NewMember {
         let host = |flag: &str, url: &str| -> anyhow::Result<String> {
             let uri: Uri = url.parse().with_context(|| format!("{flag} {url}"))?;
             let host = uri.host().filter(|_| uri.scheme().is_some() && uri.port().is_some());
-            let host = host.with_context(|| format!("{flag} {url}: write it as https://HOST:PORT"))?;
+            let host = host.with_context(|| format!("{flag} {url}: use the form https://HOST:PORT"))?;
             Ok(host.trim_matches(['[', ']']).to_owned())
         };
         let peer_host = host("--peer-url", peer_url)?;
@@ -246,7 +246,9 @@ fn listen_url(url: &str) -> String {
 /// etcd exits if its minor version is older than that of the cluster.
 fn required_version(known: &KnownCluster) -> String {
     let version = known.status.version.as_deref().and_then(MinorVersion::parse);
-    version.map_or_else(String::new, |version| format!(". Yours need etcd {version} or later"))
+    version.map_or_else(String::new, |version| {
+        format!(". Your members need etcd {version} or later")
+    })
 }
 
 fn steps(
@@ -310,8 +312,8 @@ fn steps(
             "your members join, one at a time",
             Some(healthy_outside.len() >= wanted && has_joined),
             format!(
-                "{} of {wanted} are healthy voters {}; the operator promotes each when it has caught up. Between two of them etcd \
-                 answers \"unhealthy cluster\" for some seconds: repeat the command",
+                "{} of {wanted} are healthy voters {}; the operator promotes each when it has caught up. Between two additions, etcd \
+                 returns \"unhealthy cluster\" for a few seconds: retry the command",
                 healthy_outside.len(),
                 names(&healthy_outside)
             ),
@@ -390,7 +392,7 @@ async fn issue(platform: &dyn Platform, known: &KnownCluster, new: &NewMember, d
         }
         let authority = platform.ca(known, side).await?.with_context(|| {
             format!(
-                "{} has no {} CA of its own: issue the certificates as for its other members",
+                "{} has no operator-managed {} CA: issue the certificates as for its other members",
                 known.name, side.name
             )
         })?;

@@ -89,7 +89,7 @@ pub struct DiffOptions {
     /// A revision, a time (RFC 3339) or a time ago (10m)
     #[arg(long, value_name = "WHEN", value_parser = parse_when)]
     from: Target,
-    /// The same for the later state
+    /// The later revision, time or time ago
     #[arg(long, value_name = "WHEN", value_parser = parse_when, default_value = "latest")]
     to: Target,
     /// List the changed keys without the differences of their values

@@ -39,7 +39,7 @@ const LISTED_MAX: usize = 10;
 
 #[derive(Debug, Clone, Args)]
 pub struct Options {
-    /// The cluster whose backups are looked through; may be left out when there is one only.
+    /// Name of the cluster; optional if there is only one.
     pub cluster: Option<String>,
     /// Print the data loss, and the manifest of a new cluster. Nothing is restored
     #[arg(long, required_unless_present = "in_place", conflicts_with = "in_place")]
@@ -50,7 +50,7 @@ pub struct Options {
     /// Do not ask for confirmation
     #[arg(long, requires = "in_place")]
     pub yes: bool,
-    /// Do not take a backup of the present state first
+    /// Do not take a backup of the current state first
     #[arg(long, requires = "in_place")]
     pub no_backup: bool,
     #[command(flatten)]
@@ -285,7 +285,7 @@ fn plan(
     }
     if !lineage.owns(&run) {
         warnings.push(format!(
-            "{name} was taken from an earlier cluster with this name: it has none of the present data"
+            "{name} was taken from an earlier cluster with this name: it has none of the current data"
         ));
     }
     Ok(Plan {

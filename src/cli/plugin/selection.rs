@@ -16,10 +16,10 @@ pub struct Selection {
     /// Path of the kubeconfig file [default: KUBECONFIG or ~/.kube/config]
     #[arg(long, global = true)]
     pub kubeconfig: Option<PathBuf>,
-    /// Context of the kubeconfig [default: the current one]
+    /// Kubeconfig context [default: the current one]
     #[arg(long, global = true)]
     pub context: Option<String>,
-    /// Namespace [default: that of the context]
+    /// Namespace [default: the context's namespace]
     #[arg(short, long, global = true)]
     pub namespace: Option<String>,
     /// Data directory of `quorate local up`, instead of Kubernetes

@@ -75,7 +75,7 @@ pub async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -
         if !output_of.is_empty() {
             let mut text = format!("{}\n", operator.describe(SystemEnvironment.timestamp()));
             if let Some(refused) = platform.manifest_error() {
-                let _ = writeln!(text, "manifest: {refused}\nthe last good version stays in force");
+                let _ = writeln!(text, "manifest: {refused}\nthe last valid version remains in effect");
             }
             texts.push(text);
         }

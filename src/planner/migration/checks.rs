@@ -197,7 +197,7 @@ fn peer_tls(old: &[&Member], all_listed: bool) -> Outcome {
 fn tokens(view: &ClusterView<'_>, old: &[&Member]) -> Outcome {
     let failed = |has: &str, remedy: &str| {
         Outcome::Failed(format!(
-            "the old members issue {has}, and a mix of both types would let anybody guess tokens: {remedy}"
+            "the old members issue {has}, and a mix of both types would let anyone guess tokens: {remedy}"
         ))
     };
     match (old.iter().find_map(|m| m.tokens), view.spec.signed_tokens().is_some()) {

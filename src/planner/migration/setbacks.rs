@@ -45,7 +45,7 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
     }
     if !missing.is_empty() && setbacks.stopped.is_none() {
         setbacks.stopped = Some(format!(
-            "somebody else removed {} from the cluster. Switch off what manages the old members' membership: for Bitnami's chart \
+            "another client removed {} from the cluster. Disable whatever manages the old members' membership: for Bitnami's chart \
              the upgrade hook (preUpgradeJob.enabled: false), for Cluster API the control plane's controller (annotation \
              cluster.x-k8s.io/paused)",
             missing.join(", ")
@@ -67,7 +67,7 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
     if setbacks.failed_learners.len() >= FAILED_LEARNERS_MAX && setbacks.stopped.is_none() {
         setbacks.stopped = Some(format!(
             "{FAILED_LEARNERS_MAX} new members in a row did not catch up. The old members must resolve and reach their peer URLs, \
-             and accept their certificates from the address that they connect from: the logs of the old leader have the cause"
+             and accept their certificates from the address that they connect from: the old leader's log shows the cause"
         ));
     }
 }

@@ -69,7 +69,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     let (plan, loss) = replacement::describe(view, journal, (run, target), &skipped);
     let plan = match request.skips_backup() {
         true => plan,
-        false => format!("take backup {} of the present state, then {plan}", present.name),
+        false => format!("take backup {} of the current state, then {plan}", present.name),
     };
     let is_approved = spec.recovery.acknowledged.contains(&hash);
     let mut proposal = Proposal::new(
@@ -100,7 +100,7 @@ pub fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     }
 }
 
-/// The backup of the present state, if it is due.
+/// The backup of the current state, if it is due.
 pub fn backup(view: &ClusterView<'_>, journal: &Journal) -> Option<Request> {
     let Stage::BackingUp(request) = stage(view, journal)? else {
         return None;

@@ -118,7 +118,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
     let choice = match names.len() {
         1 => format!("continue with {name}"),
         _ => format!(
-            "continue with the most complete of {}, judged by their logs",
+            "continue with the most complete of {}, according to their logs",
             names.join(", ")
         ),
     };

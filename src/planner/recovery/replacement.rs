@@ -252,7 +252,7 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
             found => {
                 let why = found.and_then(|(_, why)| why).unwrap_or(&salvage.problem);
                 unusable.push(format!(
-                    "Nothing can be salvaged from {}: {}",
+                    "No data can be salvaged from {}: {}",
                     member.name,
                     cause::abridge(why, 300)
                 ));

@@ -268,7 +268,7 @@ pub fn record(
                 format!("To leave it in the store and delete this object now, remove its finalizer {FINALIZER}");
             Event::normal(
                 "RemoveDelayed",
-                format!("{why}: its deletion is tried again later. {remedy}"),
+                format!("{why}: its deletion is retried later. {remedy}"),
             )
         }
         (Purpose::Remove, None) => Event::warning(

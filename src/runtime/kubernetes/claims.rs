@@ -42,7 +42,7 @@ impl KubernetesRuntime {
                 }
             };
             if wrong {
-                tracing::info!(claim = name, "creating an unusable claim again");
+                tracing::info!(claim = name, "recreating an unusable claim");
                 self.stop(name).await?;
                 recreated.push(name);
                 deleted.extend(live);

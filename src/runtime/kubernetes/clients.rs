@@ -119,7 +119,7 @@ impl KubernetesRuntime {
         if namespace != own && !allowed.iter().any(|name| name == "*" || *name == namespace) {
             return Err(Failure::Other(format!(
                 "the operator must not publish Secrets in namespace {namespace}: add it to clientNamespaces of the chart \
-                 (QUORATE_CLIENT_NAMESPACES), or leave secret.namespace out"
+                 (QUORATE_CLIENT_NAMESPACES), or omit secret.namespace"
             )));
         }
         Ok(namespace)
@@ -368,7 +368,7 @@ impl KubernetesRuntime {
                 Ok(listed) => listed,
                 // The namespace was deleted, or the right to publish there was taken back.
                 Err(kube::Error::Api(refused)) if [403, 404].contains(&refused.code) => {
-                    tracing::warn!(cluster = self.observer.render.wanted.name, %refused, "cannot look for Secrets of clients");
+                    tracing::warn!(cluster = self.observer.render.wanted.name, %refused, "cannot list client Secrets");
                     continue;
                 }
                 Err(error) => return Err(error.into()),

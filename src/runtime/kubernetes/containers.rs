@@ -62,7 +62,7 @@ pub fn blocking_init_container(pod: &Pod) -> Option<String> {
             (None, None) => "is still running".to_owned(),
         };
         Some(format!(
-            "init container {}, which admission has added, {problem}",
+            "init container {}, injected by admission, {problem}",
             status.name
         ))
     })
@@ -86,7 +86,7 @@ status:
         };
         assert_eq!(
             blocking("{waiting: {reason: CrashLoopBackOff}}").unwrap(),
-            "init container setup, which admission has added, is waiting (CrashLoopBackOff)"
+            "init container setup, injected by admission, is waiting (CrashLoopBackOff)"
         );
         assert!(blocking("{running: {}}").unwrap().ends_with("is still running"));
         assert!(blocking("{terminated: {exitCode: 2}}").unwrap().ends_with("code 2"));

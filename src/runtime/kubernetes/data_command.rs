@@ -39,7 +39,7 @@ pub enum DataCommand {
     Salvage,
     /// Copy the data.
     Copy,
-    /// Make it the only member of a new cluster that holds everything in its log.
+    /// Make this member the only one of a new cluster that holds everything in its log.
     Recover {
         /// The member's name.
         #[arg(long)]

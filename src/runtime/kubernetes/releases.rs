@@ -88,8 +88,8 @@ impl KubernetesRuntime {
             Err(error) => format!("whether the other has stopped is unknown: {error}"),
         };
         Err(Failure::Other(format!(
-            "this cluster is managed by another release of the operator, in namespace {namespace} (Lease {name}), so this release does \
-             nothing: uninstall one of the two, or set watchNamespaces so that they manage different namespaces; {problem}"
+            "this cluster is managed by another release of the operator, in namespace {namespace} (Lease {name}), so this release \
+             ignores it: uninstall one of the two, or set watchNamespaces so that they manage different namespaces; {problem}"
         )))
     }
 }

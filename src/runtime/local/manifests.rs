@@ -89,7 +89,7 @@ impl Manifests {
 
     fn not_empty(self, path: &Path) -> Result<Manifests, Error> {
         if self.clusters.is_empty() && self.backups.is_empty() && self.secrets.is_empty() {
-            let problem = "  it contains no EtcdCluster, EtcdBackup or Secret: write one";
+            let problem = "  it contains no EtcdCluster, EtcdBackup or Secret: add one";
             return Err(Error::refused(path, vec![problem.to_owned()]));
         }
         Ok(self)

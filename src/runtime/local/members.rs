@@ -157,7 +157,7 @@ impl LocalRuntime {
         }
         if let Some(port) = volume.ports.busy() {
             return Err(Error::refused(format!(
-                "port {port} of 127.0.0.1, which belongs to {member}, is in use by another program: stop that program (`ss -ltnp` \
+                "port {port} of 127.0.0.1, which belongs to {member}, is in use by another process: stop that process (`ss -ltnp` \
                  shows it)"
             )));
         }

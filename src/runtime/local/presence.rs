@@ -50,7 +50,7 @@ pub fn of_log(layout: &Layout, name: &str, own_disk: bool) -> Presence {
                 let to = fs::read_link(&next).unwrap_or_default();
                 return Presence::Inaccessible(format!(
                     "{} points to {}, which does not exist: mount its disk, or delete the link if the data is \
-                     gone for good",
+                     lost permanently",
                     next.display(),
                     to.display()
                 ));

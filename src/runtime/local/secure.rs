@@ -111,14 +111,14 @@ fn ensure_side(
     for member in members {
         let tls = layout.of(member, "tls");
         let why = leaf(&signer, &tls, side.leaf, member, &names, Usage::Member)?;
-        rotated.extend(why.map(|why| format!("new {} certificate of {member}: {why}", side.name)));
+        rotated.extend(why.map(|why| format!("issued a new {} certificate for {member}: {why}", side.name)));
         files::write(&tls.join(side.bundle), bundle.as_bytes())?;
     }
     if side == CLIENT {
         // With etcd's auth the common name is the user (etcd server/auth/store.go, AuthInfoFromTLS): the operator is
         // root, so that it can maintain a cluster that has auth enabled.
         let why = leaf(&signer, &layout.file("pki"), "operator", "root", &[], Usage::Client)?;
-        rotated.extend(why.map(|why| format!("new certificate of the operator: {why}")));
+        rotated.extend(why.map(|why| format!("issued a new operator certificate: {why}")));
         let why = leaf(&signer, &layout.file("tls"), "client", "client", &[], Usage::Client)?;
         rotated.extend(why.map(|why| format!("issued a new client certificate, tls/client.crt: {why}")));
         files::write(&layout.file("pki").join("ca.crt"), bundle.as_bytes())?;
@@ -129,11 +129,11 @@ fn ensure_side(
 
 fn describe(stage: RotationStage) -> &'static str {
     match stage {
-        RotationStage::Distributing => "a new one is trusted too, and signs once all members have read it (1 of 3)",
+        RotationStage::Distributing => "a new CA is trusted too, and signs once all members have read it (1 of 3)",
         RotationStage::Replacing => {
-            "the new one signs; the old one stays trusted until its certificates are replaced (2 of 3)"
+            "the new CA signs; the old one stays trusted until its certificates are replaced (2 of 3)"
         }
-        RotationStage::Stable => "the old one is no longer trusted (3 of 3)",
+        RotationStage::Stable => "the old CA is no longer trusted (3 of 3)",
     }
 }
 

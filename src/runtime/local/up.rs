@@ -1,7 +1,7 @@
 //! `quorate local up`: reconciles the clusters of a manifest file, and applies edits of the file.
 //!
 //! Invariants:
-//! 1. An invalid edit changes nothing: it is reported, and the last valid version stays in force. Nor does one that is still being
+//! 1. An invalid edit changes nothing: it is reported, and the last valid version remains in effect. Nor does one that is still being
 //!    written.
 //! 2. Only a command deletes a cluster. One that is missing from the file keeps running.
 //! 3. Clusters never wait for each other: each has its own task.
@@ -213,7 +213,7 @@ fn report(options: &Options, directory: &Path, good: &Manifests, text: &str) {
     if let Err(error) = files::write_json(&directory.join(REFUSAL), &text) {
         tracing::warn!("{error}");
     }
-    eprintln!("{text}\nthe last good version stays in force");
+    eprintln!("{text}\nthe last valid version remains in effect");
     for name in good.clusters.keys() {
         let event = Event::warning("ManifestRefused", text.replace('\n', " "));
         super::log_event(&Layout::new(directory, name), &event, false);

@@ -48,7 +48,7 @@ impl Connection {
         let len = expected.len().min(input.len());
         if input[..len] != expected[..len] {
             return Err(ConnectionError::protocol(
-                "the connection does not start with the preface of HTTP/2",
+                "the connection does not start with the HTTP/2 preface",
             ));
         }
         self.preface += len;
@@ -349,7 +349,7 @@ impl Connection {
         let increment = i64::from(u32::from_be_bytes(increment) & (u32::MAX >> 1));
         // Only an open stream can be reset instead.
         if increment == 0 && !self.streams.contains_key(&stream) {
-            return Err(ConnectionError::protocol("a window is increased by nothing"));
+            return Err(ConnectionError::protocol("a WINDOW_UPDATE frame has an increment of 0"));
         }
         if stream == 0 {
             self.send_window += increment;

@@ -257,7 +257,7 @@ pub(super) static FLAGS: &[Flag] = flags! {
     "listen-client-http-urls" List "URLs to serve HTTP to clients separately from gRPC." => |c, v| urls(&mut c.listen_client_http_urls, v);
     "max-snapshots" Number "Maximum number of snapshot files to keep (0: unlimited). Deprecated." => |c, v| number(&mut c.max_snapshots, v);
     "max-wals" Number "Maximum number of WAL files to keep (0: unlimited)." => |c, v| number(&mut c.max_wals, v);
-    "thread-layout" Text "'shared': one thread runs the replica and all connections. 'dedicated': the replica has its own thread, and connections have one per core. 'auto': shared on up to two cores. Not a flag of etcd." => |c, v| { c.thread_layout = ThreadLayout::parse(v)?; Ok(()) };
+    "thread-layout" Text "'shared': one thread runs the replica and all connections. 'dedicated': the replica has its own thread, and connections have one per core. 'auto': shared on up to two cores. etcd does not have this flag." => |c, v| { c.thread_layout = ThreadLayout::parse(v)?; Ok(()) };
     "memory-mlock" Bool "No effect: the database is not mapped into memory." => |c, v| boolean(&mut c.memory_mlock, v);
     "quota-backend-bytes" Number "Maximum size of the database (0: 2 GiB, negative: unlimited)." => |c, v| number(&mut c.quota_backend_bytes, v);
     "backend-bbolt-freelist-type" Text "No effect: this server has one type of freelist." => |c, v| text(&mut c.backend_bbolt_freelist_type, v);

@@ -418,7 +418,7 @@ impl Keepalive {
         if self.pinged.is_some() {
             return Err(io::Error::new(
                 io::ErrorKind::TimedOut,
-                "the client does not answer pings",
+                "the client does not respond to pings",
             ));
         }
         self.pinged = Some(now);

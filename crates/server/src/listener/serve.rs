@@ -191,7 +191,7 @@ where
 }
 
 fn no_request() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "the client has sent no request")
+    io::Error::new(io::ErrorKind::TimedOut, "the client did not send a request")
 }
 
 /// Never ends without a duration.

@@ -40,7 +40,7 @@ impl ClientStream {
         }
     }
 
-    /// Whether the client starts with the preface of HTTP/2. Waits for enough bytes to tell.
+    /// Whether the client starts with the HTTP/2 preface. Waits for enough bytes to tell.
     pub async fn is_http2(&mut self) -> io::Result<bool> {
         loop {
             let len = self.first.len().min(http2::PREFACE.len());

@@ -18,9 +18,9 @@ pub(super) fn log_synced(took: Duration) {
 
 pub(super) fn disk_stalled(stalled: bool) {
     if stalled {
-        tracing::error!("the disk does not answer: writes to this member fail until it does; check the volume");
+        tracing::error!("the disk does not respond: writes to this member fail until it does; check the volume");
     } else {
-        tracing::info!("the disk answers again");
+        tracing::info!("the disk responds again");
     }
 }
 

@@ -155,7 +155,7 @@ async fn check_not_bootstrapped(config: &Config, client: &PeerClient, others: &[
             continue;
         }
         return Err(StartError::Bootstrap(format!(
-            "member {:x} has already been bootstrapped, but {} has no data of it: correct --data-dir and --wal-dir; if the data is \
+            "member {:x} has already been bootstrapped, but {} does not have its data: correct --data-dir and --wal-dir; if the data is \
              lost, remove the member from the cluster and add a new one; for a new cluster, set another --initial-cluster-token",
             own.id,
             config.data_dir.display()

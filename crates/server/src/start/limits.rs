@@ -11,7 +11,7 @@ pub fn raise() {
         && soft < hard
         && let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, hard, hard)
     {
-        tracing::warn!(%error, soft, hard, "cannot raise the limit of open files");
+        tracing::warn!(%error, soft, hard, "cannot raise the open file limit");
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Invariant: missing data is `None`, `Unknown` or an error text, never a default value.
 
+use crate::api::etcd_backup::Verify;
 use crate::cli::plugin::exposition::Samples;
 use crate::etcd_client::{Alarm, HashKv, Listed, Status};
 use crate::platform::Alerting;
@@ -103,12 +104,20 @@ pub(crate) enum Stored {
 pub(crate) struct Backups {
     /// Whether EtcdBackup objects can be read.
     pub visible: bool,
-    /// Backup schedules: name, cron expression, suspended, verification.
-    pub policies: Vec<(String, String, bool, String)>,
+    pub policies: Vec<Policy>,
     /// Why the newest backup is failing, overdue or unusable.
     pub problem: Option<String>,
     /// The last verified backup and its time.
     pub verified: Option<(String, i64)>,
     /// Continuous policies: whether the archive is current, and its description.
     pub archives: Vec<(bool, String)>,
+}
+
+/// An EtcdBackup with a schedule.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Policy {
+    pub name: String,
+    pub schedule: String,
+    pub is_suspended: bool,
+    pub verify: Verify,
 }

@@ -5,7 +5,7 @@
 //! 2. Only the prefixes of values are checked, and values are never printed: they may be Secrets.
 
 use super::Options;
-use super::facts::{AnonymousAccess, Backups, CertificateFacts, Facts, Managed, MemberFacts, Stored};
+use super::facts::{AnonymousAccess, Backups, CertificateFacts, Facts, Managed, MemberFacts, Policy, Stored};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::parse_rfc3339;
@@ -104,14 +104,12 @@ fn managed(known: &KnownCluster) -> Managed {
 
 fn backups(objects: &[EtcdBackup]) -> Backups {
     let policies = objects.iter().filter_map(|object| {
-        let schedule = object.spec.schedule.clone()?;
-        let suspended = object.spec.suspend.unwrap_or(false);
-        Some((
-            object.name_any(),
-            schedule,
-            suspended,
-            format!("{:?}", object.spec.verify),
-        ))
+        Some(Policy {
+            name: object.name_any(),
+            schedule: object.spec.schedule.clone()?,
+            is_suspended: object.spec.suspend.unwrap_or(false),
+            verify: object.spec.verify,
+        })
     });
     let verified = objects
         .iter()

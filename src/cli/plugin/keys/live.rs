@@ -95,7 +95,7 @@ impl Live {
         let (mut received, mut progress) = (Instant::now(), Progress::new());
         loop {
             let Ok(response) = tokio::time::timeout(PROGRESS_REQUEST, watch.next()).await else {
-                ensure!(received.elapsed() < STALL, "the member has sent nothing for {STALL:?}");
+                ensure!(received.elapsed() < STALL, "the member has stalled for {STALL:?}");
                 watch.request_progress();
                 continue;
             };

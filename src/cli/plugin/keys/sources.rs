@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Sources")]
 pub struct SourceOptions {
-    /// Read the backups even if the live history reaches back far enough. Only the archive knows the times of writes
+    /// Read the backups even if the live history reaches back far enough. Only the archive has the timestamps of writes
     #[arg(long)]
     stored: bool,
     /// Read this snapshot file or directory of backups. No cluster is needed
@@ -36,7 +36,7 @@ pub struct SourceOptions {
     /// Cluster id in hexadecimal, if the location holds backups of several clusters
     #[arg(long)]
     cluster_id: Option<String>,
-    /// Image of the pod that reads the store [default: that of the operator]
+    /// Image of the pod that reads the store [default: the operator's image]
     #[arg(long)]
     image: Option<String>,
 }
@@ -211,7 +211,7 @@ impl Sources {
     pub async fn state(&mut self, target: Target) -> anyhow::Result<State> {
         let file = scratch()?;
         let live = match target {
-            Target::Time(_) => Err(anyhow!("the live history has no times")),
+            Target::Time(_) => Err(anyhow!("the live history has no timestamps")),
             Target::Revision(_) if self.prefers_stored => Err(anyhow!("the backups were requested")),
             Target::Revision(revision) => self.append_live(&file, None, Some(revision)).await,
             Target::Latest | Target::AtLeast(_) => self.append_live(&file, None, None).await,

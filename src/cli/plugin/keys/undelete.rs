@@ -132,7 +132,7 @@ pub(in crate::cli::plugin) async fn run(
     table::print(&plan, output, |_| {
         let conflicts = plan.conflicts.iter().take(LISTED_MAX).map(|key| format!("  {key}\n"));
         let note = format!(
-            "{} keys were written by another client meanwhile, and were left alone:\n",
+            "{} keys were written by another client in the meantime, and were skipped:\n",
             plan.conflicts.len()
         );
         let note = (!plan.conflicts.is_empty()).then(|| note + &conflicts.collect::<String>());
@@ -301,7 +301,7 @@ impl Plan {
         lines.push(match (self.keys, self.overwrites) {
             (0, _) => "there is nothing to restore".to_owned(),
             (keys, 0) => format!("{keys} keys to restore:"),
-            (keys, overwrites) => format!("{keys} keys to restore, of which {overwrites} replace present values:"),
+            (keys, overwrites) => format!("{keys} keys to restore, of which {overwrites} replace current values:"),
         });
         lines.extend(self.kinds.iter().map(|(kind, count)| format!("  {count} {kind}")));
         if self.kinds.is_empty() {
@@ -311,7 +311,7 @@ impl Plan {
         lines.extend(
             self.skipped
                 .iter()
-                .map(|(why, count)| format!("left alone: {count} that {why}")),
+                .map(|(why, count)| format!("skipped: {count} that {why}")),
         );
         lines.extend(self.warnings.iter().map(|warning| format!("warning: {warning}")));
         lines.join("\n") + "\n"

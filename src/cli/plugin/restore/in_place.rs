@@ -38,7 +38,7 @@ pub(super) async fn run(
             bail!("the members of {name} are external: restore it where it runs, or into a new cluster with --plan")
         }
         Some("QuorumLost") => bail!(
-            "{name} has no quorum: set spec.recovery.from to backup and spec.recovery.backupRef.name to {}, then approve the plan",
+            "{name} has no quorum: set spec.recovery.from to Backup and spec.recovery.backupRef.name to {}, then approve the plan",
             plan.backup
         ),
         Some(phase @ ("Paused" | "Hibernating" | "Deleting" | "Bootstrapping")) => {

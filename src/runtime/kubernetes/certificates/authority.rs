@@ -48,8 +48,8 @@ impl KubernetesRuntime {
             self.observer.secrets.known.remove(&name);
             if lost.is_some() {
                 let message = format!(
-                    "Secret {name} with the {} authority was deleted: a new authority replaces it, and the old one stays trusted \
-                     meanwhile. Do not delete it, clients have to read the new one",
+                    "Secret {name} with the {} CA was deleted: a new CA replaces it, and the old one stays trusted \
+                     in the meantime. Avoid deleting this Secret, because clients must then load the new CA",
                     side.name
                 );
                 self.emit(&Event::warning("AuthorityLost", message)).await;
@@ -153,7 +153,7 @@ impl KubernetesRuntime {
                     );
                     handshake::handshake(dialer, signer.now, address, port, &host, &bundle, &identity).await
                 }
-                None => Err("it does not answer".to_owned()),
+                None => Err("it does not respond".to_owned()),
             };
             let why = match handshake {
                 Ok(presented) if authority.next.is_some() || presented.issued_by(&authority.current.certificate) => {

@@ -107,8 +107,8 @@ impl KubernetesRuntime {
         };
         let authorities = authorities.ok_or_else(|| {
             Failure::Other(format!(
-                "{field}: the issuer does not provide the certificate of its authority: write it into a Secret as ca.crt, and name \
-                 that in {field}.caSecretRef"
+                "{field}: the issuer does not provide its CA certificate: store it in a Secret as ca.crt, and name \
+                 that Secret in {field}.caSecretRef"
             ))
         })?;
         Ok(Access { authorities, identity })

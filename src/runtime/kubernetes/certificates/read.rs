@@ -79,8 +79,8 @@ impl KubernetesObserver {
         let data = self.secret(name).await?.and_then(|secret| secret.data);
         let identity = identity(&data.unwrap_or_default(), "tls.crt", "tls.key").ok_or_else(|| {
             Failure::Other(format!(
-                "{field}: Secret {name} does not exist or has no tls.crt and tls.key: create it from the certificate and the key of \
-                 the CA"
+                "{field}: Secret {name} does not exist or has no tls.crt and tls.key: create it from the CA's certificate \
+                 and key"
             ))
         })?;
         CertificateAuthority::existing(identity, policy, now)

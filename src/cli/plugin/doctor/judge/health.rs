@@ -66,7 +66,7 @@ pub(super) fn spread(facts: &Facts) -> Finding {
     let fix = remedy(
         facts,
         "add a node that can run a member: the operator moves one there",
-        "run every member on a machine of its own",
+        "run each member on a separate machine",
     );
     finding(
         Section::Health,
@@ -88,7 +88,7 @@ pub(super) fn alarms(facts: &Facts) -> Finding {
     } else {
         remedy(
             facts,
-            "kubectl quorate explain shows what the operator does, kubectl quorate top what fills the database",
+            "kubectl quorate explain shows what the operator does, and kubectl quorate top shows what fills the database",
             "run etcdctl compact REVISION, etcdctl defrag on one member at a time, then etcdctl alarm disarm",
         )
     };

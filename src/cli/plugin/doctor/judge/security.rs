@@ -3,6 +3,7 @@
 use super::super::facts::{AnonymousAccess, Facts, Stored};
 use super::super::{Finding, Section, Verdict};
 use super::{NO_FLAGS, finding, joined, pass_if, plain, published_flags, remedy, serves_plain_text, tuning, unseen};
+use crate::api::etcd_backup::Verify;
 use crate::platform::Alerting;
 use std::collections::BTreeSet;
 
@@ -105,23 +106,23 @@ pub(super) fn separate_authority(facts: &Facts) -> Finding {
     let (verdict, seen) = match facts.shares_kubernetes_authority {
         Some(true) => (
             Verdict::Fail,
-            format!("the members' certificates are issued by the CA of the API server ({issuer})"),
+            format!("the members' certificates are issued by the API server's CA ({issuer})"),
         ),
-        _ if cluster_ca => (Verdict::Fail, format!("issued by {issuer}, the CA of Kubernetes")),
+        _ if cluster_ca => (Verdict::Fail, format!("issued by {issuer}, the Kubernetes CA")),
         Some(false) => (Verdict::Pass, format!("issued by {issuer}")),
         None if issuers.is_empty() => (Verdict::Fail, "there are no certificates".to_owned()),
-        None if facts.managed.is_some() => (Verdict::Pass, format!("issued by {issuer}, the CA of this cluster")),
+        None if facts.managed.is_some() => (Verdict::Pass, format!("issued by {issuer}, this cluster's CA")),
         None => (
             Verdict::Unseen,
-            format!("issued by {issuer}; the CA of the API server is unknown"),
+            format!("issued by {issuer}; the API server's CA is unknown"),
         ),
     };
     let fix = match verdict {
-        Verdict::Unseen => "set --kubernetes-cacert to the CA file of the API server",
+        Verdict::Unseen => "set --kubernetes-cacert to the API server's CA file",
         _ => remedy(
             facts,
             "remove spec.tls.client.secretRef and certManager, so that the operator creates a CA for this cluster",
-            "use a separate CA that issues nothing else for members and clients",
+            "use a dedicated CA for etcd's members and clients",
         ),
     };
     finding(Section::Security, check, verdict, seen, fix)
@@ -217,11 +218,9 @@ pub(super) fn backups(facts: &Facts) -> Finding {
     if !facts.backups.visible {
         return unseen(section, check, "EtcdBackup objects cannot be read", fix);
     }
-    let active = facts
-        .backups
-        .policies
-        .iter()
-        .find(|(_, _, suspended, verify)| !suspended && verify != "None");
+    let policies = facts.backups.policies.iter();
+    let active = policies.filter(|policy| !policy.is_suspended && policy.verify != Verify::None);
+    let active = active.max_by_key(|policy| policy.verify == Verify::Restore);
     let newest = facts
         .backups
         .verified
@@ -230,17 +229,17 @@ pub(super) fn backups(facts: &Facts) -> Finding {
     let (verdict, seen) = match (active, newest) {
         (None, _) if facts.backups.policies.is_empty() => (Verdict::Fail, "no backup schedule".to_owned()),
         (None, _) => {
-            let names = joined(facts.backups.policies.iter().map(|policy| &policy.0));
+            let names = joined(facts.backups.policies.iter().map(|policy| &policy.name));
             (Verdict::Fail, format!("{names}: suspended or without verification"))
         }
         (Some(policy), None) => (
             Verdict::Fail,
-            format!("{} ({}), no verified backup yet", policy.0, policy.1),
+            format!("{} ({}), no verified backup yet", policy.name, policy.schedule),
         ),
         (Some(policy), Some((name, hours))) => {
             let seen = format!(
-                "{} ({}), last verified backup {name} {hours} hours ago ({})",
-                policy.0, policy.1, policy.3
+                "{} ({}), last verified backup {name} {hours} hours ago ({:?})",
+                policy.name, policy.schedule, policy.verify
             );
             (pass_if(hours <= 25), seen)
         }
@@ -259,6 +258,16 @@ pub(super) fn backups(facts: &Facts) -> Finding {
             Verdict::Fail,
             problem.clone(),
             "kubectl quorate status shows the state of each backup",
+        );
+    }
+    if verdict == Verdict::Pass && active.is_some_and(|policy| policy.verify != Verify::Restore) {
+        let seen = format!("{seen}; backups are read back and hashed, but not restored");
+        return finding(
+            section,
+            check,
+            Verdict::Warn,
+            seen,
+            "set spec.verify to Restore in the EtcdBackup",
         );
     }
     finding(section, check, verdict, seen, fix)

@@ -3,6 +3,8 @@
 use super::super::facts::*;
 use super::super::{Finding, Section, Verdict};
 use super::judge;
+use crate::api::etcd_backup::Verify;
+use crate::cli::plugin::doctor::facts::Policy;
 use crate::cli::plugin::exposition::Samples;
 use crate::etcd_client::{Alarm, HashKv, Listed, Status};
 use crate::platform::Alerting;
@@ -96,7 +98,12 @@ fn healthy() -> Facts {
             archives: Vec::new(),
             problem: None,
             visible: true,
-            policies: vec![("daily".to_owned(), "0 3 * * *".to_owned(), false, "Hash".to_owned())],
+            policies: vec![Policy {
+                name: "daily".to_owned(),
+                schedule: "0 3 * * *".to_owned(),
+                is_suspended: false,
+                verify: Verify::Restore,
+            }],
             verified: Some(("daily-1".to_owned(), NOW - 3600)),
         },
         alerting: Alerting::Rules("monitoring/quorate".to_owned()),
@@ -307,7 +314,7 @@ const FAULTS: &[Fault] = &[
             ("30 days", Verdict::Fail, "TLS"),
             ("TLS between clients", Verdict::Fail, "--cert-file"),
             ("must present", Verdict::Fail, "--client-cert-auth"),
-            ("PKI", Verdict::Fail, "separate CA"),
+            ("PKI", Verdict::Fail, "dedicated CA"),
         ],
     ),
     (
@@ -328,7 +335,7 @@ const FAULTS: &[Fault] = &[
     (
         "shared CA",
         |f| f.shares_kubernetes_authority = Some(true),
-        &[("PKI", Verdict::Fail, "issues nothing else")],
+        &[("PKI", Verdict::Fail, "dedicated CA")],
     ),
     (
         "CA of kubeadm",
@@ -338,7 +345,7 @@ const FAULTS: &[Fault] = &[
                 .iter_mut()
                 .for_each(|m| m.certificate.as_mut().unwrap().issuer = "CN=kubernetes".to_owned());
         },
-        &[("PKI", Verdict::Fail, "issues nothing else")],
+        &[("PKI", Verdict::Fail, "dedicated CA")],
     ),
     (
         "unencrypted Secrets",
@@ -387,8 +394,13 @@ const FAULTS: &[Fault] = &[
         &[("backups", Verdict::Fail, "Archiving")],
     ),
     (
+        "backups that are only hashed",
+        |f| f.backups.policies[0].verify = Verify::Hash,
+        &[("backups", Verdict::Warn, "Restore")],
+    ),
+    (
         "a suspended policy",
-        |f| f.backups.policies[0].2 = true,
+        |f| f.backups.policies[0].is_suspended = true,
         &[("backups", Verdict::Fail, "EtcdBackup")],
     ),
     (
