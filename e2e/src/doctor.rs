@@ -1,10 +1,10 @@
 //! `quorate kubectl doctor` on real etcd: it must find every planted fault of badly configured clusters and name its remedy,
 //! and find nothing in a well configured one.
 
-use crate::ports::ReservedPort;
-use crate::process::{BackgroundProcess, Programs, run};
-use crate::report::Report;
-use crate::servers::{Servers, Tls};
+use crate::harness::ports::ReservedPort;
+use crate::harness::process::{BackgroundProcess, Programs, run};
+use crate::harness::report::Report;
+use crate::harness::servers::{Servers, Tls};
 use anyhow::Context;
 use etcd_client::{AlarmAction, AlarmType};
 use nix::sys::signal::Signal;
@@ -142,7 +142,7 @@ async fn plain(programs: &Programs, directory: &Path, report: &mut Report) -> an
         ("TLS between clients", "--cert-file"),
         ("must present a certificate", "--client-cert-auth"),
         ("TLS among members", "--peer-cert-file"),
-        ("PKI", "a separate CA that issues nothing else"),
+        ("PKI", "a dedicated CA"),
         ("of Secrets", "EncryptionConfiguration"),
         ("of ConfigMaps", "EncryptionConfiguration"),
         ("quota with auto-compaction", "--auto-compaction-retention"),
@@ -205,7 +205,7 @@ async fn open(programs: &Programs, directory: &Path, report: &mut Report) -> any
         ("80% of the quota", "top"),
         ("must present a certificate", "--client-cert-auth"),
         ("TLS among members", "--peer-cert-file"),
-        ("PKI", "a separate CA that issues nothing else"),
+        ("PKI", "a dedicated CA"),
         ("port 2379", "firewall"),
     ];
     check_findings(report, "open", &findings, &planted);

@@ -13,7 +13,7 @@ use crate::planner::Timestamp;
 pub const SCHEDULE_RULE: &str =
     "self.matches('^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|(\\\\S+ +){4}\\\\S+)$')";
 pub const SCHEDULE_MESSAGE: &str =
-    "schedule has five fields: minute hour day month weekday, e.g. \"30 3 * * *\"; or write @daily, @hourly, @weekly";
+    "schedule has five fields: minute hour day month weekday, e.g. \"30 3 * * *\"; or use @daily, @hourly, @weekly";
 
 #[derive(Clone, Debug)]
 pub struct Schedule {
@@ -23,14 +23,12 @@ pub struct Schedule {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScheduleError {
-    #[error(
-        "{text:?} is not a schedule ({why}): write five fields, minute hour day month weekday, e.g. \"30 3 * * *\""
-    )]
+    #[error("{text:?} is not a schedule ({why}): use five fields, minute hour day month weekday, e.g. \"30 3 * * *\"")]
     Cron { text: String, why: String },
     /// For example the 30th of February.
     #[error("{0:?} never occurs: no month has that day")]
     Never(String),
-    #[error("{0:?} is not a time zone: write a name of the IANA database, e.g. Europe/Berlin, or leave it out for UTC")]
+    #[error("{0:?} is not a time zone: use an IANA name, e.g. Europe/Berlin, or omit it for UTC")]
     Zone(String),
 }
 
@@ -43,7 +41,7 @@ impl Schedule {
         };
         let fields = text.split_whitespace().count();
         if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
-            return Err(bad("the time zone is a field of its own, timeZone".into()));
+            return Err(bad("the time zone belongs in the field timeZone".into()));
         }
         if text.starts_with("@every") {
             return Err(bad("@every has no time of day".into()));
@@ -102,7 +100,9 @@ fn timestamp(moment: Zoned) -> Option<Timestamp> {
 /// RFC 3339 in UTC with seconds, as in Kubernetes.
 pub fn rfc3339(moment: Timestamp) -> String {
     let seconds = i64::try_from(moment.0 / 1000).unwrap_or(i64::MAX);
-    jiff::Timestamp::from_second(seconds).map_or_else(|_| String::new(), |t| t.to_string())
+    // Certificates without an expiry end on 9999-12-31, a day after the last time that jiff knows.
+    let time = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX);
+    time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 /// Parses RFC 3339 to the millisecond.
@@ -114,6 +114,12 @@ pub fn parse_rfc3339(text: &str) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_time_is_formatted_as_rfc_3339() {
+        assert_eq!(rfc3339(Timestamp(1999)), "1970-01-01T00:00:01Z");
+        assert_eq!(rfc3339(Timestamp(u64::MAX)), "9999-12-30T22:00:00Z");
+    }
 
     fn at(text: &str) -> Timestamp {
         parse_rfc3339(text).expect("a moment")

@@ -32,10 +32,10 @@ pub struct EtcdClusterStatus {
     /// Label selector of the members' pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
-    /// Client URLs inside of the Kubernetes cluster.
+    /// Client URLs inside the Kubernetes cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<String>,
-    /// Client URLs for clients outside, from `service.client` and its load balancer.
+    /// Client URLs for external clients, from `service.client` and its load balancer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub external_endpoints: Vec<String>,
     /// Cluster id in hexadecimal.
@@ -82,7 +82,7 @@ pub struct EtcdClusterStatus {
     /// The current recovery plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoveryStatus>,
-    /// The progress of taking over or giving away a cluster. Unset when it is finished.
+    /// The progress of an adoption or handover. Unset when it is finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<MigrationStatus>,
     /// Name of the newest verified backup.
@@ -90,12 +90,13 @@ pub struct EtcdClusterStatus {
     pub last_backup: Option<String>,
     /// Time of the last defragmentation of a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub last_defrag: Option<String>,
     /// Conditions of the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
-    /// Facts that the operator has to remember between two reconciles.
+    /// The operator's internal state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal: Option<JournalRecord>,
 }
@@ -107,9 +108,11 @@ pub struct ClientStatus {
     /// Name of the client.
     pub name: String,
     /// Expiry of the certificate in its Secret.
+    #[schemars(extend("format" = "date-time"))]
     pub cert_not_after: String,
     /// When the oldest copy of its Secret that may be in use stops working. Only with `secret.copied`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub copies_not_after: Option<String>,
     /// The Secret has changed, and the copies must be replaced. Only with `secret.copied`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -136,8 +139,10 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// When the member became healthy or stopped being healthy.
+    #[schemars(extend("format" = "date-time"))]
     pub health_since: String,
     /// Time of the observation.
+    #[schemars(extend("format" = "date-time"))]
     pub observed_at: String,
     /// Version of the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -162,6 +167,7 @@ pub struct MemberStatus {
     pub alarms: Vec<String>,
     /// Expiry of the certificate that expires first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub cert_not_after: Option<String>,
     /// Client URL of an external member.
     #[serde(default, rename = "clientURL", skip_serializing_if = "Option::is_none")]
@@ -179,10 +185,11 @@ pub struct PlanStatus {
     pub blocked_by: Option<String>,
     /// Start of the current step or wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     pub since: Option<String>,
 }
 
-/// The progress of taking over or giving away a cluster.
+/// The progress of an adoption or handover.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MigrationStatus {
@@ -195,13 +202,13 @@ pub struct MigrationStatus {
     /// Preconditions, until the first member joins.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<MigrationCheck>,
-    /// The steps to come.
+    /// The remaining steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<String>,
     /// How long these steps take, without the waits for a change of the spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_duration: Option<String>,
-    /// What clients notice of these steps.
+    /// How these steps affect clients.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
@@ -212,7 +219,7 @@ pub struct MigrationStatus {
 pub struct MigrationCheck {
     /// What is checked.
     pub name: String,
-    /// Whether it was checked, and holds.
+    /// Whether the check ran and passed.
     pub passed: bool,
     /// Whether it could not be checked. That alone does not stop the migration.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -226,7 +233,7 @@ pub struct MigrationCheck {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecoveryStatus {
-    /// To approve the plan, write this value into `spec.recovery.acknowledge`.
+    /// To approve the plan, set `spec.recovery.acknowledge` to this value.
     pub hash: String,
     /// The planned recovery with its evidence.
     pub plan: String,
@@ -252,6 +259,7 @@ pub struct Condition {
     #[serde(default)]
     pub message: String,
     /// Time of the last change of the status.
+    #[schemars(extend("format" = "date-time"))]
     pub last_transition_time: String,
     /// Generation of the spec that the condition is based on.
     #[serde(default, skip_serializing_if = "Option::is_none")]

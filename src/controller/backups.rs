@@ -18,13 +18,14 @@ pub use pod::BACKUP_LABEL;
 use super::Context;
 use super::watches::Key;
 use super::workers::{Requeue, WakeReason, Work};
+use crate::address;
 use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
 use crate::api::parts::NameRef;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, Report};
 use crate::backup::location::KEY_FIELD;
-use crate::backup::{address, mounts};
+use crate::backup::mounts;
 use crate::clock::{self, Instant};
 use crate::planner::backup::{Request, Run};
 use crate::planner::{ClusterSpec, Timestamp};
@@ -509,7 +510,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
 
     async fn obstacle(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Obstacle>, Error> {
         if object.spec.destination.directory.is_some() {
-            let why = "spec.destination.directory: is for `quorate local`; write s3, gcs, azure or pvc";
+            let why = "spec.destination.directory: is for `quorate local`; use s3, gcs, azure or pvc";
             return Ok(Some(Obstacle::Invalid(why.to_owned())));
         }
         if purpose != Purpose::Take && is_namespace_terminating(&self.context.client, self.namespace).await? {

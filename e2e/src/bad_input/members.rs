@@ -1,10 +1,10 @@
 //! Members whose data directory, port or disk is not usable.
 
 use super::{TIMEOUT, check_contains, files, single_line};
-use crate::load::Load;
-use crate::local::{LocalCluster, Status};
-use crate::process::Programs;
-use crate::tmpfs::Tmpfs;
+use crate::harness::load::Load;
+use crate::harness::local::{LocalCluster, Status};
+use crate::harness::process::Programs;
+use crate::harness::tmpfs::Tmpfs;
 use anyhow::{Context, ensure};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
@@ -99,7 +99,7 @@ pub async fn busy_port(programs: &Programs) -> anyhow::Result<String> {
         .context("after the port was free")?;
     Ok(format!(
         "{}; 2 members serve; 3 members {:.1} s after the port was free",
-        check_contains(&line, &["is in use by another program", "stop that program"])?,
+        check_contains(&line, &["is in use by another process", "stop that process"])?,
         elapsed.as_secs_f64()
     ))
 }

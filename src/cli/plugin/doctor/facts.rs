@@ -2,8 +2,10 @@
 //!
 //! Invariant: missing data is `None`, `Unknown` or an error text, never a default value.
 
+use crate::api::etcd_backup::Verify;
 use crate::cli::plugin::exposition::Samples;
 use crate::etcd_client::{Alarm, HashKv, Listed, Status};
+use crate::platform::Alerting;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Default)]
@@ -102,8 +104,7 @@ pub(crate) enum Stored {
 pub(crate) struct Backups {
     /// Whether EtcdBackup objects can be read.
     pub visible: bool,
-    /// Backup schedules: name, cron expression, suspended, verification.
-    pub policies: Vec<(String, String, bool, String)>,
+    pub policies: Vec<Policy>,
     /// Why the newest backup is failing, overdue or unusable.
     pub problem: Option<String>,
     /// The last verified backup and its time.
@@ -112,15 +113,11 @@ pub(crate) struct Backups {
     pub archives: Vec<(bool, String)>,
 }
 
-/// Alert rules for elections and disk latency.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) enum Alerting {
-    /// The PrometheusRule that has them.
-    Rules(String),
-    /// No PrometheusRule has them.
-    None,
-    /// Why PrometheusRules could not be read.
-    Unseen(String),
-    #[default]
-    Unknown,
+/// An EtcdBackup with a schedule.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Policy {
+    pub name: String,
+    pub schedule: String,
+    pub is_suspended: bool,
+    pub verify: Verify,
 }
