@@ -275,7 +275,10 @@ tests:
   - {series: 'quorate_cluster_members_wanted{namespace="n", name="db"}', values: '3x500'}
   - {series: 'quorate_cluster_members_wanted{namespace="n", name="unsaved"}', values: '3x500'}
   - {series: 'quorate_cluster_members_wanted{namespace="n", name="hibernated"}', values: '0x500'}
-  - {series: 'quorate_cluster_backup_verified_timestamp_seconds{namespace="n", name="db"}', values: '0x500'}
+  - {series: 'quorate_cluster_backup_verified_timestamp_seconds{namespace="n", name="db", pod="leader"}', values: '0x500'}
+  - {series: 'quorate_cluster_backup_verified_timestamp_seconds{namespace="n", name="db", pod="standby"}', values: '0x500'}
+  - {series: 'quorate_cluster_backup_verified_timestamp_seconds{namespace="n", name="hibernated"}', values: '0x500'}
+  - {series: 'quorate_cluster_backup_verified_timestamp_seconds{namespace="n", name="deleted"}', values: '0x500'}
   - {series: 'quorate_backup_phase{namespace="n", name="db-1", phase="Failed"}', values: '1x500'}
   - {series: 'quorate_backup_phase{namespace="n", name="db-2", phase="Unusable"}', values: '1x500'}
   - {series: 'quorate_backup_scheduled_timestamp_seconds{namespace="n", name="hourly"}', values: '3600x500'}

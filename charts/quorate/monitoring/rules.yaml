@@ -1,6 +1,7 @@
 # Alert rules, in the format of Prometheus: the chart and config/prometheus wrap them, promtool tests them as they are
 # (e2e/monitoring/rules_test.yaml). Series of members carry namespace, pod and etcd_cluster, which the PodMonitor sets. The
 # rules select that label, so that they ignore any other etcd. Series of the operator carry namespace and name of their object.
+# Standby operators export them too, so the rules aggregate them. An alert then also survives a change of the operator's pod.
 groups:
 - name: etcd
   rules:
@@ -70,7 +71,7 @@ groups:
 - name: quorate
   rules:
   - alert: QuorateQuorumLost
-    expr: quorate_cluster_condition{type="QuorumHealthy"} == 0 and on (namespace, name) quorate_cluster_members_wanted > 0
+    expr: max by (namespace, name, type) (quorate_cluster_condition{type="QuorumHealthy"} == 0 and on (namespace, name) quorate_cluster_members_wanted > 0)
     for: 1m
     labels: {severity: critical}
     annotations:
@@ -78,7 +79,7 @@ groups:
       description: 'kubectl quorate explain shows the recovery.'
       runbook: docs/runbooks/quorum-lost.md
   - alert: QuorateQuorumAtRisk
-    expr: quorate_cluster_members_ready <= floor(quorate_cluster_members_wanted / 2) + 1 and quorate_cluster_members_wanted > 1 and quorate_cluster_members_ready < quorate_cluster_members_wanted unless on (namespace, name) quorate_cluster_condition{type="QuorumHealthy"} == -1
+    expr: max by (namespace, name) (quorate_cluster_members_ready <= floor(quorate_cluster_members_wanted / 2) + 1 and quorate_cluster_members_wanted > 1 and quorate_cluster_members_ready < quorate_cluster_members_wanted unless on (namespace, name) quorate_cluster_condition{type="QuorumHealthy"} == -1)
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -86,14 +87,14 @@ groups:
       description: 'kubectl quorate explain shows the missing member and its repair.'
       runbook: docs/runbooks/member-lost.md
   - alert: QuorateRecoveryRequired
-    expr: quorate_cluster_condition{type="RecoveryRequired"} == 1
+    expr: max by (namespace, name, type) (quorate_cluster_condition{type="RecoveryRequired"} == 1)
     labels: {severity: critical}
     annotations:
       summary: 'EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} recovery requires approval'
       description: 'kubectl quorate explain shows the plan, the potential data loss and the hash.'
       runbook: docs/runbooks/quorum-lost.md
   - alert: QuorateAlarm
-    expr: quorate_cluster_condition{type="AlarmsClear"} == 0
+    expr: max by (namespace, name, type) (quorate_cluster_condition{type="AlarmsClear"} == 0)
     for: 1m
     labels: {severity: critical}
     annotations:
@@ -101,7 +102,7 @@ groups:
       description: 'With NOSPACE, writes are rejected. The event SpaceUsed shows what fills the database.'
       runbook: docs/runbooks/nospace.md
   - alert: QuorateDiskFull
-    expr: quorate_cluster_condition{type="DiskFull"} == 1
+    expr: max by (namespace, name, type) (quorate_cluster_condition{type="DiskFull"} == 1)
     for: 1m
     labels: {severity: critical}
     annotations:
@@ -110,7 +111,7 @@ groups:
       runbook: docs/runbooks/nospace.md
   # For external clusters, and all others whose members are not scraped.
   - alert: QuorateDatabaseNearQuota
-    expr: quorate_cluster_quota_used_ratio > 0.80 unless on (namespace, name) label_replace(etcd_server_quota_backend_bytes{etcd_cluster!=""}, "name", "$1", "etcd_cluster", "(.*)")
+    expr: max by (namespace, name) (quorate_cluster_quota_used_ratio > 0.80 unless on (namespace, name) label_replace(etcd_server_quota_backend_bytes{etcd_cluster!=""}, "name", "$1", "etcd_cluster", "(.*)"))
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -118,7 +119,7 @@ groups:
       description: 'At 100% writes are rejected. kubectl quorate top shows what fills it.'
       runbook: docs/runbooks/nospace.md
   - alert: QuorateClusterBlocked
-    expr: quorate_cluster_blocked == 1
+    expr: max by (namespace, name, reason) (quorate_cluster_blocked == 1)
     for: 15m
     labels: {severity: warning}
     annotations:
@@ -126,7 +127,7 @@ groups:
       description: 'kubectl quorate explain shows the cause and the remedy.'
       runbook: docs/runbooks/README.md
   - alert: QuorateCertificateEnds
-    expr: quorate_cluster_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+    expr: max by (namespace, name) (quorate_cluster_certificate_expiry_timestamp_seconds - time() < 7 * 86400)
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -134,7 +135,7 @@ groups:
       description: 'The operator should have renewed it: kubectl quorate explain shows the cause.'
       runbook: docs/runbooks/certificates.md
   - alert: QuorateCopiedCertificateEnds
-    expr: quorate_client_copy_expiry_timestamp_seconds - time() < 30 * 86400
+    expr: max by (namespace, name, client) (quorate_client_copy_expiry_timestamp_seconds - time() < 30 * 86400)
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -142,7 +143,7 @@ groups:
       description: 'Replace the copies, for example by rolling out the control plane, and confirm that on the Secret.'
       runbook: docs/runbooks/certificates.md
   - alert: QuorateNoVerifiedBackup
-    expr: time() - quorate_cluster_backup_verified_timestamp_seconds > 25 * 3600
+    expr: max by (namespace, name) (time() - quorate_cluster_backup_verified_timestamp_seconds > 25 * 3600 and on (namespace, name) quorate_cluster_members_wanted > 0)
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -150,7 +151,7 @@ groups:
       description: 'kubectl get etcdbackups shows failed backups.'
       runbook: docs/runbooks/backup-failing.md
   - alert: QuorateNeverBackedUp
-    expr: quorate_cluster_members_wanted > 0 unless on (namespace, name) quorate_cluster_backup_verified_timestamp_seconds
+    expr: max by (namespace, name) (quorate_cluster_members_wanted > 0 unless on (namespace, name) quorate_cluster_backup_verified_timestamp_seconds)
     for: 25h
     labels: {severity: warning}
     annotations:
@@ -158,7 +159,7 @@ groups:
       description: 'Create an EtcdBackup with a schedule.'
       runbook: docs/runbooks/backup-failing.md
   - alert: QuorateBackupFailed
-    expr: quorate_backup_phase{phase="Failed"} == 1
+    expr: max by (namespace, name, phase) (quorate_backup_phase{phase="Failed"} == 1)
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -166,7 +167,7 @@ groups:
       description: 'Its status shows the cause and the remedy.'
       runbook: docs/runbooks/backup-failing.md
   - alert: QuorateBackupUnusable
-    expr: quorate_backup_phase{phase="Unusable"} == 1
+    expr: max by (namespace, name, phase) (quorate_backup_phase{phase="Unusable"} == 1)
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -174,7 +175,7 @@ groups:
       description: 'Its status shows the cause and the remedy.'
       runbook: docs/runbooks/backup-failing.md
   - alert: QuorateScheduleFails
-    expr: quorate_backup_scheduled_timestamp_seconds > quorate_backup_verified_timestamp_seconds
+    expr: max by (namespace, name) (quorate_backup_scheduled_timestamp_seconds > quorate_backup_verified_timestamp_seconds)
     for: 2h
     labels: {severity: warning}
     annotations:
@@ -182,7 +183,7 @@ groups:
       description: 'The status of the backups with the label quorate.dev/scheduled-by: {{ $labels.name }} shows the cause.'
       runbook: docs/runbooks/backup-failing.md
   - alert: QuorateArchiveLagging
-    expr: time() - quorate_archive_newest_timestamp_seconds > 600 or quorate_archive_recording < 1
+    expr: max by (namespace, name) (time() - quorate_archive_newest_timestamp_seconds > 600 or quorate_archive_recording < 1)
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -190,7 +191,7 @@ groups:
       description: 'Recent writes may not be restorable. Its condition Archiving shows the cause.'
       runbook: docs/continuous-backup.md
   - alert: QuorateArchiveGap
-    expr: time() - quorate_archive_gap_timestamp_seconds < 3600
+    expr: max by (namespace, name) (time() - quorate_archive_gap_timestamp_seconds < 3600)
     labels: {severity: info}
     annotations:
       summary: 'The continuous backup {{ $labels.namespace }}/{{ $labels.name }} has a new gap'
