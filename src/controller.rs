@@ -1,10 +1,11 @@
 //! `quorate operator`: reconciles every EtcdCluster and EtcdBackup of a Kubernetes cluster.
 //!
 //! ```text
-//! watches   caches, and which worker a change wakes     lease       leader election
-//! workers   one worker per object                       leadership  the election's thread
-//! clusters  reconciles an EtcdCluster                   guard       rejects writes without the lease
-//! backups   reconciles an EtcdBackup                    watchdog    detects stuck tasks
+//! watches   keep the caches up to date                  lease       leader election
+//! triggers  which worker a change wakes                 leadership  the election's thread
+//! workers   one worker per object                       guard       rejects writes without the lease
+//! turns     limits routine reconciliations              watchdog    detects stuck tasks
+//! clusters  reconciles an EtcdCluster                   backups     reconciles an EtcdBackup
 //! metrics, http   /metrics, /healthz, /readyz
 //! ```
 //! Invariants:
@@ -21,6 +22,8 @@ pub mod http;
 pub mod leadership;
 pub mod lease;
 pub mod metrics;
+mod triggers;
+pub mod turns;
 pub mod watchdog;
 pub mod watches;
 pub mod workers;
@@ -28,11 +31,12 @@ pub mod workers;
 use crate::api::{EtcdBackup, EtcdCluster};
 use crate::clock;
 use crate::environment::{DedicatedRuntime, Environment, SystemEnvironment};
+use crate::runtime::kubernetes::cache::{Cache, Key};
 use crate::runtime::kubernetes::events::Recorder;
-use crate::runtime::kubernetes::{self, Settings, names};
+use crate::runtime::kubernetes::watched::Watched;
+use crate::runtime::kubernetes::{self, Settings};
 use anyhow::{Context as _, bail};
 use clap::Args;
-use clusters::RequeueIntervals;
 use guard::Guard;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::version::Info;
@@ -46,8 +50,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tower::limit::ConcurrencyLimitLayer;
+use turns::Turns;
 use watchdog::Watchdog;
-use watches::{Cache, Key, Watches};
+use watches::Watches;
 use workers::Workers;
 
 /// Grace period for in-flight steps on shutdown.
@@ -83,6 +88,9 @@ pub struct Options {
     /// Resync interval for healthy clusters, in seconds. Changes are reconciled at once.
     #[arg(long, env = "QUORATE_RESYNC_SECONDS", default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub resync_seconds: u64,
+    /// Scheduled backups wait while this many backups are being taken. 0: no limit.
+    #[arg(long, env = "QUORATE_MAX_CONCURRENT_BACKUPS", default_value_t = 20)]
+    pub max_concurrent_backups: usize,
     /// Address of the metrics and health endpoints. Empty: disabled.
     #[arg(long, env = "QUORATE_METRICS_ADDRESS", default_value = "[::]:8080")]
     pub metrics_address: String,
@@ -100,16 +108,27 @@ pub struct Options {
     pub identity: Option<String>,
 }
 
+/// Each client has its own limit on concurrent requests, so that one kind of work does not queue behind another. All reject writes
+/// without the lease.
+pub struct Clients {
+    /// For repairs, watches and events.
+    pub urgent: Client,
+    /// For all other work on clusters.
+    pub routine: Client,
+    pub backups: Client,
+}
+
 /// Shared by all workers.
 pub struct Context {
-    /// Rejects writes without the lease.
-    pub client: Client,
+    pub clients: Clients,
+    pub turns: Turns,
     pub runtime: kubernetes::Shared,
     pub clusters: Cache<EtcdCluster>,
     pub backups: Cache<EtcdBackup>,
     pub backup_workers: backups::Shared,
     pub metrics: Arc<Metrics>,
-    pub intervals: RequeueIntervals,
+    /// The pause of a healthy cluster.
+    pub resync: Duration,
     pub watchdog: Watchdog,
 }
 
@@ -185,11 +204,17 @@ pub async fn run_in(
         client_namespaces: options.client_namespaces.clone(),
     };
     let context = Arc::new(Context {
-        client: client.clone(),
+        clients: Clients {
+            urgent: client.clone(),
+            routine: guarded(gate.clone())?,
+            backups: guarded(gate.clone())?,
+        },
+        turns: Turns::default(),
         runtime: kubernetes::Shared {
             settings: Arc::new(settings),
             environment: Arc::clone(&environment),
             events: Recorder::new(client.clone(), &identity, Arc::clone(&environment)),
+            watched: Watched::default(),
             restarts: Arc::new(tokio::sync::Semaphore::new(clusters::RESTARTS_MAX)),
             release: options
                 .leader_elect
@@ -197,20 +222,24 @@ pub async fn run_in(
             managed_elsewhere: kubernetes::ManagedElsewhere::default(),
         },
         clusters: Cache::default(),
-        backups: Cache::default(),
-        backup_workers: backups::Shared::default(),
+        backups: Cache::indexed(backups::cluster_name),
+        backup_workers: backups::Shared::new(options.max_concurrent_backups),
         metrics: Arc::clone(&metrics),
-        intervals: RequeueIntervals {
-            settled: Duration::from_secs(options.resync_seconds),
-        },
+        resync: Duration::from_secs(options.resync_seconds),
         watchdog: Watchdog::default(),
     });
 
     let dedicated = environment
         .dedicated_runtime()
         .context("starting the leader election thread")?;
-    let mut controllers = Controllers::new(&context, stop.clone());
-    let watches = controllers.watch(&context, client, &options.namespace);
+    let controllers = Controllers::new(&context, stop.clone());
+    let mut watches = Watches::new(
+        client,
+        &options.namespace,
+        Arc::clone(&metrics),
+        context.watchdog.clone(),
+    );
+    triggers::watch(&mut watches, &context, &controllers.clusters, &controllers.backups);
     let _server = serve(&options, &context, watches.not_synced(), &dedicated).await?;
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
@@ -273,8 +302,6 @@ pub async fn run_in(
 struct Controllers {
     clusters: Workers,
     backups: Workers,
-    /// Set once the lease is held; no worker starts before.
-    is_leader: Arc<std::sync::atomic::AtomicBool>,
     context: Arc<Context>,
 }
 
@@ -288,79 +315,13 @@ impl Controllers {
             backups: Workers::new("EtcdBackup", stop, move |key, requeue| {
                 backups::work(Arc::clone(&for_backups), key, requeue)
             }),
-            is_leader: Arc::default(),
             context: Arc::clone(context),
         }
-    }
-
-    /// Starts the watches. Changes wake workers once [`Controllers::run`] was called.
-    fn watch(&mut self, context: &Context, client: Client, namespaces: &[String]) -> Watches {
-        use std::sync::atomic::Ordering::Acquire;
-        let mut watches = Watches::new(
-            client,
-            namespaces,
-            Arc::clone(&context.metrics),
-            context.watchdog.clone(),
-        );
-        let (clusters, backups, is_leader) = (self.clusters.clone(), self.backups.clone(), Arc::clone(&self.is_leader));
-        let known_backups = context.backups.clone();
-        watches.cache(&context.clusters, move |change| {
-            if let Some(object) = change.now.or(change.before)
-                && is_leader.load(Acquire)
-                && clusters::needs_reconcile(&change)
-            {
-                let key = Key::of(object);
-                // A policy is kept for the last backup of its cluster, and may have been created first.
-                for backup in known_backups.of_namespace(&key.namespace) {
-                    if backups::cluster_of(&backup).as_ref() == Some(&key) {
-                        backups.wake(&Key::of(backup.as_ref()));
-                    }
-                }
-                clusters.wake(&key);
-            }
-        });
-        let (clusters, backups, is_leader) = (self.clusters.clone(), self.backups.clone(), Arc::clone(&self.is_leader));
-        watches.cache(&context.backups, move |change| {
-            if let Some(object) = change.now.or(change.before)
-                && is_leader.load(Acquire)
-            {
-                let key = Key::of(object);
-                if let Some(cluster) = backups::cluster_of(object) {
-                    clusters.wake(&cluster);
-                }
-                // The status of a policy depends on its backups.
-                if let Some(policy) = backups::policy_of(object) {
-                    backups.wake(&Key {
-                        namespace: key.namespace.clone(),
-                        name: policy,
-                    });
-                }
-                backups.wake(&key);
-            }
-        });
-        let (clusters, backups, is_leader) = (self.clusters.clone(), self.backups.clone(), Arc::clone(&self.is_leader));
-        watches.owned(move |namespace, labels| {
-            if !is_leader.load(Acquire) {
-                return;
-            }
-            let key = |name: &String| Key {
-                namespace: namespace.to_owned(),
-                name: name.clone(),
-            };
-            if let Some(name) = labels.get(names::CLUSTER) {
-                clusters.wake(&key(name));
-            }
-            if let Some(name) = labels.get(backups::BACKUP_LABEL) {
-                backups.wake(&key(name));
-            }
-        });
-        watches
     }
 
     /// Starts a worker for every object, and repeats that to replace workers that ended.
     async fn run(&self, watches: &Watches) {
         watches.synced().await;
-        self.is_leader.store(true, std::sync::atomic::Ordering::Release);
         let handle = self
             .context
             .watchdog

@@ -8,6 +8,7 @@
 //! preview    all steps to come               backups    reconciles an EtcdBackup
 //! access     users and permissions in etcd   client_secret  credentials in the form that a platform reads
 //! external   observation of external members
+//! pace       how far the next reconciliation may be postponed
 //! passwords  reads and generates passwords and token keys
 //! reported_quota  the quota of external members before etcd 3.6
 //! ```
@@ -26,6 +27,7 @@ pub mod etcd;
 pub mod exit_log;
 pub mod external;
 pub mod member_names;
+pub mod pace;
 pub mod passwords;
 pub mod preview;
 mod reported_quota;
@@ -35,9 +37,10 @@ pub mod volume;
 
 use crate::etcd_client::usage::{self, Usage};
 use crate::planner::Timestamp;
-use crate::planner::state::{AlarmKind, Member, Process};
+use crate::planner::state::AlarmKind;
 use crate::planner::status::VOLUMES_LEFT;
 use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Reason, Step, backup, backup_search, forecast, plan};
+use pace::Pace;
 use std::sync::Arc;
 
 use runtime::{Error, Event, FoundBackup, MemberRuntime, Observer, Runtime};
@@ -67,36 +70,9 @@ pub struct Outcome {
     pub settled: bool,
     /// The cluster was released on its deletion: there is nothing more to do.
     pub released: bool,
-    pub urgency: Urgency,
-    /// Reconcile again after this long at the latest.
+    pub pace: Pace,
+    /// Reconcile again after this long, or as late as the pace allows.
     pub requeue: Duration,
-}
-
-/// Whether a runtime that reports changes by events may wait longer than [`Outcome::requeue`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Urgency {
-    /// Members may change without an event.
-    Polling,
-    /// The cluster is paused, or waits for restarts in other clusters. It is observed like a healthy one.
-    Routine,
-    /// No member has ever run, and all have been pending for this long. Only the platform can change that.
-    Pending(Duration),
-}
-
-impl Urgency {
-    fn of(why: &Reason, observed: &ClusterState, now: Timestamp) -> Urgency {
-        let pending_for = |member: &Member| match member.process {
-            Process::Pending { since, .. } => Some(now.since(since)),
-            _ => None,
-        };
-        // `None` sorts first, so one member that is not pending decides.
-        let shortest = observed.members.iter().map(pending_for).min().flatten();
-        match shortest.filter(|_| observed.journal.cluster_id.is_none()) {
-            Some(time) => Urgency::Pending(time),
-            None if matches!(why, Reason::OthersFirst { .. } | Reason::Paused) => Urgency::Routine,
-            None => Urgency::Polling,
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,7 +87,7 @@ impl Outcome {
             step: None,
             settled,
             released: false,
-            urgency: Urgency::Polling,
+            pace: Pace::Active,
             requeue,
         }
     }
@@ -172,6 +148,9 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
     if let Some(migration) = &mut plan.status.migration {
         forecast::describe_migration(migration, &wanted, &observed, now);
     }
+    if !runtime.confirm(&plan).await? {
+        return Ok(Outcome::idle(false, Duration::ZERO));
+    }
     runtime.persist(&plan.journal).await?;
     if let Some(spec) = &plan.effective {
         runtime.use_spec(Arc::clone(spec));
@@ -207,10 +186,14 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
     events.crashes(runtime, &observed).await;
     events.space(runtime, &plan.next).await;
 
+    let waiting = |settled, requeue| Outcome {
+        pace: Pace::of(&wanted, &observed, &plan, now),
+        ..Outcome::idle(settled, requeue)
+    };
     match &plan.next {
         Next::Settled => {
             events.blocked(runtime, None).await;
-            Ok(Outcome::idle(true, REQUEUE_SETTLED))
+            Ok(waiting(true, REQUEUE_SETTLED))
         }
         Next::Wait {
             reason: why,
@@ -218,23 +201,20 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
         } => {
             let failed = Some(why).filter(|why| why.name() == "StepFailed");
             events.blocked(runtime, failed).await;
-            Ok(Outcome {
-                urgency: Urgency::of(why, &observed, now),
-                ..Outcome::idle(false, (*requeue_after).clamp(REQUEUE_IN_PROGRESS, REQUEUE_SETTLED))
-            })
+            Ok(waiting(
+                false,
+                (*requeue_after).clamp(REQUEUE_IN_PROGRESS, REQUEUE_SETTLED),
+            ))
         }
         Next::Blocked { reason: why } => {
             events.blocked(runtime, Some(why)).await;
-            Ok(Outcome {
-                urgency: Urgency::of(why, &observed, now),
-                ..Outcome::idle(false, REQUEUE_BLOCKED)
-            })
+            Ok(waiting(false, REQUEUE_BLOCKED))
         }
         // Without its certificates or its token key the process would not start. They are retried first.
         Next::Take {
             step: Step::StartMember { .. },
             ..
-        } if !has_certificates => Ok(Outcome::idle(false, REQUEUE_SETTLED)),
+        } if !has_certificates => Ok(waiting(false, REQUEUE_SETTLED)),
         Next::Take { step, reason: why } => {
             if *why == Reason::Bootstrap
                 && matches!(step, Step::Record { .. })

@@ -74,6 +74,7 @@ impl Cluster {
             etcd_repository: "etcd".into(),
             cluster_domain: Some("cluster.local".into()),
             resync_seconds: 1,
+            max_concurrent_backups: 20,
             metrics_address: String::new(),
             leader_elect: true,
             lease_name: "operator".into(),

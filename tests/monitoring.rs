@@ -9,7 +9,7 @@ use ports::ReservedPort;
 use prometheus_client::encoding::text::encode;
 use quorate::api::{EtcdBackup, EtcdCluster};
 use quorate::controller::metrics::{Metrics, Objects};
-use quorate::controller::watches::{Cache, Key};
+use quorate::runtime::kubernetes::cache::Cache;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -161,9 +161,9 @@ fn operator_metrics() -> BTreeSet<String> {
     )
     .expect("a schedule");
     let (clusters, backups) = (Cache::default(), Cache::default());
-    clusters.put(Key::of(&cluster), Arc::new(cluster));
-    backups.put(Key::of(&backup), Arc::new(backup));
-    backups.put(Key::of(&schedule), Arc::new(schedule));
+    clusters.put(cluster);
+    backups.put(backup);
+    backups.put(schedule);
     let metrics = Metrics::default();
     metrics.reconcile("settled", Duration::from_millis(1));
     metrics.step("Promote", true);

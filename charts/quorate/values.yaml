@@ -43,6 +43,9 @@ clusterDomain: ""
 # Resync interval for healthy clusters, in seconds. Changes are reconciled at once.
 resyncSeconds: 15
 
+# Scheduled backups wait while this many backups are being taken. 0: no limit.
+maxConcurrentBackups: 20
+
 # Log level (error, warn, info, debug or trace), or a filter such as "info,quorate::controller=debug".
 logLevel: info
 

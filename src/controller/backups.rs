@@ -3,7 +3,7 @@
 //! ```text
 //! pod    the manifest of a job's pod (pure)      job   what that pod shows (pure)
 //! last   keeps the policy for a cluster's last backup (pure)
-//! report queries the pod of a recorder
+//! report queries the pod of a recorder           queue  spreads out and limits scheduled backups
 //! ```
 //! Invariant: a status is written with the resource version that it is based on.
 
@@ -11,16 +11,16 @@ mod job;
 mod last;
 pub mod login;
 pub mod pod;
+mod queue;
 mod report;
 
 pub use pod::BACKUP_LABEL;
 
 use super::Context;
-use super::watches::Key;
-use super::workers::{Requeue, WakeReason, Work};
-use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
+use super::workers::{Queued, Requeue, WakeReason, Work};
+use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, PRUNE};
 use crate::api::parts::NameRef;
-use crate::api::schedule::parse_rfc3339;
+use crate::api::schedule::{Schedule, parse_rfc3339};
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, Report};
 use crate::backup::location::KEY_FIELD;
@@ -29,8 +29,11 @@ use crate::clock::{self, Instant};
 use crate::planner::backup::{Request, Run};
 use crate::planner::{ClusterSpec, Timestamp};
 use crate::reconciler::backups::lifecycle::{self, FINALIZER, Next};
-use crate::reconciler::backups::{self, Attempt, BackupRuntime, Job, Obstacle, Purpose, REQUEUE_WAITING, RESYNC};
+use crate::reconciler::backups::{
+    self, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, REQUEUE_WAITING, RESYNC,
+};
 use crate::reconciler::runtime::{Error, Event};
+use crate::runtime::kubernetes::cache::Key;
 use crate::runtime::kubernetes::names::Names;
 use crate::runtime::kubernetes::{self, account};
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
@@ -39,15 +42,21 @@ use kube::core::PartialObjectMeta;
 use kube::{Api, Client, Resource, ResourceExt};
 use login::LoginSource;
 use pod::Origin;
+use queue::{Queue, Slot};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Users' Secrets are not watched, so the version of an encryption Secret is read this often.
 const KEY_INTERVAL: Duration = Duration::from_secs(60);
+/// A backup that has been queued for this long reports it in its status.
+const QUEUED_REPORT_DELAY: Duration = Duration::from_secs(10);
+/// A pod that has not started after this long no longer counts against the limit, so that it cannot hold up other clusters' backups.
+const POD_START_MAX: Duration = Duration::from_secs(60);
 /// The first pause after a failure, and the longest.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
@@ -56,27 +65,30 @@ pub fn policy_of(object: &EtcdBackup) -> Option<String> {
     object.labels().get(convert::SCHEDULED_BY_LABEL).cloned()
 }
 
+/// The name in `spec.clusterRef`.
+pub fn cluster_name(object: &EtcdBackup) -> Option<&String> {
+    object.spec.cluster_ref.as_ref().map(|cluster| &cluster.name)
+}
+
 /// The cluster that a backup or policy names.
 pub fn cluster_of(object: &EtcdBackup) -> Option<Key> {
-    let cluster = object.spec.cluster_ref.as_ref()?;
-    Some(Key {
-        namespace: object.namespace().unwrap_or_default(),
-        name: cluster.name.clone(),
-    })
+    Some(Key::new(&object.namespace().unwrap_or_default(), cluster_name(object)?))
 }
 
 /// What the workers of all backups share.
 #[derive(Debug)]
 pub struct Shared {
+    queue: Queue,
     /// Limits the pods that check stored backups: after a restart or a change of a Secret, all may be due at once.
     checks: Semaphore,
     /// Resource versions of encryption Secrets, and when they were read. Many backups use the same Secret.
     key_versions: Mutex<BTreeMap<(String, String), (String, Instant)>>,
 }
 
-impl Default for Shared {
-    fn default() -> Shared {
+impl Shared {
+    pub fn new(max_concurrent_backups: usize) -> Shared {
         Shared {
+            queue: Queue::new(max_concurrent_backups),
             checks: Semaphore::new(4),
             key_versions: Mutex::default(),
         }
@@ -88,7 +100,9 @@ pub fn work(context: Arc<Context>, key: Key, requeue: Requeue) -> Option<Work> {
     let object = context.backups.get(&key)?;
     let now = context.runtime.environment.timestamp();
     let is_done = lifecycle::decide(&object, None, "", now) == Next::Done && !may_have_pod(&object, now);
-    (!is_done).then(|| Box::pin(run_worker(context, key, requeue)) as Work)
+    let is_running = matches!(object.phase(), BackupPhase::Running | BackupPhase::Verifying);
+    let slot = is_running.then(|| context.backup_workers.queue.occupy());
+    (!is_done).then(|| Box::pin(run_worker(context, key, requeue, slot)) as Work)
 }
 
 /// Whether a job has ended recently, so that its pod may be left.
@@ -97,13 +111,27 @@ fn may_have_pod(object: &EtcdBackup, now: Timestamp) -> bool {
     ended.is_none_or(|ended| now.since(ended) < Duration::from_secs(600))
 }
 
-async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
+async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut slot: Option<Slot>) {
     let (mut failures, mut permit) = (0u32, None);
-    while let Some(cached) = context.backups.get(&key) {
-        let pause = match KubernetesBackups::new(&context, &key)
-            .reconcile(&cached, &mut permit)
-            .await
-        {
+    loop {
+        let runtime = Box::new(KubernetesBackups::new(&context, &key));
+        let must_wait =
+            || slot.is_none() && (context.backups.get(&key)).is_some_and(|cached| runtime.must_queue(&cached));
+        // Boxed, so that the workers of thousands of completed backups do not hold the memory of these futures.
+        match requeue.queue(Box::pin(runtime.enter_queue()), must_wait).await {
+            Queued::Admitted(admitted) => slot = Some(admitted),
+            Queued::Exempt => {}
+            Queued::Shutdown => return,
+        }
+        let Some(cached) = context.backups.get(&key) else {
+            return;
+        };
+        let result = Box::pin(runtime.reconcile(&cached, &mut permit)).await;
+        // After an error, a job that was running is assumed to continue.
+        let is_taking =
+            runtime.is_taking.into_inner() || (result.is_err() && slot.is_some() && has_pod(&context, &key));
+        slot = is_taking.then(|| slot.unwrap_or_else(|| context.backup_workers.queue.occupy()));
+        let pause = match result {
             Ok(Some(pause)) => {
                 failures = 0;
                 pause.min(match cached.spec.destination.encryption_secret_ref {
@@ -123,6 +151,12 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
             return;
         }
     }
+}
+
+/// Whether the cache has the pod that takes a backup.
+fn has_pod(context: &Context, backup: &Key) -> bool {
+    let key = Key::new(&backup.namespace, &pod::name(&backup.name, Purpose::Take));
+    context.runtime.watched.pods.get(&key).is_some()
 }
 
 /// Whether another release of the operator manages the cluster, and so its backups too.
@@ -164,6 +198,8 @@ struct KubernetesBackups<'a> {
     namespace: &'a str,
     api: Api<EtcdBackup>,
     pods: Api<Pod>,
+    /// This reconciliation has found or started a pod that counts against the limit on concurrent backups.
+    is_taking: AtomicBool,
 }
 
 impl<'a> KubernetesBackups<'a> {
@@ -172,9 +208,62 @@ impl<'a> KubernetesBackups<'a> {
             context,
             name: &key.name,
             namespace: &key.namespace,
-            api: Api::namespaced(context.client.clone(), &key.namespace),
-            pods: Api::namespaced(context.client.clone(), &key.namespace),
+            api: Api::namespaced(context.clients.backups.clone(), &key.namespace),
+            pods: Api::namespaced(context.clients.backups.clone(), &key.namespace),
+            is_taking: AtomicBool::new(false),
         }
+    }
+
+    /// Whether the next action is to start the pod that takes a backup.
+    fn is_due(&self, cached: &EtcdBackup) -> bool {
+        cached.spec.schedule.is_none()
+            && matches!(lifecycle::decide(cached, None, "", self.now()), Next::Start(attempt) if attempt.purpose == Purpose::Take)
+            && !has_pod(self.context, &Key::of(cached))
+    }
+
+    /// Whether a backup is ready to start, and was created for a tick of its policy. Others do not wait: a user, a deletion or a
+    /// restore is waiting for them.
+    fn must_queue(&self, cached: &EtcdBackup) -> bool {
+        let is_scheduled = || {
+            let policy = self
+                .context
+                .backups
+                .get(&Key::new(self.namespace, &policy_of(cached)?))?;
+            let schedule = Schedule::parse(policy.spec.schedule.as_deref()?, policy.spec.time_zone.as_deref()).ok()?;
+            let tick = convert::run(cached)?.scheduled;
+            Some(schedule.last(tick) == Some(tick))
+        };
+        self.is_due(cached)
+            && is_scheduled() == Some(true)
+            && self.origin(cached).is_ok()
+            && !is_managed_elsewhere(self.context, cached)
+    }
+
+    async fn enter_queue(&self) -> Slot {
+        let queue = &self.context.backup_workers.queue;
+        let report = async {
+            clock::sleep(QUEUED_REPORT_DELAY).await;
+            let limit =
+                (queue.limit > 0).then(|| format!(": at most {} run at once (--max-concurrent-backups)", queue.limit));
+            let why = format!("waiting for other backups{}", limit.unwrap_or_default());
+            if let Some(cached) = self.context.backups.get(&Key::new(self.namespace, self.name))
+                && let Err(error) = backups::report_queued(self, &cached, &why).await
+            {
+                tracing::debug!(backup = self.name, %error, "cannot report that the backup is queued");
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            slot = queue.enter() => slot,
+            never = report => never,
+        }
+    }
+
+    /// Whether a backup waits for a healthy member, as that of a hibernated cluster does, and its status says so.
+    fn waits_for_member(&self, cached: &EtcdBackup) -> bool {
+        let reported = cached.status.as_ref().and_then(|status| status.message.as_ref());
+        self.is_due(cached) && matches!(self.origin(cached), Err(Obstacle::NoMember(why)) if reported == Some(&why))
     }
 
     /// `permit` is held from the start of a check to its result.
@@ -183,7 +272,7 @@ impl<'a> KubernetesBackups<'a> {
         cached: &EtcdBackup,
         permit: &mut Option<SemaphorePermit<'a>>,
     ) -> Result<Option<Duration>, Error> {
-        if is_managed_elsewhere(self.context, cached) {
+        if is_managed_elsewhere(self.context, cached) || self.waits_for_member(cached) {
             return Ok(Some(RESYNC));
         }
         if cached.spec.schedule.is_none() {
@@ -239,12 +328,13 @@ impl<'a> KubernetesBackups<'a> {
         let must_stay = last::must_stay(policy, cluster.as_deref(), self.now());
         let is_deleting = policy.metadata.deletion_timestamp.is_some();
         // No backup can be taken in a namespace that is being deleted.
-        Ok(must_stay && !(is_deleting && is_namespace_terminating(&self.context.client, self.namespace).await?))
+        Ok(must_stay
+            && !(is_deleting && is_namespace_terminating(&self.context.clients.backups, self.namespace).await?))
     }
 
     /// Describes a Secret that the backup references and that does not exist. Contents are never read here.
     async fn missing_secret(&self, object: &EtcdBackup) -> Result<Option<Obstacle>, Error> {
-        let api: Api<PartialObjectMeta<Secret>> = Api::namespaced(self.context.client.clone(), self.namespace);
+        let api: Api<PartialObjectMeta<Secret>> = Api::namespaced(self.context.clients.backups.clone(), self.namespace);
         let named = mounts::secrets(&object.spec.destination)
             .into_iter()
             .map(|(field, name)| (format!("spec.destination.{field}"), name))
@@ -406,11 +496,14 @@ impl BackupRuntime for KubernetesBackups<'_> {
     }
 
     fn runs(&self, _: &EtcdBackup) -> Vec<Run> {
-        let backups = self.context.backups.of_namespace(self.namespace);
-        let own = backups
-            .iter()
-            .filter(|child| policy_of(child).as_deref() == Some(self.name));
-        own.filter_map(|child| convert::run(child)).collect()
+        let is_child = |child: &EtcdBackup| {
+            child
+                .labels()
+                .get(convert::SCHEDULED_BY_LABEL)
+                .is_some_and(|name| name == self.name)
+        };
+        let own = self.context.backups.filter(Some(self.namespace), is_child);
+        own.iter().filter_map(|child| convert::run(child)).collect()
     }
 
     fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp> {
@@ -433,7 +526,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
         if let Some((version, _)) = versions().get(&key) {
             return Ok(version.clone());
         }
-        let api: Api<Secret> = Api::namespaced(self.context.client.clone(), self.namespace);
+        let api: Api<Secret> = Api::namespaced(self.context.clients.backups.clone(), self.namespace);
         let found = api.get_metadata_opt(&secret.name).await?;
         let version = found
             .and_then(|found| found.resource_version())
@@ -501,7 +594,17 @@ impl BackupRuntime for KubernetesBackups<'_> {
         };
         for &purpose in purposes {
             if let Some(pod) = self.pod(object, purpose).await? {
-                return Ok(Some(job::job(&pod, purpose)));
+                let job = job::job(&pod, purpose);
+                let is_active = match job.state {
+                    JobState::Starting(_) => self.now().since(job.created) < POD_START_MAX,
+                    JobState::Running | JobState::Verifying => true,
+                    JobState::Ended(_) => false,
+                };
+                self.is_taking.store(
+                    purpose == Purpose::Take && is_active && !job.terminating,
+                    Ordering::Relaxed,
+                );
+                return Ok(Some(job));
             }
         }
         Ok(None)
@@ -512,7 +615,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
             let why = "spec.destination.directory: is for `quorate local`; write s3, gcs, azure or pvc";
             return Ok(Some(Obstacle::Invalid(why.to_owned())));
         }
-        if purpose != Purpose::Take && is_namespace_terminating(&self.context.client, self.namespace).await? {
+        if purpose != Purpose::Take && is_namespace_terminating(&self.context.clients.backups, self.namespace).await? {
             return Ok(Some(Obstacle::Terminating));
         }
         let missing = self.missing_secret(object).await?;
@@ -530,8 +633,15 @@ impl BackupRuntime for KubernetesBackups<'_> {
             },
         };
         let pod = pod::render(object, attempt, &origin, &self.context.runtime.settings.operator_image);
-        account::ensure(&Api::namespaced(self.context.client.clone(), self.namespace), &pod).await?;
-        let created = kubernetes::pod_security::create(&self.context.client, &PostParams::default(), &pod).await;
+        account::ensure(
+            &Api::namespaced(self.context.clients.backups.clone(), self.namespace),
+            &pod,
+        )
+        .await?;
+        let created =
+            kubernetes::pod_security::create(&self.context.clients.backups, &PostParams::default(), &pod).await;
+        self.is_taking
+            .store(attempt.purpose == Purpose::Take && created.is_ok(), Ordering::Relaxed);
         tolerate(created, &[409])
     }
 

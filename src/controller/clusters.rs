@@ -2,19 +2,22 @@
 //!
 //! Invariants:
 //! 1. A shutdown never interrupts a reconciliation; only the loss of the lease does.
-//! 2. A healthy cluster is reconciled again after the resync interval, and at once when one of its objects changes.
+//! 2. A cluster is reconciled when one of its objects changes, and otherwise after a pause that its [`Pace`] determines.
 //! 3. A failed reconciliation is retried after a pause that doubles. Other clusters are not affected.
+//! 4. A cluster that has lost its quorum or a member is reconciled at once, through a client of its own. All others take turns.
 
 use super::Context;
-use super::watches::{Change, Key};
-use super::workers::{Requeue, WakeReason, Work};
-use crate::api::EtcdCluster;
+use super::watches::Change;
+use super::workers::{Queued, Requeue, WakeReason, Work};
 use crate::api::schedule::rfc3339;
 use crate::api::status::Condition;
 use crate::api::status::{EtcdClusterStatus, PlanStatus};
+use crate::api::{EtcdBackup, EtcdCluster};
 use crate::clock;
+use crate::reconciler::pace::Pace;
 use crate::reconciler::runtime::{Event, Runtime};
-use crate::reconciler::{EventDeduplicator, Outcome, Urgency, reconcile};
+use crate::reconciler::{EventDeduplicator, Outcome, reconcile};
+use crate::runtime::kubernetes::cache::Key;
 use crate::runtime::kubernetes::{KubernetesRuntime, status};
 use kube::ResourceExt;
 use std::sync::Arc;
@@ -26,8 +29,6 @@ const RECONCILE_TIMEOUT: Duration = Duration::from_secs(900);
 const RECONCILE_STUCK: Duration = Duration::from_secs(960);
 /// The first pause after a failure, and the longest.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// The longest pause for a new cluster whose pods are all pending. A change of a pod ends it.
-const PENDING_BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 /// The global limit on members that are restarted to update them.
 pub const RESTARTS_MAX: usize = 10;
@@ -52,20 +53,43 @@ pub fn needs_reconcile(change: &Change<'_, EtcdCluster>) -> bool {
         || a.deletion_timestamp != b.deletion_timestamp
 }
 
+/// Whether a cluster has a healthy member again.
+pub fn starts_serving(change: &Change<'_, EtcdCluster>) -> bool {
+    let serves = |cluster: &EtcdCluster| cluster.status.as_ref().is_some_and(|status| status.ready_replicas > 0);
+    change.now.is_some_and(serves) && !change.before.is_some_and(serves)
+}
+
 async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
-    let mut worker: Option<ClusterWorker> = None;
+    let mut worker: Option<Box<ClusterWorker>> = None;
     let mut failures = 0u32;
-    // The object is read each time: it may have been deleted, or created again under the same name.
-    while let Some(object) = context.clusters.get(&key) {
+    // The time of the last step or event.
+    let mut last_activity = clock::now();
+    let is_routine =
+        || (context.clusters.get(&key)).is_some_and(|object| !context.runtime.watched.needs_repair(&object));
+    loop {
+        let (turn, client) = match requeue.queue(context.turns.next(), is_routine).await {
+            Queued::Admitted(turn) => (Some(turn), &context.clients.routine),
+            Queued::Exempt => (None, &context.clients.urgent),
+            Queued::Shutdown => return,
+        };
+        // The object is read each time: it may have been deleted, or created again under the same name.
+        let Some(object) = context.clusters.get(&key) else {
+            return;
+        };
         let uid = object.uid().unwrap_or_default();
         let mut current = match worker.take() {
             Some(current) if current.uid == uid => current,
-            _ => ClusterWorker::new(&context, &object),
+            _ => Box::new(ClusterWorker::new(&context, &object)),
         };
-        let hibernated = object.spec.replicas == 0;
+        current.runtime.use_client(client.clone());
         let started = clock::now();
         let handle = context.watchdog.watch(format!("reconcile of {key}"), RECONCILE_STUCK);
-        let result = clock::timeout(RECONCILE_TIMEOUT, current.reconcile(&context, object)).await;
+        // Boxed, so that a worker at rest does not hold the memory of this future.
+        let work = Box::pin(clock::timeout(RECONCILE_TIMEOUT, current.reconcile(&context, object)));
+        let result = match turn {
+            Some(turn) => turn.run(work).await,
+            None => work.await,
+        };
         let result = result.unwrap_or_else(|_| Err(format!("timed out after {RECONCILE_TIMEOUT:?}")));
         drop(handle);
         context.metrics.reconcile(label(&result), clock::since(started));
@@ -74,20 +98,29 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
             Ok(Some(outcome)) if outcome.released => (Duration::from_secs(5), Duration::ZERO),
             Ok(outcome) => {
                 failures = 0;
-                (context.intervals.after(outcome.as_ref(), hibernated), Duration::ZERO)
+                let (pace, requeue) = outcome
+                    .as_ref()
+                    .map_or((Pace::Routine, Duration::ZERO), |done| (done.pace, done.requeue));
+                if pace == Pace::Active {
+                    last_activity = clock::now();
+                }
+                (
+                    pace.pause(requeue, clock::since(last_activity), context.resync),
+                    Duration::ZERO,
+                )
             }
             Err(message) => {
                 let pause = (RETRY_BACKOFF.0 * 2u32.saturating_pow(failures.min(6))).min(RETRY_BACKOFF.1);
                 failures += 1;
                 tracing::warn!(cluster = %key, error = message, "reconcile failed, retrying in {pause:?}");
-                current.report(message).await;
+                Box::pin(current.report(message)).await;
                 // What a failed reconciliation writes may wake this worker: it must not spin.
                 (pause, RETRY_BACKOFF.0)
             }
         };
         match requeue.wait(pause, min_pause).await {
             WakeReason::Timer => {}
-            WakeReason::Event => current.runtime.invalidate(),
+            WakeReason::Event => last_activity = clock::now(),
             WakeReason::Shutdown => return,
         }
         worker = Some(current);
@@ -106,28 +139,6 @@ fn label(result: &Result<Option<Outcome>, String>) -> &'static str {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
-pub struct RequeueIntervals {
-    /// The resync interval of a healthy cluster.
-    pub settled: Duration,
-}
-
-impl RequeueIntervals {
-    fn after(&self, outcome: Option<&Outcome>, hibernated: bool) -> Duration {
-        match outcome {
-            // A hibernated cluster has no members to observe.
-            Some(outcome) if outcome.settled && hibernated => self.settled * 10,
-            Some(outcome) if outcome.settled => self.settled,
-            Some(outcome) => match outcome.urgency {
-                Urgency::Polling => outcome.requeue,
-                Urgency::Routine => self.settled,
-                Urgency::Pending(time) => (time / 2).min(PENDING_BACKOFF_MAX).max(outcome.requeue),
-            },
-            None => self.settled,
-        }
-    }
-}
-
 struct ClusterWorker {
     uid: String,
     runtime: KubernetesRuntime,
@@ -139,7 +150,11 @@ impl ClusterWorker {
     fn new(context: &Context, object: &Arc<EtcdCluster>) -> ClusterWorker {
         ClusterWorker {
             uid: object.uid().unwrap_or_default(),
-            runtime: KubernetesRuntime::new(context.client.clone(), Arc::clone(object), context.runtime.clone()),
+            runtime: KubernetesRuntime::new(
+                context.clients.routine.clone(),
+                Arc::clone(object),
+                context.runtime.clone(),
+            ),
             events: EventDeduplicator::default(),
             last_error: String::new(),
         }
@@ -147,8 +162,7 @@ impl ClusterWorker {
 
     /// Reconciles once. `None`: the spec is invalid, and none was ever accepted.
     async fn reconcile(&mut self, context: &Context, object: Arc<EtcdCluster>) -> Result<Option<Outcome>, String> {
-        // Backups of other clusters too: a cluster can be restored from one.
-        let backups = context.backups.of_namespace(&object.namespace().unwrap_or_default());
+        let backups = backups_of(context, &object);
         let rejected = self
             .runtime
             .update(Arc::clone(&object), backups.clone())
@@ -178,6 +192,24 @@ impl ClusterWorker {
             self.runtime.emit(&Event::warning("Reconcile", error)).await;
         }
     }
+}
+
+/// The backups of a cluster, and the one that it is restored from, which may belong to another cluster.
+fn backups_of(context: &Context, object: &EtcdCluster) -> Vec<Arc<EtcdBackup>> {
+    let key = Key::of(object);
+    let restore = object
+        .spec
+        .bootstrap
+        .as_ref()
+        .and_then(|bootstrap| bootstrap.restore.as_ref());
+    let source = restore.and_then(|restore| {
+        context
+            .backups
+            .get(&Key::new(&key.namespace, &restore.backup_ref.as_ref()?.name))
+    });
+    let mut backups = context.backups.of_cluster(&key);
+    backups.extend(source.filter(|source| !source.is_of(&key.name)));
+    backups
 }
 
 /// Publishes that a cluster has no valid spec.
@@ -215,7 +247,7 @@ async fn refuse(context: &Context, object: &EtcdCluster, why: &str) -> Result<()
             observed_generation: object.metadata.generation,
         }),
     );
-    status::apply(&context.client, object, &status)
+    status::apply(&context.clients.routine, object, &status)
         .await
         .map_err(|error| format!("cannot publish that the spec is invalid: {error}"))
 }
@@ -223,26 +255,6 @@ async fn refuse(context: &Context, object: &EtcdCluster, why: &str) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn pending_clusters_back_off() {
-        let seconds = Duration::from_secs;
-        let pause = |urgency| {
-            let outcome = Outcome {
-                step: None,
-                settled: false,
-                released: false,
-                urgency,
-                requeue: seconds(1),
-            };
-            RequeueIntervals { settled: seconds(15) }.after(Some(&outcome), false)
-        };
-        assert_eq!([Urgency::Polling, Urgency::Routine].map(pause), [1, 15].map(seconds));
-        assert_eq!(
-            [0, 60, 3600].map(|time| pause(Urgency::Pending(seconds(time)))),
-            [1, 30, 300].map(seconds)
-        );
-    }
 
     #[test]
     fn edits_need_a_reconcile_and_status_updates_do_not() {
@@ -253,6 +265,7 @@ mod tests {
         now.metadata.resource_version = Some("2".into());
         let change = |before: &EtcdCluster, now: &EtcdCluster| {
             needs_reconcile(&Change {
+                key: &Key::of(now),
                 before: Some(before),
                 now: Some(now),
             })

@@ -7,9 +7,8 @@
 
 use crate::http_server::{self, TextResponse, text};
 use http::header::{CONTENT_TYPE, HeaderValue};
-use http::{Method, Request, StatusCode};
+use http::{Method, Request, StatusCode, Uri};
 use prometheus_client::registry::Registry;
-use std::future::ready;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
@@ -22,22 +21,26 @@ pub struct Endpoints {
 }
 
 pub async fn serve(listener: TcpListener, endpoints: Arc<Endpoints>) {
-    let respond = move |request: Request<_>| ready(respond(&endpoints, request.method(), request.uri().path()));
+    let respond =
+        move |request: Request<_>| respond(Arc::clone(&endpoints), request.method().clone(), request.uri().clone());
     http_server::serve(listener, "metrics", respond).await;
 }
 
-fn respond(endpoints: &Endpoints, method: &Method, path: &str) -> TextResponse {
-    if !matches!(*method, Method::GET | Method::HEAD) {
+async fn respond(endpoints: Arc<Endpoints>, method: Method, uri: Uri) -> TextResponse {
+    if !matches!(method, Method::GET | Method::HEAD) {
         return text(StatusCode::METHOD_NOT_ALLOWED, "use GET\n");
     }
     let probe = |problem: Option<String>| match problem {
         None => text(StatusCode::OK, "ok\n"),
         Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     };
-    match path {
+    match uri.path() {
         "/healthz" => probe((endpoints.unhealthy)()),
         "/readyz" => probe((endpoints.not_ready)()),
-        "/metrics" => metrics(&endpoints.metrics),
+        // The metrics of a thousand clusters take a while to encode, and this thread also renews the lease.
+        "/metrics" => tokio::task::spawn_blocking(move || metrics(&endpoints.metrics))
+            .await
+            .unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n"))),
         _ => text(StatusCode::NOT_FOUND, "not found: try /metrics, /healthz or /readyz\n"),
     }
 }

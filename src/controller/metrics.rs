@@ -5,7 +5,6 @@
 //! - The number of label values is bounded: kinds, verbs, reasons, and names of existing objects.
 
 use super::backups::policy_of;
-use super::watches::Cache;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::etcd_backup::Verify;
 use crate::api::schedule::parse_rfc3339;
@@ -13,6 +12,7 @@ use crate::api::status::Condition;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::planner::Timestamp;
 use crate::planner::backup::Phase;
+use crate::runtime::kubernetes::cache::Cache;
 use kube::ResourceExt;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -399,8 +399,8 @@ fn resident_bytes() -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::watches::Key;
     use super::*;
+    use crate::runtime::kubernetes::cache::Key;
 
     #[test]
     fn cluster_metrics_disappear_with_the_cluster() {
@@ -422,7 +422,7 @@ mod tests {
             text
         };
         let key = Key::of(&cluster);
-        clusters.put(key.clone(), Arc::new(cluster));
+        clusters.put(cluster);
         let text = scrape();
         for line in [
             "quorate_cluster_blocked{namespace=\"prod\",name=\"db\",reason=\"QuorumLost\"} 1.0",
@@ -453,7 +453,7 @@ mod tests {
                 name.len()
             );
             let backup: EtcdBackup = serde_yaml::from_str(&yaml).unwrap();
-            backups.put(Key::of(&backup), Arc::new(backup));
+            backups.put(backup);
         };
         let reports = |line: &str| {
             let mut text = String::new();

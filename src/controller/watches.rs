@@ -1,27 +1,26 @@
 //! Watches keep caches up to date and report changes.
 //!
 //! Invariants:
-//! 1. A [`Cache`] reflects the last event of the API server. Destructive decisions are never based on it.
+//! 1. A [`Cache`] reflects the last event of the API server. Nothing destructive is done without a live read.
 //! 2. A silent watch is not trusted: the server ends it after [`WATCH_SECONDS`], the client drops a connection on which not even
 //!    that arrives, and everything is listed again after [`RELIST_INTERVAL`].
-//! 3. Owned objects are not cached: a change wakes the worker of their owner, which reads them itself.
+//! 3. A relist reports only the objects that have changed.
 
 use super::metrics::Metrics;
 use super::watchdog::Watchdog;
 use crate::clock;
 use crate::planner::resources::short_hash;
+use crate::runtime::kubernetes::cache::{Cache, Key};
+use crate::runtime::kubernetes::watched::{trim, trim_node};
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service};
-use k8s_openapi::api::networking::v1::NetworkPolicy;
-use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::core::PartialObjectMeta;
+use k8s_openapi::api::core::v1::Node;
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
@@ -36,99 +35,18 @@ const RELIST_JITTER: Duration = Duration::from_secs(60);
 const RETRY_MAX: Duration = Duration::from_secs(180);
 /// The first pause after a failure, and the longest.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(800), Duration::from_secs(30));
-/// Selects the objects that the operator created.
-const OWNED: &str = "app.kubernetes.io/managed-by=quorate";
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key {
-    pub namespace: String,
-    pub name: String,
-}
-
-impl Key {
-    pub fn of(object: &impl ResourceExt) -> Key {
-        Key {
-            namespace: object.namespace().unwrap_or_default(),
-            name: object.name_any(),
-        }
-    }
-}
-
-impl fmt::Display for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.namespace, self.name)
-    }
-}
-
-/// All objects of one kind. Clones share their content.
-pub struct Cache<K>(Arc<RwLock<BTreeMap<Key, Arc<K>>>>);
-
-impl<K> Clone for Cache<K> {
-    fn clone(&self) -> Self {
-        Cache(Arc::clone(&self.0))
-    }
-}
-
-impl<K> Default for Cache<K> {
-    fn default() -> Self {
-        Cache(Arc::default())
-    }
-}
-
-impl<K> fmt::Debug for Cache<K> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Cache").finish_non_exhaustive()
-    }
-}
-
-impl<K> Cache<K> {
-    pub fn get(&self, key: &Key) -> Option<Arc<K>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
-    }
-
-    /// Sorted by namespace and name.
-    pub fn all(&self) -> Vec<Arc<K>> {
-        let map = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        map.values().cloned().collect()
-    }
-
-    pub fn of_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
-        let map = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        map.iter()
-            .filter(|(key, _)| key.namespace == namespace)
-            .map(|(_, object)| Arc::clone(object))
-            .collect()
-    }
-
-    /// Returns the previous object.
-    pub fn put(&self, key: Key, object: Arc<K>) -> Option<Arc<K>> {
-        self.0
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(key, object)
-    }
-
-    pub fn remove(&self, key: &Key) -> Option<Arc<K>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(key)
-    }
-
-    /// Removes and returns the objects of a namespace (or of all) that are not in `seen`.
-    fn retain(&self, namespace: Option<&str>, seen: &BTreeSet<Key>) -> Vec<Arc<K>> {
-        let mut map = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let gone: Vec<Key> = map
-            .keys()
-            .filter(|key| namespace.is_none_or(|namespace| key.namespace == namespace) && !seen.contains(*key))
-            .cloned()
-            .collect();
-        gone.iter().filter_map(|key| map.remove(key)).collect()
-    }
-}
 
 /// The previous object, if it was cached, and the current one, if it exists.
-pub struct Change<'a, K> {
-    pub before: Option<&'a K>,
-    pub now: Option<&'a K>,
+pub struct Change<'a, V> {
+    pub key: &'a Key,
+    pub before: Option<&'a V>,
+    pub now: Option<&'a V>,
 }
+
+/// A kind that can be watched.
+pub trait Kind: Resource<DynamicType = ()> + Clone + DeserializeOwned + fmt::Debug + Send + Sync + 'static {}
+
+impl<K> Kind for K where K: Resource<DynamicType = ()> + Clone + DeserializeOwned + fmt::Debug + Send + Sync + 'static {}
 
 /// Dropping it ends the watches.
 pub struct Watches {
@@ -171,62 +89,59 @@ impl Watches {
         }
     }
 
-    /// Caches a kind and reports its changes.
+    /// Caches all objects of a kind, and reports their changes.
     pub fn cache<K>(&mut self, cache: &Cache<K>, changed: impl Fn(Change<'_, K>) + Clone + Send + 'static)
     where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
-        K: Clone + DeserializeOwned + fmt::Debug + Send + Sync + 'static,
+        K: Kind<Scope = NamespaceResourceScope>,
     {
-        for (scope, api, name) in self.apis::<K>() {
-            let watch = Watch {
-                kind: K::kind(&()).into_owned(),
-                name,
-                scope,
-                cache: Some(cache.clone()),
-                changed: changed.clone(),
-                metrics: Arc::clone(&self.metrics),
-                watchdog: self.watchdog.clone(),
-                not_synced: Arc::clone(&self.not_synced),
-            };
-            self.tasks.spawn(watch.run(api, watcher::Config::default()));
+        for api in self.apis() {
+            self.start(api, watcher::Config::default(), cache, trim, changed.clone());
         }
     }
 
-    /// Reports the labels of owned objects that changed.
-    pub fn owned(&mut self, changed: impl Fn(&str, &BTreeMap<String, String>) + Clone + Send + 'static) {
-        self.watch_metadata::<Pod>(changed.clone());
-        self.watch_metadata::<PersistentVolumeClaim>(changed.clone());
-        self.watch_metadata::<Secret>(changed.clone());
-        self.watch_metadata::<ConfigMap>(changed.clone());
-        self.watch_metadata::<Service>(changed.clone());
-        self.watch_metadata::<PodDisruptionBudget>(changed.clone());
-        self.watch_metadata::<NetworkPolicy>(changed);
+    /// Caches what `keep` returns for each object that matches a label selector, and reports their changes.
+    pub fn selected<K, V>(
+        &mut self,
+        selector: &str,
+        cache: &Cache<V>,
+        keep: fn(K) -> V,
+        changed: impl Fn(Change<'_, V>) + Clone + Send + 'static,
+    ) where
+        K: Kind<Scope = NamespaceResourceScope>,
+        V: Send + Sync + 'static,
+    {
+        let config = watcher::Config::default().labels(selector);
+        for api in self.apis() {
+            self.start(api, config.clone(), cache, keep, changed.clone());
+        }
     }
 
-    fn watch_metadata<K>(&mut self, changed: impl Fn(&str, &BTreeMap<String, String>) + Clone + Send + 'static)
-    where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
-        K: Clone + DeserializeOwned + fmt::Debug + Send + Sync + 'static,
-    {
-        for (scope, api, name) in self.apis::<PartialObjectMeta<K>>() {
-            let changed = changed.clone();
-            let watch = Watch {
-                kind: K::kind(&()).into_owned(),
-                name,
-                scope,
-                cache: None,
-                changed: move |change: Change<'_, PartialObjectMeta<K>>| {
-                    if let Some(object) = change.now.or(change.before) {
-                        changed(object.namespace().unwrap_or_default().as_str(), object.labels());
-                    }
-                },
-                metrics: Arc::clone(&self.metrics),
-                watchdog: self.watchdog.clone(),
-                not_synced: Arc::clone(&self.not_synced),
-            };
-            self.tasks
-                .spawn(watch.run(api, watcher::Config::default().labels(OWNED)));
-        }
+    /// Caches the nodes. The operator does not wait for them: without the permission to watch nodes, it reads them one by one.
+    pub fn nodes(&mut self, cache: &Cache<Node>, changed: impl Fn(Change<'_, Node>) + Send + 'static) {
+        let api = (None, Api::all(self.client.clone()), "Node".to_owned());
+        self.start(api, watcher::Config::default(), cache, trim_node, changed);
+    }
+
+    fn start<K: Kind, V: Send + Sync + 'static>(
+        &mut self,
+        (scope, api, name): (Option<String>, Api<K>, String),
+        config: watcher::Config,
+        cache: &Cache<V>,
+        keep: fn(K) -> V,
+        changed: impl Fn(Change<'_, V>) + Send + 'static,
+    ) {
+        let watch = Watch {
+            kind: K::kind(&()).into_owned(),
+            name,
+            scope,
+            cache: cache.clone(),
+            keep,
+            changed,
+            metrics: Arc::clone(&self.metrics),
+            watchdog: self.watchdog.clone(),
+            not_synced: Arc::clone(&self.not_synced),
+        };
+        self.tasks.spawn(watch.run(api, config));
     }
 
     /// One API per namespace, or one for all: its scope, the API, and its name in `not_synced`.
@@ -251,22 +166,19 @@ impl Watches {
     }
 }
 
-struct Watch<K, F> {
+struct Watch<K, V, F> {
     kind: String,
     name: String,
     scope: Option<String>,
-    cache: Option<Cache<K>>,
+    cache: Cache<V>,
+    keep: fn(K) -> V,
     changed: F,
     metrics: Arc<Metrics>,
     watchdog: Watchdog,
     not_synced: Arc<Mutex<BTreeSet<String>>>,
 }
 
-impl<K, F> Watch<K, F>
-where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + fmt::Debug + Send + Sync + 'static,
-    F: Fn(Change<'_, K>) + Send + 'static,
-{
+impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
     async fn run(self, api: Api<K>, config: watcher::Config) {
         let config = config.timeout(WATCH_SECONDS).page_size(100);
         let mut last_error = String::new();
@@ -295,6 +207,10 @@ where
                     }
                     Some(Err(error)) => {
                         self.metrics.watch_failed(&self.kind);
+                        // After any other error, the watch resumes and catches up.
+                        if is_forbidden(&error) {
+                            self.cache.set_synced(false);
+                        }
                         let text = error.to_string();
                         // Logged once: an unreachable API server affects every kind.
                         if text == last_error {
@@ -321,13 +237,10 @@ where
             }
             Event::InitDone => {
                 self.metrics.relisted(&self.kind);
-                let gone = self
-                    .cache
-                    .as_ref()
-                    .map(|cache| cache.retain(self.scope.as_deref(), seen));
-                for object in gone.into_iter().flatten() {
-                    self.report(Some(&object), None);
+                for (key, object) in self.cache.retain(self.scope.as_deref(), seen) {
+                    self.report(&key, Some(&object), None);
                 }
+                self.cache.set_synced(true);
                 seen.clear();
                 self.not_synced
                     .lock()
@@ -336,56 +249,28 @@ where
             }
             Event::Apply(object) => self.put(object),
             Event::Delete(object) => {
-                if let Some(cache) = &self.cache {
-                    cache.remove(&Key::of(&object));
-                }
-                self.report(Some(&object), None);
+                let key = Key::of(&object);
+                self.cache.remove(&key);
+                self.report(&key, Some(&(self.keep)(object)), None);
             }
         }
     }
 
-    fn put(&self, mut object: K) {
-        object.meta_mut().managed_fields = None;
-        let object = Arc::new(object);
-        let before = self
-            .cache
-            .as_ref()
-            .and_then(|cache| cache.put(Key::of(object.as_ref()), Arc::clone(&object)));
+    fn put(&self, object: K) {
+        let (key, version) = (Key::of(&object), object.resource_version().unwrap_or_default());
         // Most objects of a relist are unchanged.
-        let known = before.as_ref().is_some_and(|before| {
-            before.resource_version() == object.resource_version() && before.uid() == object.uid()
-        });
-        if !known {
-            self.report(before.as_deref(), Some(&object));
+        if self.cache.version(&key).as_ref() != Some(&version) {
+            let object = Arc::new((self.keep)(object));
+            let before = self.cache.insert(key.clone(), version, Arc::clone(&object));
+            self.report(&key, before.as_deref(), Some(&object));
         }
     }
 
-    fn report(&self, before: Option<&K>, now: Option<&K>) {
-        (self.changed)(Change { before, now });
+    fn report(&self, key: &Key, before: Option<&V>, now: Option<&V>) {
+        (self.changed)(Change { key, before, now });
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn key(namespace: &str, name: &str) -> Key {
-        Key {
-            namespace: namespace.into(),
-            name: name.into(),
-        }
-    }
-
-    #[test]
-    fn a_relist_removes_objects_of_its_namespace_only() {
-        let cache = Cache::default();
-        for (namespace, name) in [("a", "x"), ("a", "y"), ("b", "x")] {
-            cache.put(key(namespace, name), Arc::new(format!("{namespace}/{name}")));
-        }
-        let gone = cache.retain(Some("a"), &BTreeSet::from([key("a", "y")]));
-        assert_eq!(gone, [Arc::new("a/x".to_owned())]);
-        assert_eq!(cache.of_namespace("b").len(), 1);
-        assert_eq!(cache.retain(None, &BTreeSet::new()).len(), 2);
-        assert!(cache.all().is_empty());
-    }
+fn is_forbidden(error: &watcher::Error) -> bool {
+    matches!(error, watcher::Error::WatchStartFailed(kube::Error::Api(status)) | watcher::Error::WatchFailed(kube::Error::Api(status)) | watcher::Error::WatchError(status) if status.code == 403)
 }

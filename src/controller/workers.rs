@@ -4,12 +4,14 @@
 //! 1. An object has at most one worker, which does one thing at a time.
 //! 2. No wake-up is lost: one that arrives during a reconciliation causes another.
 //! 3. A worker that ended, even by a panic, is replaced while its object exists ([`Workers::sweep`]).
+//! 4. No worker starts before the first sweep, which only the leader runs.
 
-use super::watches::Key;
 use crate::clock;
+use crate::runtime::kubernetes::cache::Key;
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -17,6 +19,9 @@ use tokio::task::JoinHandle;
 
 /// Events come in bursts (half a dozen when a pod starts). Those within this time cause one reconciliation.
 const DEBOUNCE: Duration = Duration::from_millis(50);
+
+/// A queued worker checks this often whether it must still wait: status updates do not wake it.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 type Start = Box<dyn Fn(Key, Requeue) -> Option<Work> + Send + Sync>;
@@ -31,6 +36,15 @@ pub struct Requeue {
 pub enum WakeReason {
     Timer,
     Event,
+    Shutdown,
+}
+
+/// How the wait in a queue has ended.
+#[derive(Debug)]
+pub enum Queued<T> {
+    Admitted(T),
+    /// The worker need not wait, or not any more.
+    Exempt,
     Shutdown,
 }
 
@@ -54,6 +68,21 @@ impl Requeue {
             false => reason,
         }
     }
+
+    /// Waits for `turn` as long as `must_wait` holds, which is checked at first and after each event.
+    pub async fn queue<T>(&mut self, turn: impl Future<Output = T>, must_wait: impl Fn() -> bool) -> Queued<T> {
+        let mut turn = std::pin::pin!(turn);
+        while must_wait() {
+            tokio::select! {
+                biased;
+                reason = self.wait(RECHECK_INTERVAL, Duration::ZERO) => if reason == WakeReason::Shutdown {
+                    return Queued::Shutdown;
+                },
+                turn = &mut turn => return Queued::Admitted(turn),
+            }
+        }
+        Queued::Exempt
+    }
 }
 
 struct Worker {
@@ -67,6 +96,7 @@ pub struct Workers {
     kind: &'static str,
     start: Arc<Start>,
     stop: watch::Receiver<bool>,
+    has_swept: Arc<AtomicBool>,
     running: Arc<Mutex<HashMap<Key, Worker>>>,
 }
 
@@ -81,6 +111,7 @@ impl Workers {
             kind,
             start: Arc::new(Box::new(start)),
             stop,
+            has_swept: Arc::default(),
             running: Arc::default(),
         }
     }
@@ -91,7 +122,7 @@ impl Workers {
         match running.get(key) {
             // A worker that is not waiting gets the notification when it does.
             Some(worker) if !worker.task.is_finished() => worker.wake.notify_one(),
-            _ if *self.stop.borrow() => {}
+            _ if *self.stop.borrow() || !self.has_swept.load(Ordering::Acquire) => {}
             _ => {
                 let wake = Arc::new(Notify::new());
                 let requeue = Requeue {
@@ -113,6 +144,7 @@ impl Workers {
 
     /// Starts missing workers, after a race or a panic.
     pub fn sweep(&self, keys: impl Iterator<Item = Key>) {
+        self.has_swept.store(true, Ordering::Release);
         let idle: Vec<Key> = {
             let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
             let idle = keys
@@ -163,7 +195,7 @@ impl Workers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::atomic::AtomicUsize;
 
     fn key(name: &str) -> Key {
         Key {
@@ -195,6 +227,8 @@ mod tests {
         let runs = Arc::new(AtomicUsize::new(0));
         let workers = counting(stopped, &runs);
         workers.wake(&key("a"));
+        assert_eq!(workers.count(), 0, "not the leader yet");
+        workers.sweep([key("a")].into_iter());
         tokio::time::sleep(Duration::from_millis(100)).await;
         for _ in 0..10 {
             workers.wake(&key("a"));
@@ -209,12 +243,29 @@ mod tests {
         let (stop, stopped) = watch::channel(false);
         let runs = Arc::new(AtomicUsize::new(0));
         let workers = counting(stopped, &runs);
-        workers.wake(&key("a"));
+        workers.sweep([key("a")].into_iter());
         tokio::time::sleep(Duration::from_millis(100)).await;
         stop.send(true).unwrap();
         workers.wake(&key("b"));
         workers.finish(Duration::from_secs(5)).await;
         assert_eq!(runs.load(Ordering::SeqCst), 1, "a finished its run, b never started");
+    }
+
+    #[tokio::test]
+    async fn an_event_can_exempt_a_queued_worker() {
+        let (_stop, stop) = watch::channel(false);
+        let wake = Arc::new(Notify::new());
+        let mut requeue = Requeue {
+            wake: Arc::clone(&wake),
+            stop,
+        };
+        let must_wait = AtomicBool::new(true);
+        let queued = requeue.queue(std::future::pending::<()>(), || must_wait.load(Ordering::SeqCst));
+        let (queued, ()) = tokio::join!(biased; queued, async {
+            must_wait.store(false, Ordering::SeqCst);
+            wake.notify_one();
+        });
+        assert!(matches!(queued, Queued::Exempt));
     }
 
     #[tokio::test]

@@ -30,6 +30,9 @@ pub const REQUEUE_WAITING: Duration = Duration::from_secs(10);
 /// The longest pause, whatever the schedule: the clock may be adjusted.
 pub const RESYNC: Duration = Duration::from_secs(300);
 
+/// The reason of the condition `Ready` while a backup waits for others.
+const QUEUED: &str = "Queued";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     Take,
@@ -186,6 +189,9 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
         Next::Start(attempt) => return start(runtime, object, &attempt).await.map(Some),
         Next::SetPhase(phase) => {
             status.phase = Some(phase);
+            if status.conditions.extract_if(.., |known| known.reason == QUEUED).count() > 0 {
+                status.message = None;
+            }
             status.started_at.get_or_insert_with(|| rfc3339(now));
             publish(runtime, object, status, None).await?;
         }
@@ -263,6 +269,17 @@ async fn record(
         runtime.count(result);
     }
     Ok(())
+}
+
+/// Publishes that a backup waits for others, unless its status already reports a problem.
+pub async fn report_queued(runtime: &impl BackupRuntime, object: &EtcdBackup, why: &str) -> Result<(), Error> {
+    let mut status = object.status.clone().unwrap_or_default();
+    if status.message.is_some() {
+        return Ok(());
+    }
+    (status.phase, status.message) = (Some(BackupPhase::Pending), Some(why.to_owned()));
+    lifecycle::set_condition(&mut status, "Ready", "False", QUEUED, why, runtime.now());
+    publish(runtime, object, status, None).await
 }
 
 /// Publishes why no backup can be taken.

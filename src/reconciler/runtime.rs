@@ -4,7 +4,8 @@
 //! [`MemberRuntime`] also works on processes and volumes, which the steps of an external cluster have no access to.
 //!
 //! Invariants of every runtime:
-//! 1. [`Observer::observe`] returns facts of this moment. What could not be learned is absent.
+//! 1. [`Observer::observe`] returns facts of this moment, or cached ones that [`Runtime::confirm`] checks before a plan changes
+//!    anything. What could not be learned is absent.
 //! 2. [`Runtime::persist`] and [`MemberRuntime::save_volume`] return once the data is durable: a step starts only after the
 //!    decision for it can be read back.
 //! 3. An operation checks the live state before it acts, and returns [`Error::Refused`] when that differs from what the plan
@@ -139,6 +140,11 @@ pub trait Runtime: Send + Sync {
 
     /// Stores what the last observation has learned, and adds the facts to it that only a writer can find out.
     fn record_observation(&mut self, state: &mut ClusterState) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Whether a plan may be carried out. False if it would change something, and is based on a cache that turns out to be stale.
+    fn confirm(&mut self, _plan: &Plan) -> impl Future<Output = Result<bool, Error>> + Send {
+        std::future::ready(Ok(true))
+    }
 
     /// Stores the journal for the next [`Observer::observe`].
     fn persist(&mut self, journal: &Journal) -> impl Future<Output = Result<(), Error>> + Send;

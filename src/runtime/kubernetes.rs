@@ -18,7 +18,8 @@
 //! network_policy  who may connect (pure)           copies         copied client credentials (pure)
 //! containers  our container among others (pure)    pod_security   the user of pods; creates pods
 //! eviction  marks for cluster-autoscaler (pure)    passwords      the root password and the token key
-//! adopted_services  Services of an adopted cluster
+//! adopted_services  Services of an adopted cluster   cache        the objects of one watched kind
+//! watched   the caches that all clusters share     source         cached or live reads, and their confirmation
 //! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
 //! ```
 //! Invariants:
@@ -34,6 +35,7 @@ mod apply;
 mod backup_search;
 pub mod backups;
 mod blocked;
+pub mod cache;
 mod certificates;
 mod chores;
 mod claims;
@@ -63,9 +65,11 @@ mod releases;
 pub mod render;
 mod resources;
 mod settings;
+mod source;
 mod stale_pods;
 pub mod status;
 mod volumes;
+pub mod watched;
 
 use self::apply::Creation;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
@@ -77,7 +81,7 @@ use crate::planner::migration::restrained;
 use crate::planner::resources::template;
 use crate::planner::state::Member;
 use crate::planner::step::{CreateMode, StartMode};
-use crate::planner::{ClusterState, Ensure, Journal, Plan};
+use crate::planner::{ClusterState, Ensure, Journal, Next, Plan};
 use crate::reconciler::access::AccessSync;
 use crate::reconciler::passwords::ClientPasswords;
 use crate::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
@@ -98,6 +102,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use watched::Watched;
 
 /// A restarting member counts against the global limit for this long. It is usually back by then.
 const RESTART_TIME: Duration = Duration::from_secs(30);
@@ -149,6 +154,7 @@ pub struct Shared {
     pub settings: Arc<Settings>,
     pub environment: Arc<dyn Environment>,
     pub events: Recorder,
+    pub watched: Watched,
     /// The global limit on members that are restarted to update them. A new release of the operator changes the default image of
     /// every cluster, which would overload nodes and registries.
     pub restarts: Arc<Semaphore>,
@@ -164,13 +170,14 @@ pub struct KubernetesRuntime {
     shared: Shared,
     restart_permit: Option<OwnedSemaphorePermit>,
     other_release: releases::OtherRelease,
+    /// The finalizer was added, although the cached object may not show it yet.
     has_finalizer: bool,
     clients: clients::PublishedClients,
     access: AccessSync,
     passwords: ClientPasswords,
     applied: apply::Applied,
-    /// When the ordinal names were last published.
-    ordinal_names: Option<Instant>,
+    /// The version of the client Service for which the ordinal names were last published, and when.
+    ordinal_names: Option<(Option<String>, Instant)>,
     /// Hashes of the cert-manager Certificates that were applied, and when.
     requested_certificates: BTreeMap<String, (String, Instant)>,
     published: status::Published,
@@ -181,8 +188,11 @@ pub struct KubernetesRuntime {
 impl KubernetesRuntime {
     pub fn new(client: Client, object: Arc<EtcdCluster>, shared: Shared) -> KubernetesRuntime {
         let (settings, environment) = (Arc::clone(&shared.settings), Arc::clone(&shared.environment));
+        let applied = apply::Applied::new(shared.watched.clone(), object.namespace().unwrap_or_default());
+        let mut observer = KubernetesObserver::new(client.clone(), object, settings, environment);
+        observer.watched = shared.watched.clone();
         KubernetesRuntime {
-            observer: KubernetesObserver::new(client.clone(), object, settings, environment),
+            observer,
             client,
             shared,
             restart_permit: None,
@@ -191,7 +201,7 @@ impl KubernetesRuntime {
             clients: clients::PublishedClients::default(),
             access: AccessSync::default(),
             passwords: ClientPasswords::default(),
-            applied: apply::Applied::default(),
+            applied,
             ordinal_names: None,
             requested_certificates: BTreeMap::new(),
             published: status::Published::default(),
@@ -199,11 +209,12 @@ impl KubernetesRuntime {
         }
     }
 
-    /// Sets the latest object and the `EtcdBackup`s of its namespace. Call it before each reconciliation.
+    /// Sets the latest object and the `EtcdBackup`s that it may use. Call it before each reconciliation.
     pub fn update(&mut self, object: Arc<EtcdCluster>, backups: Vec<Arc<EtcdBackup>>) -> Result<(), convert::Invalid> {
         if let Some(status) = &object.status {
             self.published.seen(status);
         }
+        self.has_finalizer &= object.resource_version() == self.observer.render.object.resource_version();
         self.observer.update(object, backups)
     }
 
@@ -217,14 +228,10 @@ impl KubernetesRuntime {
         self.observer.keep_accepted(object, backups, why).await
     }
 
-    /// Objects of this cluster may have changed: read them again in the next reconciliation.
-    pub fn invalidate(&mut self) {
-        self.applied.invalidate();
-        self.ordinal_names = None;
-        self.observer.secrets.invalidate();
-        self.observer.client_service.invalidate();
-        self.observer.record_may_differ = true;
-        self.has_finalizer = false;
+    /// Sends all further requests through this client.
+    pub fn use_client(&mut self, client: Client) {
+        self.observer.reader = reader::Reader::new(client.clone());
+        self.client = client;
     }
 
     fn api<K>(&self) -> Api<K>
@@ -237,7 +244,7 @@ impl KubernetesRuntime {
     /// Creates or updates an object that this cluster owns.
     async fn apply<K: apply::Object>(&mut self, object: &K) -> Result<(), Failure> {
         let (api, owner) = (self.api(), &self.observer.render.wanted.uid);
-        self.applied.apply(&api, object, owner, Creation::Apply).await
+        self.applied.apply(&api, object, owner, Creation::Apply).await.map(drop)
     }
 
     /// Deletes the object with this name if this cluster owns it.
@@ -308,6 +315,7 @@ impl KubernetesRuntime {
                 self.applied
                     .apply(&api, &budget, &render.wanted.uid, Creation::Exclusive)
                     .await
+                    .map(drop)
             }
             Ensure::NoDisruptionBudget => self.remove::<PodDisruptionBudget>(render.names.own()).await,
             Ensure::NetworkPolicy { external_peers } => self.apply(&render.network_policy(*external_peers)).await,
@@ -333,6 +341,13 @@ impl Runtime for KubernetesRuntime {
         state.problems.extend(self.ensure_errors.values().cloned());
         state.restart_limit_reached = self.reserve_restart(state);
         Ok(())
+    }
+
+    async fn confirm(&mut self, plan: &Plan) -> Result<bool, Error> {
+        let acts = matches!(plan.next, Next::Take { .. })
+            || !plan.background.is_empty()
+            || (self.observer.record.as_ref()).is_none_or(|record| record.is_changed_by(&plan.journal));
+        Ok(!acts || self.observer.confirm().await?)
     }
 
     async fn persist(&mut self, journal: &Journal) -> Result<(), Error> {

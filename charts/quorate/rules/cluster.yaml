@@ -1,7 +1,7 @@
 # What it may read of the Kubernetes cluster itself: whether the node that a volume is bound to still exists.
 - apiGroups: [""]
   resources: [nodes]
-  verbs: [get, list]
+  verbs: [get, list, watch]
 - apiGroups: [""]
   resources: [persistentvolumes]
   verbs: [get]

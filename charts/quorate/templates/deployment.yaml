@@ -47,6 +47,11 @@ spec:
           value: {{ .Values.clusterDomain | quote }}
         - name: QUORATE_RESYNC_SECONDS
           value: {{ .Values.resyncSeconds | quote }}
+        {{- /* With --reuse-values, an upgrade from an earlier chart has no such value. */}}
+        {{- if hasKey .Values "maxConcurrentBackups" }}
+        - name: QUORATE_MAX_CONCURRENT_BACKUPS
+          value: {{ .Values.maxConcurrentBackups | quote }}
+        {{- end }}
         - name: QUORATE_LEADER_ELECT
           value: {{ .Values.leaderElection | quote }}
         - name: QUORATE_LEASE_NAME

@@ -118,6 +118,7 @@ bugs! {
         TreatTimeoutAsNotFound
         DeleteWithoutPreconditions
         ReadPodFromCacheBeforeDelete
+        ActOnUnconfirmedCache
         AddMembersAsVoters
         RepeatUnconfirmedMemberAdd
         AddMemberBeforeLastJoined

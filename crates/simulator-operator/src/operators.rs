@@ -14,6 +14,7 @@ use tower::Layer as _;
 const NAMESPACE: &str = "quorate-system";
 /// Of another release of the operator.
 const OTHER_NAMESPACE: &str = "quorate-two";
+pub const MAX_CONCURRENT_BACKUPS: usize = 3;
 
 pub struct OperatorDeployment {
     world: World,
@@ -134,6 +135,7 @@ fn options(caller: Caller, namespace: &str, server_image: &str) -> Options {
         etcd_repository: "registry.k8s.io/etcd".to_owned(),
         cluster_domain: Some("cluster.local".to_owned()),
         resync_seconds: 15,
+        max_concurrent_backups: MAX_CONCURRENT_BACKUPS,
         metrics_address: String::new(),
         leader_elect: true,
         lease_name: "quorate".to_owned(),

@@ -17,6 +17,7 @@ const MUTANTS: &[(Bug, &str, &str)] = &[
     (Bug::TreatTimeoutAsNotFound, "node-partition", "refuse-call"),
     (Bug::DeleteWithoutPreconditions, "config-roll", ""),
     (Bug::ReadPodFromCacheBeforeDelete, "volume-lost", "stale"),
+    (Bug::ActOnUnconfirmedCache, "volume-lost", "stale"),
     (Bug::AddMembersAsVoters, "volume-lost", ""),
     (Bug::RepeatUnconfirmedMemberAdd, "volume-lost", "lose-response"),
     (Bug::AddMemberBeforeLastJoined, "scale", ""),

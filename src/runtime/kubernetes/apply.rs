@@ -2,12 +2,14 @@
 //!
 //! Invariants:
 //! 1. An object without an owner reference to this cluster is not overwritten. The error names it.
-//! 2. An unchanged object costs no request, except for a periodic read.
+//! 2. An unchanged object costs no request. One that is not watched is read periodically.
 //! 3. An update and a delete carry the uid and the resource version that were read. A request of a previous leader can arrive a
 //!    minute late, and must not undo what its successor wrote.
 
 use super::Failure;
+use super::cache::Key;
 use super::names::FIELD_MANAGER;
+use super::watched::{Watched, is_watched};
 use crate::clock::{self, Instant};
 use crate::planner::resources::short_hash;
 use k8s_openapi::NamespaceResourceScope;
@@ -18,10 +20,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::time::Duration;
-
-/// Resync interval for unchanged objects.
-pub const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 
 /// How often an update is sent while others change the object, such as the controller that writes its status.
 const UPDATE_ATTEMPTS: u32 = 3;
@@ -48,8 +46,10 @@ impl<K> Object for K where
 }
 
 /// The objects that were applied, so that unchanged ones are not applied again.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Applied {
+    watched: Watched,
+    namespace: String,
     known: BTreeMap<String, Known>,
 }
 
@@ -59,46 +59,45 @@ struct Known {
     hash: String,
     resource_version: Option<String>,
     at: Instant,
-    /// It may have changed since.
-    stale: bool,
 }
 
 impl Applied {
-    /// Objects of the cluster may have changed: read them again.
-    pub fn invalidate(&mut self) {
-        for known in self.known.values_mut() {
-            known.stale = true;
+    pub fn new(watched: Watched, namespace: String) -> Applied {
+        Applied {
+            watched,
+            namespace,
+            known: BTreeMap::new(),
         }
     }
 
     /// Deletes the object with this name if the cluster with the uid `owner` owns it.
     pub async fn absent<K: Object>(&mut self, api: &Api<K>, name: &str, owner: &str) -> Result<(), Failure> {
         let key = format!("{}/{name}", K::kind(&()));
-        if self.is_current(&key, "") {
+        if self.current::<K>(name, &key, "").is_some() {
             return Ok(());
         }
-        if let Some(live) = api.get_metadata_opt(name).await?
-            && is_ours(&live, owner)
-        {
+        let mut live = api.get_metadata_opt(name).await?;
+        if let Some(live) = live.take_if(|live| is_ours(live, owner)) {
             delete(api, &live, None).await?;
         }
-        self.remember(key, String::new(), None);
+        let foreign = live.filter(is_watched).and_then(|live| live.resource_version());
+        self.remember(key, String::new(), foreign);
         Ok(())
     }
 
-    /// Creates or updates an object that the cluster with the uid `owner` owns.
+    /// Creates or updates an object that the cluster with the uid `owner` owns. Returns its resource version.
     pub async fn apply<K: Object>(
         &mut self,
         api: &Api<K>,
         object: &K,
         owner: &str,
         creation: Creation,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<String>, Failure> {
         let name = object.name_any();
         let key = format!("{}/{name}", K::kind(&()));
         let hash = short_hash(&serde_json::to_string(object).unwrap_or_default());
-        if self.is_current(&key, &hash) {
-            return Ok(());
+        if let Some(known) = self.current::<K>(&name, &key, &hash) {
+            return Ok(known.resource_version.clone());
         }
         let live = api.get_opt(&name).await?;
         let stored = match live {
@@ -117,12 +116,16 @@ impl Applied {
             None => write(api, object, None).await?,
         };
         self.remember(key, hash, stored.resource_version());
-        Ok(())
+        Ok(stored.resource_version())
     }
 
-    fn is_current(&self, key: &str, hash: &str) -> bool {
-        let is_current = |known: &Known| known.hash == hash && !known.stale && clock::since(known.at) < RESYNC_INTERVAL;
-        self.known.get(key).is_some_and(is_current)
+    /// What is known of an object, if it was applied with this hash and has not changed since.
+    fn current<K: Object>(&self, name: &str, key: &str, hash: &str) -> Option<&Known> {
+        let known = self.known.get(key).filter(|known| known.hash == hash)?;
+        let (object, version) = (Key::new(&self.namespace, name), known.resource_version.as_deref());
+        self.watched
+            .is_unchanged::<K>(&object, version, known.at)
+            .then_some(known)
     }
 
     fn remember(&mut self, key: String, hash: String, resource_version: Option<String>) {
@@ -130,7 +133,6 @@ impl Applied {
             hash,
             resource_version,
             at: clock::now(),
-            stale: false,
         };
         self.known.insert(key, known);
     }

@@ -17,7 +17,9 @@ mod authority;
 mod cert_manager;
 mod read;
 
+use super::apply::Creation;
 use super::names::Names;
+use super::watched::trim;
 use super::{Failure, KubernetesRuntime};
 use crate::certificates::{Identity, Signer, Usage};
 use crate::clock::{self, Instant};
@@ -30,8 +32,6 @@ use crate::reconciler::client_secret::{self, Credentials};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
-use kube::api::ListParams;
-use mutant::Bug;
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -42,12 +42,10 @@ const USERS: [(&str, &str); 3] = [
     ("apiserver", "kube-apiserver-etcd-client"),
 ];
 
-/// Cached Secrets.
+/// The Secrets that were read or written, and when.
 #[derive(Debug, Default)]
 pub struct Secrets {
-    known: BTreeMap<String, (Option<Secret>, Instant)>,
-    /// Objects of the cluster may have changed since.
-    stale: bool,
+    known: BTreeMap<String, (Option<Box<Secret>>, Instant)>,
     /// Certificates of members, for the status.
     certificates: BTreeMap<String, Certificate>,
     /// Members that have certificates.
@@ -55,9 +53,8 @@ pub struct Secrets {
 }
 
 impl Secrets {
-    /// Reads everything again when certificates are next ensured.
-    pub fn invalidate(&mut self) {
-        self.stale = true;
+    fn remember(&mut self, name: String, secret: Option<Secret>) {
+        self.known.insert(name, (secret.map(trim).map(Box::new), clock::now()));
     }
 }
 
@@ -71,19 +68,11 @@ pub(super) enum Source {
 impl KubernetesRuntime {
     /// Issues and renews all certificates.
     pub(super) async fn ensure_certificates(&mut self, tls: &Tls, members: &[String]) -> Result<(), Failure> {
-        if self.observer.secrets.stale {
-            // One request instead of a dozen. Secrets without our label are read by name.
-            let of_cluster = match mutant::planted(Bug::ListAllSecrets) {
-                true => ListParams::default(),
-                false => self.observer.render.names.list_params(),
-            };
-            let list = self.api::<Secret>().list(&of_cluster).await?;
-            let read = clock::now();
-            let known = list.into_iter().map(|secret| (secret.name_any(), (Some(secret), read)));
-            self.observer.secrets.known = known.collect();
-            self.observer.secrets.stale = false;
+        let secrets = &mut self.observer.secrets;
+        for gone in secrets.members.iter().filter(|member| !members.contains(member)) {
+            secrets.known.remove(&Names::member_secret(gone));
         }
-        self.observer.secrets.members = members.to_vec();
+        secrets.members = members.to_vec();
         let external = self.observer.reach().names;
         let mut parts: BTreeMap<&str, BTreeMap<String, ByteString>> = BTreeMap::new();
         for (side, settings) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
@@ -201,10 +190,7 @@ impl KubernetesRuntime {
     }
 
     pub(super) fn remember_secret(&mut self, secret: Secret) {
-        self.observer
-            .secrets
-            .known
-            .insert(secret.name_any(), (Some(secret), clock::now()));
+        self.observer.secrets.remember(secret.name_any(), Some(secret));
     }
 
     async fn pair(&mut self, secret: &str, certificate: &str, key: &str) -> Result<Option<Identity>, Failure> {
@@ -220,17 +206,18 @@ impl KubernetesRuntime {
     ) -> Result<(), Failure> {
         if let Some((Some(known), _)) = self.observer.secrets.known.get(name)
             && known.data.as_ref() == Some(&data)
-            && self.observer.is_ours(known)
+            && self.observer.is_ours(known.as_ref())
         {
             return Ok(());
         }
-        let secret = Secret {
+        let mut secret = Secret {
             metadata: self.observer.render.meta(name),
             type_: Some(kind.to_owned()),
             data: Some(data),
             ..Secret::default()
         };
-        self.apply(&secret).await?;
+        let (api, owner) = (self.api(), &self.observer.render.wanted.uid);
+        secret.metadata.resource_version = self.applied.apply(&api, &secret, owner, Creation::Apply).await?;
         self.remember_secret(secret);
         Ok(())
     }

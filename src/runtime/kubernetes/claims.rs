@@ -5,12 +5,35 @@
 //! 1. A claim is deleted only if it was never bound, and only before the cluster has an id, so it holds no data.
 //! 2. It is removed from the record before it is deleted, so that a crash in between leaves a claim that is found again.
 
+use super::record::Record;
 use super::volumes::is_unbound;
 use super::{Failure, KubernetesRuntime, apply};
+use crate::planner::ClusterSpec;
 use crate::reconciler::runtime::Runtime;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use kube::api::Api;
+use std::collections::BTreeMap;
+
+fn has_other_class(claim: &PersistentVolumeClaim, wanted: &ClusterSpec) -> bool {
+    let class = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
+    wanted.storage.class.is_some() && class != wanted.storage.class.as_ref()
+}
+
+/// Whether the observed claims include one that may have to be created again.
+pub(super) fn has_unusable(
+    record: &Record,
+    wanted: &ClusterSpec,
+    claims: &BTreeMap<String, PersistentVolumeClaim>,
+) -> bool {
+    let mut untouched = record.volumes.iter().filter(|(_, volume)| !volume.state.wrote);
+    untouched.any(|(name, volume)| {
+        let claim = claims
+            .get(name)
+            .filter(|claim| claim.uid().as_deref() == Some(&volume.uid));
+        claim.is_none_or(|claim| is_unbound(claim) && has_other_class(claim, wanted))
+    })
+}
 
 impl KubernetesRuntime {
     /// Deletes unusable claims. The planner creates their members again, under the same names.
@@ -18,7 +41,8 @@ impl KubernetesRuntime {
         let Some(record) = self.observer.record.clone() else {
             return Ok(());
         };
-        if record.journal.cluster_id.is_some() {
+        if record.journal.cluster_id.is_some() || !self.observer.has_unusable_claims || !self.observer.confirm().await?
+        {
             return Ok(());
         }
         let claims: Api<PersistentVolumeClaim> = self.api();
@@ -30,16 +54,11 @@ impl KubernetesRuntime {
         let has_data = record.volumes.values().any(|volume| volume.state.wrote);
         // A user who deletes a pending claim wants a new attempt, also for the others.
         let retry = !has_data && untouched.iter().any(|(_, live)| live.is_none());
-        let of_class = |claim: &PersistentVolumeClaim| claim.spec.as_ref()?.storage_class_name.clone();
         let (mut recreated, mut deleted) = (Vec::new(), Vec::new());
         for (name, live) in untouched {
             let wrong = match &live {
                 None => retry,
-                Some(claim) => {
-                    let other = self.observer.render.wanted.storage.class.is_some()
-                        && of_class(claim) != self.observer.render.wanted.storage.class;
-                    is_unbound(claim) && (other || retry)
-                }
+                Some(claim) => is_unbound(claim) && (retry || has_other_class(claim, &self.observer.render.wanted)),
             };
             if wrong {
                 tracing::info!(claim = name, "creating an unusable claim again");

@@ -10,6 +10,7 @@ use super::certificates::{self, Source};
 use super::copies::{self, Copies, Previous};
 use super::names::FIELD_MANAGER;
 use super::render::Render;
+use super::watched::RESYNC_INTERVAL;
 use super::{Failure, KubernetesRuntime, apply};
 use crate::api::schedule::rfc3339;
 use crate::api::status::ClientStatus;
@@ -26,6 +27,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, ListParams};
 use kube::{Resource, ResourceExt};
+use mutant::Bug;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -249,7 +251,7 @@ impl KubernetesRuntime {
         }
         let key = (namespace.to_owned(), name.to_owned());
         if let Some((secret, at)) = self.clients.elsewhere.get(&key)
-            && clock::since(*at) < apply::RESYNC_INTERVAL
+            && clock::since(*at) < RESYNC_INTERVAL
         {
             return Ok(Some(secret.clone()));
         }
@@ -331,7 +333,7 @@ impl KubernetesRuntime {
     async fn delete_other_clients(&mut self, clients: &[Client], wanted: BTreeSet<SecretKey>) -> Result<(), Failure> {
         if let Some((known, at)) = &self.clients.cleaned
             && *known == wanted
-            && (wanted.is_empty() || clock::since(*at) < apply::RESYNC_INTERVAL)
+            && (wanted.is_empty() || clock::since(*at) < RESYNC_INTERVAL)
         {
             return Ok(());
         }
@@ -361,7 +363,10 @@ impl KubernetesRuntime {
                     .map(|name| self.secrets_in(name)),
             ),
         }
-        let selector = ListParams::default().labels(&format!("{CLIENT_OF}={}", self.observer.render.wanted.uid));
+        let selector = match mutant::planted(Bug::ListAllSecrets) {
+            true => ListParams::default(),
+            false => ListParams::default().labels(&format!("{CLIENT_OF}={}", self.observer.render.wanted.uid)),
+        };
         let mut clients = BTreeSet::new();
         for place in places {
             let listed = match place.list(&selector).await {

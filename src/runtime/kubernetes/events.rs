@@ -66,14 +66,22 @@ enum Write {
 struct Correlator {
     series: HashMap<Key, Series>,
     budgets: HashMap<String, Budget>,
+    /// When expired entries were last removed.
+    pruned: Option<Instant>,
 }
 
 impl Correlator {
     fn correlate(&mut self, key: &Key, now: Instant) -> Write {
-        self.series
-            .retain(|_, series| now.duration_since(series.last_seen) < SERIES_TIMEOUT);
-        self.budgets
-            .retain(|_, budget| now.duration_since(budget.refilled) < REFILL_INTERVAL * BURST);
+        if self
+            .pruned
+            .is_none_or(|pruned| now.duration_since(pruned) >= REFILL_INTERVAL)
+        {
+            self.pruned = Some(now);
+            self.series
+                .retain(|_, series| now.duration_since(series.last_seen) < SERIES_TIMEOUT);
+            self.budgets
+                .retain(|_, budget| now.duration_since(budget.refilled) < REFILL_INTERVAL * BURST);
+        }
         if let Some(series) = self.series.get_mut(key) {
             series.count = series.count.saturating_add(1);
             series.last_seen = now;

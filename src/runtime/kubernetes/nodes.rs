@@ -1,9 +1,11 @@
-//! The nodes, PersistentVolumes and StorageClasses that a cluster uses. They change rarely, so they are cached.
+//! The nodes, PersistentVolumes and StorageClasses that a cluster uses. They change rarely, so live reads are reused for a while.
 //!
 //! Invariant: without permission to read them nothing is assumed lost, and the status says what is missing.
 
 use super::KubernetesObserver;
+use super::cache::Key;
 use super::pods::{creation_time, timestamp};
+use super::watched::trim_node;
 use crate::clock::{self, Instant};
 use crate::planner::Timestamp;
 use crate::planner::state::{Member, NodeState};
@@ -16,12 +18,15 @@ use kube::ResourceExt;
 use kube::api::ListParams;
 use kube::core::PartialObjectMeta;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-/// The state of a node is read again after this long.
+/// The state of a node, and a StorageClass that does not exist, are read again after this long.
 const NODE_INTERVAL: Duration = Duration::from_secs(3);
 /// Which nodes could run another member is determined again after this long, and when a member changes its node.
 const USABLE_INTERVAL: Duration = Duration::from_secs(60);
+/// The start of the error for a node that cannot be read.
+const NODE_ERROR: &str = "cannot read Node";
 /// Label with the host name of a node.
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// An administrator's statement that all pods of a node are stopped.
@@ -30,11 +35,13 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 #[derive(Debug, Default)]
 pub struct NodeCache {
     nodes: BTreeMap<String, (NodeState, Instant)>,
+    /// States that the current observation took from the watch cache.
+    pub(super) unconfirmed: BTreeMap<String, NodeState>,
     /// The only host of a volume, by the volume's name.
     hosts: BTreeMap<String, Option<String>>,
     usable: Option<UsableNodes>,
-    /// StorageClasses that exist.
-    classes: BTreeSet<String>,
+    /// Whether a StorageClass exists, and when it was read.
+    classes: BTreeMap<String, (bool, Instant)>,
     /// Why something cannot be read.
     pub error: Option<String>,
 }
@@ -55,22 +62,21 @@ impl KubernetesObserver {
         let Some(class) = class.filter(|class| !class.is_empty()) else {
             return Some("there is no default StorageClass: name one in spec.storage.storageClassName".to_owned());
         };
-        if self.nodes.classes.contains(&class) {
-            return None;
-        }
-        match self.reader.all::<StorageClass>().get_metadata_opt(&class).await {
-            Ok(Some(_)) => {
-                self.nodes.classes.insert(class);
-                None
+        let exists = match self.nodes.classes.get(&class) {
+            Some((exists, read)) if *exists || clock::since(*read) < NODE_INTERVAL => *exists,
+            _ => {
+                let found = self.reader.all::<StorageClass>().get_metadata_opt(&class).await;
+                let found = found.inspect_err(|error| tracing::debug!(class, %error, "cannot read a StorageClass"));
+                let exists = found.ok()?.is_some();
+                self.nodes.classes.insert(class.clone(), (exists, clock::now()));
+                exists
             }
-            Ok(None) => Some(format!(
+        };
+        (!exists).then(|| {
+            format!(
                 "StorageClass {class:?} does not exist: create it, or name another in spec.storage.storageClassName"
-            )),
-            Err(error) => {
-                tracing::debug!(class, %error, "cannot read a StorageClass");
-                None
-            }
-        }
+            )
+        })
     }
 
     /// The host of a bound volume that can be used on one host only.
@@ -135,6 +141,12 @@ impl KubernetesObserver {
         if !occupied.iter().any(is_shared) || template.affinity.is_some() {
             return Vec::new();
         }
+        let at = self.now();
+        let is_usable = |node: &Node| can_run(node, &template.node_selector, &template.tolerations, at);
+        if self.uses_cached_nodes() {
+            let usable = self.watched.nodes.filter(None, is_usable);
+            return usable.iter().map(|node| node.name_any()).collect();
+        }
         if let Some(usable) = &self.nodes.usable
             && clock::since(usable.listed) < USABLE_INTERVAL
             && usable.occupied == occupied
@@ -144,9 +156,8 @@ impl KubernetesObserver {
         let listed = self.reader.all::<Node>().list(&ListParams::default()).await;
         let usable: Vec<String> = match listed {
             Ok(nodes) => {
-                let at = self.now();
-                let usable = |node: &&Node| can_run(node, &template.node_selector, &template.tolerations, at);
-                nodes.items.iter().filter(usable).map(ResourceExt::name_any).collect()
+                let usable = nodes.into_iter().map(trim_node).filter(is_usable);
+                usable.map(|node| node.name_any()).collect()
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot list nodes, so no member is moved to another one");
@@ -161,9 +172,32 @@ impl KubernetesObserver {
         usable
     }
 
+    fn uses_cached_nodes(&self) -> bool {
+        self.source.is_cached() && self.watched.nodes.is_synced()
+    }
+
+    /// Whether the API server reports the states that the last observation took from the watch cache.
+    pub(super) async fn confirm_nodes(&mut self) -> bool {
+        let at = self.now();
+        for (name, cached) in std::mem::take(&mut self.nodes.unconfirmed) {
+            if self.node_state(&name, at).await != cached {
+                return false;
+            }
+        }
+        true
+    }
+
     pub(super) async fn node_state(&mut self, name: &str, at: Timestamp) -> NodeState {
         if name.is_empty() {
             return NodeState::Ready;
+        }
+        if self.uses_cached_nodes() {
+            let state = self
+                .cached_node(name)
+                .map_or(NodeState::Deleted, |node| state_of(&node, at));
+            self.nodes.unconfirmed.insert(name.to_owned(), state);
+            self.nodes.error.take_if(|error| error.starts_with(NODE_ERROR));
+            return state;
         }
         if let Some((state, seen)) = self.nodes.nodes.get(name)
             && clock::since(*seen) < NODE_INTERVAL
@@ -173,11 +207,11 @@ impl KubernetesObserver {
         let state = match self.node(name).await {
             Ok(found) => {
                 self.nodes.error = None;
-                found.map_or(NodeState::Deleted, |node| state_of(&node, at))
+                found.map_or(NodeState::Deleted, |node| state_of(&trim_node(node), at))
             }
             Err(error) => {
                 self.nodes.error = Some(format!(
-                    "cannot read Node {name}, so lost nodes cannot be detected: {error}"
+                    "{NODE_ERROR} {name}, so lost nodes cannot be detected: {error}"
                 ));
                 NodeState::Ready
             }
@@ -194,6 +228,13 @@ impl KubernetesObserver {
         }
         let by_host = ListParams::default().labels(&format!("{HOSTNAME}={name}"));
         Ok(nodes.list(&by_host).await?.into_iter().next())
+    }
+
+    /// As [`KubernetesObserver::node`], from the watch cache.
+    fn cached_node(&self, name: &str) -> Option<Arc<Node>> {
+        let nodes = &self.watched.nodes;
+        let has_host_name = |node: &Node| node.labels().get(HOSTNAME).is_some_and(|host| host == name);
+        (nodes.get(&Key::new("", name))).or_else(|| nodes.filter(None, has_host_name).into_iter().next())
     }
 }
 

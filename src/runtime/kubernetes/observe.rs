@@ -1,7 +1,7 @@
 //! Observes a cluster: its volumes, its pods, their nodes, and what the members report.
 //!
 //! Invariants:
-//! 1. Pods and volumes are listed from the API server, never from a cache.
+//! 1. Pods, claims and nodes may come from the watch caches. [`super::source`] makes sure that stale ones change nothing.
 //! 2. All members are queried concurrently: an observation takes as long as the slowest, not as their sum.
 //! 3. A recorded volume that does not exist any more is reported as deleted, whatever is running.
 
@@ -20,30 +20,32 @@ use crate::planner::state::{ClusterState, Data, Health, HealthStatus, Member, No
 use crate::planner::{ClusterSpec, Timestamp};
 use crate::reconciler::runtime::Observer;
 use crate::reconciler::{etcd, exit_log};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use mutant::Bug;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl KubernetesObserver {
-    pub(super) async fn observe_cluster(&mut self) -> Result<ClusterState, Failure> {
-        let at = self.now();
-        self.chores.clear();
+    /// Reads the record unless the one in memory is current. A late write of the previous leader may have changed it.
+    pub(super) async fn refresh_record(&mut self) -> Result<(), Failure> {
+        let watched = self.watched.versions::<ConfigMap>();
         // A record that was deleted stays in memory: it knows more than the volumes and the status.
-        if self.record_may_differ
-            && let Some(known) = self.record_version()
-            && self
-                .stored_record_version()
-                .await?
-                .is_some_and(|stored| stored != known)
+        if let Some(known) = self.record_version()
+            && (watched.version(&self.key(&self.render.names.record()))).is_some_and(|cached| cached != known)
+            && (self.stored_record_version().await?).is_some_and(|stored| stored != known)
         {
             self.record = None;
         }
-        self.record_may_differ = false;
         if self.record.is_none() {
             self.record = Some(self.read_record().await?);
         }
+        Ok(())
+    }
+
+    pub(super) async fn observe_once(&mut self) -> Result<ClusterState, Failure> {
+        let at = self.now();
+        self.chores.clear();
         let mut complaints = Vec::new();
         self.load_client_certificate()
             .await
@@ -54,17 +56,15 @@ impl KubernetesObserver {
         self.observe_service().await?;
 
         let render = Arc::clone(&self.render);
-        let of_cluster = render.names.list_params();
-        let (claims_api, pods_api) = (self.api::<PersistentVolumeClaim>(), self.api::<Pod>());
-        let (claims, pods) = tokio::join!(claims_api.list(&of_cluster), pods_api.list(&of_cluster));
+        let (claims, pods) = self.claims_and_pods().await;
         let blind = claims.is_err() && mutant::planted(Bug::TreatTimeoutAsNotFound);
-        let claims = if blind { Vec::new() } else { claims?.items };
+        let claims = if blind { Vec::new() } else { claims? };
         let pods = pods?;
         let mut claims: BTreeMap<String, PersistentVolumeClaim> =
             claims.into_iter().map(|claim| (claim.name_any(), claim)).collect();
-        let predecessor = self.observe_predecessor(&claims, &pods.items).await?;
-        self.find_stale_pods(&pods.items, &claims);
-        self.find_abandoned_restores(&pods.items, &claims);
+        let predecessor = self.observe_predecessor(&claims, &pods).await?;
+        self.find_stale_pods(&pods, &claims);
+        self.find_abandoned_restores(&pods, &claims);
         let pods: BTreeMap<String, Pod> = pods
             .into_iter()
             .filter(|pod| self.is_ours(pod) && pods::is_member(pod))
@@ -79,7 +79,7 @@ impl KubernetesObserver {
         let known = self.record.iter().flat_map(|record| record.volumes.keys().cloned());
         let unlabelled: Vec<String> = known.filter(|name| !blind && !claims.contains_key(name)).collect();
         for name in unlabelled {
-            if let Some(claim) = claims_api.get_opt(&name).await? {
+            if let Some(claim) = self.api::<PersistentVolumeClaim>().get_opt(&name).await? {
                 claims.insert(name, claim);
             }
         }
@@ -91,6 +91,7 @@ impl KubernetesObserver {
         }
 
         let record = self.record.clone().unwrap_or_default();
+        self.has_unusable_claims = super::claims::has_unusable(&record, &render.wanted, &claims);
         self.endpoints.clear();
         self.running.clear();
         let mut queries = Vec::new();

@@ -3,6 +3,7 @@
 
 use super::adopted_services::AdoptedServices;
 use super::backup_search::SearchResult;
+use super::cache::Key;
 use super::certificates::Secrets;
 use super::chores::Chore;
 use super::nodes::NodeCache;
@@ -10,6 +11,8 @@ use super::reach::ObservedService;
 use super::reader::{ReadApi, Reader};
 use super::record::{Record, VolumeRecord};
 use super::render::Render;
+use super::source::Source;
+use super::watched::Watched;
 use super::{Failure, Settings, apply};
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::environment::Environment;
@@ -31,15 +34,17 @@ use std::sync::Arc;
 /// Observes one cluster on Kubernetes.
 pub struct KubernetesObserver {
     pub(super) reader: Reader,
+    pub(super) watched: Watched,
+    pub(super) source: Source,
     pub(super) environment: Arc<dyn Environment>,
     pub(super) render: Arc<Render>,
-    /// All `EtcdBackup`s of the namespace.
+    /// The cluster's `EtcdBackup`s, and the one that it is restored from.
     pub(super) backups: Vec<Arc<EtcdBackup>>,
     pub(super) connections: Arc<Connections>,
     /// `None` before the first observation, and after another client wrote it.
     pub(super) record: Option<Record>,
-    /// The stored record may have changed, for example by a late write of the previous leader.
-    pub(super) record_may_differ: bool,
+    /// The last observation found a claim that is missing, or waits for an outdated StorageClass.
+    pub(super) has_unusable_claims: bool,
     pub(super) health: BTreeMap<String, Health>,
     pub(super) fresh_names: FreshNames,
     /// Client URLs of the members that were running when they were last observed.
@@ -71,12 +76,14 @@ impl KubernetesObserver {
         wanted.namespace = object.namespace().unwrap_or_default();
         KubernetesObserver {
             reader: Reader::new(client),
+            watched: Watched::default(),
+            source: Source::default(),
             render: Arc::new(Render::new(wanted, object, settings)),
             connections: Connections::with_dialer(environment.dialer()),
             environment,
             backups: Vec::new(),
             record: None,
-            record_may_differ: false,
+            has_unusable_claims: false,
             health: BTreeMap::new(),
             fresh_names: FreshNames::default(),
             endpoints: BTreeMap::new(),
@@ -93,7 +100,7 @@ impl KubernetesObserver {
         }
     }
 
-    /// Sets the latest object and the `EtcdBackup`s of its namespace.
+    /// Sets the latest object and the `EtcdBackup`s that it may use.
     pub fn update(&mut self, object: Arc<EtcdCluster>, backups: Vec<Arc<EtcdBackup>>) -> Result<(), convert::Invalid> {
         let mut wanted = convert::cluster_spec(&object, backups.iter().map(Arc::as_ref), self.now())?;
 
@@ -132,6 +139,11 @@ impl KubernetesObserver {
 
     pub(super) fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(&self) -> ReadApi<K> {
         self.reader.namespaced(&self.render.wanted.namespace)
+    }
+
+    /// The key of an object in the cluster's namespace.
+    pub(super) fn key(&self, name: &str) -> Key {
+        Key::new(&self.render.wanted.namespace, name)
     }
 
     pub(super) fn is_ours<K: Resource>(&self, object: &K) -> bool {

@@ -5,8 +5,9 @@
 
 use super::names::CLIENT_PORT;
 use super::render::Render;
-use super::{Failure, KubernetesRuntime, apply};
-use crate::clock;
+use super::watched::RESYNC_INTERVAL;
+use super::{Failure, KubernetesRuntime};
+use crate::clock::{self, Instant};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use std::net::IpAddr;
@@ -16,13 +17,15 @@ const NAMES: usize = 9;
 
 impl KubernetesRuntime {
     pub(super) async fn publish_ordinal_names(&mut self) -> Result<(), Failure> {
-        if self
-            .ordinal_names
-            .is_some_and(|at| clock::since(at) < apply::RESYNC_INTERVAL)
-        {
+        let name = self.observer.render.names.client_service();
+        let watched = self.observer.watched.versions::<Service>();
+        let version = watched.version(&self.observer.key(name));
+        // EndpointSlices are not watched.
+        let is_current =
+            |(known, at): &(Option<String>, Instant)| *known == version && clock::since(*at) < RESYNC_INTERVAL;
+        if self.ordinal_names.as_ref().is_some_and(is_current) {
             return Ok(());
         }
-        let name = self.observer.render.names.client_service();
         let service = self.api::<Service>().get_opt(name).await?;
         let addresses = service
             .and_then(|service| service.spec?.cluster_ips)
@@ -34,7 +37,7 @@ impl KubernetesRuntime {
         for address in addresses {
             self.apply(&self.observer.render.ordinal_names(address)).await?;
         }
-        self.ordinal_names = Some(clock::now());
+        self.ordinal_names = Some((version, clock::now()));
         Ok(())
     }
 }

@@ -1,7 +1,8 @@
 //! How clients outside of the Kubernetes cluster reach the members: at the addresses in the spec, and at that of the load balancer.
 
 use super::names::CLIENT_PORT;
-use super::{Failure, KubernetesObserver, apply};
+use super::watched::trim;
+use super::{Failure, KubernetesObserver};
 use crate::clock::{self, Instant};
 use crate::planner::spec::ClientService;
 use k8s_openapi::api::core::v1::Service;
@@ -12,13 +13,6 @@ use std::net::IpAddr;
 pub struct ObservedService {
     service: Option<Service>,
     read: Option<Instant>,
-}
-
-impl ObservedService {
-    /// It may have changed.
-    pub fn invalidate(&mut self) {
-        self.read = None;
-    }
 }
 
 /// Names and URLs for clients outside.
@@ -36,11 +30,14 @@ impl KubernetesObserver {
             self.client_service = ObservedService::default();
             return Ok(());
         }
-        let is_current = |read: Instant| clock::since(read) < apply::RESYNC_INTERVAL;
+        let name = self.render.names.client_service();
+        let known = self.client_service.service.as_ref();
+        let version = known.and_then(|service| service.metadata.resource_version.as_deref());
+        let is_current = |read: Instant| self.watched.is_unchanged::<Service>(&self.key(name), version, read);
         if self.client_service.read.is_some_and(is_current) {
             return Ok(());
         }
-        let service = self.find::<Service>(self.render.names.client_service()).await?;
+        let service = self.find::<Service>(name).await?.map(trim);
         self.client_service = ObservedService {
             service,
             read: Some(clock::now()),

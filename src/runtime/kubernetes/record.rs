@@ -164,6 +164,12 @@ impl Record {
         Ok(())
     }
 
+    /// Whether storing this journal would change a decision or a fact, not only terms, revisions and times.
+    pub fn is_changed_by(&self, journal: &Journal) -> bool {
+        let text = without_progress(&JournalRecord::from(journal));
+        (self.written.as_ref()).is_none_or(|written| text != without_progress(&written.journal))
+    }
+
     fn has_relevant_change(&self, written: &Written, text: &JournalRecord) -> bool {
         if self.volumes != written.volumes
             || self.accepted != written.accepted

@@ -3,6 +3,7 @@
 //! Invariant: their Secrets are deleted with the cluster. cert-manager leaves them, so they get the cluster as an owner.
 
 use super::super::names::FIELD_MANAGER;
+use super::super::watched::RESYNC_INTERVAL;
 use super::super::{Failure, KubernetesRuntime, apply};
 use super::{Source, USERS, identity, pem_blocks, text, trust_all};
 use crate::certificates::has_issued;
@@ -140,7 +141,7 @@ impl KubernetesRuntime {
         });
         let hash = short_hash(&certificate.to_string());
         let known = self.requested_certificates.get(name);
-        if known.is_some_and(|(known, at)| *known == hash && clock::since(*at) < apply::RESYNC_INTERVAL) {
+        if known.is_some_and(|(known, at)| *known == hash && clock::since(*at) < RESYNC_INTERVAL) {
             return Ok(());
         }
         let api = self.certificate_api();

@@ -9,14 +9,13 @@ use crate::planner::state::Certificate;
 use crate::reconciler::certificates::first_ca_field;
 use crate::reconciler::certificates::{CLIENT, Side, summary};
 use crate::runtime::kubernetes::names::Names;
-use crate::runtime::kubernetes::{Failure, KubernetesObserver, apply};
+use crate::runtime::kubernetes::watched::is_watched;
+use crate::runtime::kubernetes::{Failure, KubernetesObserver};
 use k8s_openapi::api::core::v1::Secret;
-use kube::ResourceExt;
 use std::time::Duration;
 use std::time::SystemTime;
 
-/// Users' Secrets are not watched, so they are read again after this long. Changes of our own are watched (see
-/// [`super::Secrets::invalidate`]).
+/// Users' Secrets are not watched, so they are read again after this long.
 const USER_SECRET_INTERVAL: Duration = Duration::from_secs(20);
 
 impl KubernetesObserver {
@@ -119,8 +118,7 @@ impl KubernetesObserver {
     /// A Secret that the operator creates. They are watched, so its absence is cached too.
     pub(in crate::runtime::kubernetes) async fn own_secret(&mut self, name: &str) -> Result<Option<Secret>, Failure> {
         if let Some((None, at)) = self.secrets.known.get(name)
-            && !self.secrets.stale
-            && clock::since(*at) < apply::RESYNC_INTERVAL
+            && self.watched.is_unchanged::<Secret>(&self.key(name), None, *at)
         {
             return Ok(None);
         }
@@ -129,20 +127,20 @@ impl KubernetesObserver {
         Ok(secret)
     }
 
-    /// A Secret from the cache, or from the API server if the cached one is too old.
+    /// A Secret from the cache, or from the API server if the cached one may have changed.
     pub(in crate::runtime::kubernetes) async fn secret(&mut self, name: &str) -> Result<Option<Secret>, Failure> {
         if let Some((Some(secret), at)) = self.secrets.known.get(name) {
-            let every = match secret.owner_references().is_empty() {
-                true => USER_SECRET_INTERVAL,
-                false => apply::RESYNC_INTERVAL,
+            let version = secret.metadata.resource_version.as_deref();
+            let is_current = match is_watched(secret.as_ref()) {
+                true => self.watched.is_unchanged::<Secret>(&self.key(name), version, *at),
+                false => clock::since(*at) < USER_SECRET_INTERVAL,
             };
-            if clock::since(*at) < every {
-                return Ok(Some(secret.clone()));
+            if is_current {
+                return Ok(Some(Secret::clone(secret)));
             }
         }
         let secret = self.api::<Secret>().get_opt(name).await?;
-        let read = (secret.clone(), clock::now());
-        self.secrets.known.insert(name.to_owned(), read);
+        self.secrets.remember(name.to_owned(), secret.clone());
         Ok(secret)
     }
 }
