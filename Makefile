@@ -14,7 +14,7 @@ COUNT ?= 2000
 KUBE_SHORT = crds invalid-manifests samples kustomize install quick-start pod-deleted container-killed volume-deleted \
   all-pods-deleted flag-changed scale certificates no-space plugin operator-killed hibernate bad-specs acknowledged quorum-lost rbac
 
-.PHONY: help site release images dist package tools kube-tools test-images simulate simulate-operator mutants fuzz powercuts \
+.PHONY: help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-fleet mutants fuzz powercuts \
   e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bench bench-size conformance
 
 help: ## list the targets
@@ -50,6 +50,9 @@ simulate: ## run the server simulator (SEEDS=2000, or MINUTES=480)
 
 simulate-operator: ## run the operator simulator: every fault in every scenario (EVERY=10 for a tenth, LIMIT=1200 seconds)
 	cargo run --profile explore -p simulator-operator -- explore $(or $(EVERY),1) $(or $(LIMIT),86400)
+
+simulate-fleet: ## run the operator simulator with 100 and 1,000 clusters that lose a tenth of their nodes
+	cargo run --profile explore -p simulator-operator -- fleet
 
 mutants: ## measure how soon the simulators find planted bugs
 	cargo run --profile simulate -p simulator --bin simulate --features mutants --target-dir target/mutants -- mutants

@@ -139,12 +139,8 @@ fn latest_data(state: &State, data: &DataDir) -> DataDir {
 
 /// The uid of the EtcdCluster whose volumes hold this etcd cluster.
 fn owner_of(state: &State, data: &DataDir) -> String {
-    let mut volumes = state.etcd.volumes.values();
-    let volume = volumes.find(|volume| {
-        let found = volume.data.as_ref();
-        found.is_some_and(|found| found.cluster_id == data.cluster_id)
-    });
-    volume.map(|volume| volume.owner.clone()).unwrap_or_default()
+    let volume = state.etcd.volumes_of(data.cluster_id).next();
+    volume.map(|(_, volume, _)| volume.owner.clone()).unwrap_or_default()
 }
 
 impl Checks {
@@ -618,16 +614,20 @@ fn is_pod_terminating(state: &State, member: u64) -> bool {
 
 fn check_one_cluster(state: &mut State, key: &Key, owner: &str) {
     let etcd = &state.etcd;
-    let is_owned = |cluster: u64| {
-        etcd.processes.values().any(|process| {
-            let volume = etcd.volumes.get(&process.volume).filter(|volume| volume.owner == owner);
-            let data = volume.and_then(|volume| volume.data.as_ref());
-            data.is_some_and(|data| data.cluster_id == cluster)
-        })
+    let clusters: BTreeSet<u64> = etcd
+        .all_data_of_owner(owner)
+        .iter()
+        .map(|data| data.cluster_id)
+        .collect();
+    let runs_here = |cluster: u64| {
+        let mut volumes = etcd
+            .processes_of(cluster)
+            .filter_map(|(_, process, _)| etcd.volumes.get(&process.volume));
+        volumes.any(|volume| volume.owner == owner)
     };
-    let clusters = etcd.leaders.keys();
     let serving = clusters
-        .filter(|cluster| etcd.has_leader(**cluster) && is_owned(**cluster))
+        .into_iter()
+        .filter(|cluster| etcd.has_leader(*cluster) && runs_here(*cluster))
         .count();
     if serving > 1 {
         let message = format!("{serving} etcd clusters serve for {key}");

@@ -9,6 +9,7 @@
 
 pub mod data;
 pub mod external;
+mod index;
 mod replication;
 pub mod startup;
 mod versions;
@@ -88,6 +89,7 @@ pub struct Etcd {
     /// Addresses of processes that neither respond nor exit.
     pub hung: BTreeSet<String>,
     writes: u64,
+    index: index::Index,
     /// By cluster id.
     versions: BTreeMap<u64, versions::ClusterVersion>,
     pub violations: Vec<Violation>,
@@ -135,13 +137,8 @@ impl Etcd {
 
     /// Pods and member ids of a cluster's processes.
     fn running(&self, cluster: u64) -> Vec<(&str, u64)> {
-        self.processes
-            .iter()
-            .filter_map(|(pod, process)| {
-                let data = self.data(process)?;
-                (data.cluster_id == cluster && !data.removed).then_some((pod.as_str(), data.member_id))
-            })
-            .collect()
+        let running = self.processes_of(cluster).filter(|(_, _, data)| !data.removed);
+        running.map(|(pod, _, data)| (pod.as_str(), data.member_id)).collect()
     }
 
     /// Pods and member ids of the cluster's processes that this one is connected to, itself included.
@@ -168,10 +165,7 @@ impl Etcd {
     pub fn leader(&self, cluster: u64) -> Option<&str> {
         let leader = self.leaders.get(&cluster)?;
         // Called many times in each tick, so it does not allocate.
-        let running = self.processes.iter().filter_map(|(pod, process)| {
-            let data = self.data(process)?;
-            (data.cluster_id == cluster && !data.removed).then_some((pod, process, data))
-        });
+        let running = self.processes_of(cluster).filter(|(_, _, data)| !data.removed);
         let (pod, process, data) = running
             .clone()
             .find(|(_, _, data)| data.member_id == leader.member_id)?;
@@ -252,19 +246,15 @@ impl Etcd {
 
     /// The most recent data of a cluster on any volume, whether its member runs or not.
     pub fn latest_data(&self, cluster: u64) -> Option<&DataDir> {
-        self.volumes
-            .values()
-            .filter_map(|volume| volume.data.as_ref())
-            .filter(|data| data.cluster_id == cluster)
+        self.volumes_of(cluster)
+            .map(|(_, _, data)| data)
             .max_by_key(|data| data.last_position())
     }
 
     /// The most recent data of an EtcdCluster, by its uid; of a cluster with a leader, if there is one.
     pub fn data_of_owner(&self, owner: &str) -> Option<&DataDir> {
-        self.volumes
-            .values()
-            .filter(|volume| volume.owner == owner)
-            .filter_map(|volume| volume.data.as_ref())
+        self.all_data_of_owner(owner)
+            .into_iter()
             .filter(|data| !data.removed)
             .max_by_key(|data| (self.has_leader(data.cluster_id), data.last_position()))
     }

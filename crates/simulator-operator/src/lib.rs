@@ -7,7 +7,7 @@
 //! convergence  is everything up to date?         etcd         members
 //! campaign     every fault of every scenario     network      the operator's connections to members
 //! report       tables of a campaign              tls          certificates of members
-//! previews     plans without an operator
+//! previews     plans without an operator         fleet        scenarios with many clusters
 //! faults       fault injection                   operators    processes of the operator
 //! checks       invariants                        logs         secrets in the operator's log
 //! world        the shared state, behind one lock
@@ -19,6 +19,7 @@ pub mod checks;
 mod convergence;
 pub mod etcd;
 pub mod faults;
+pub mod fleet;
 pub mod kubernetes;
 pub mod logs;
 pub mod network;

@@ -31,10 +31,6 @@ fn host(endpoint: &str) -> &str {
     authority.rsplit_once(':').map_or(authority, |(host, _)| host)
 }
 
-fn process_at<'a>(state: &'a State, address: &str) -> Option<&'a Process> {
-    state.etcd.processes.values().find(|process| process.address == address)
-}
-
 impl Dialer for SimNetwork {
     fn dial<'a>(
         &'a self,
@@ -63,7 +59,7 @@ impl Dialer for SimNetwork {
                 if port == i32::from(quorate::backup::pod::REPORT_PORT) {
                     return crate::kubernetes::recorder::connect(&state, address).ok_or_else(refused);
                 }
-                let process = process_at(&state, address).ok_or_else(refused)?;
+                let process = state.etcd.process_at(address).ok_or_else(refused)?;
                 let partitioned = state.etcd.is_silent(process);
                 (process.tls.clone(), partitioned)
             };
@@ -125,7 +121,7 @@ impl SimConnection {
         state: &mut State,
         handle: impl FnOnce(&mut State, &Process, &DataDir) -> Result<T, CallError>,
     ) -> Option<Result<T, CallError>> {
-        let Some(process) = process_at(state, &self.address).cloned() else {
+        let Some(process) = state.etcd.process_at(&self.address).cloned() else {
             return Some(Err(unavailable("connection refused")));
         };
         if state.etcd.is_silent(&process) {

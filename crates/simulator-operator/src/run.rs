@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// The operator's resync interval.
 const RESYNC_SECONDS: u64 = 15;
+/// How often controllers, kubelets and members act.
+const TICK: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone)]
 pub struct Outcome {
@@ -48,6 +50,21 @@ pub enum IdleCheck {
 }
 
 pub fn run(script: &Script, seed: u64, fault: Fault, idle_check: IdleCheck) -> Outcome {
+    run_with(seed, fault, TICK, |world, operators| {
+        run_script(script.clone(), world, operators, idle_check)
+    })
+}
+
+/// Runs `scenario` beside the operator and a Kubernetes that acts once in each `tick`.
+pub(crate) fn run_with<F>(
+    seed: u64,
+    fault: Fault,
+    tick: Duration,
+    scenario: impl FnOnce(World, Arc<OperatorDeployment>) -> F,
+) -> Outcome
+where
+    F: Future<Output = Result<(), Violation>> + Send + 'static,
+{
     let (clock, _installed) = Manual::install();
     let (_scanning, leaks) = logs::scan();
     let world = World::new(seed, fault);
@@ -59,7 +76,7 @@ pub fn run(script: &Script, seed: u64, fault: Fault, idle_check: IdleCheck) -> O
         .build();
     let result = match runtime {
         Ok(runtime) => {
-            let simulation = simulate(script, &world, &clock, idle_check);
+            let simulation = simulate(scenario, &world, &clock, tick);
             let result = std::panic::catch_unwind(AssertUnwindSafe(|| runtime.block_on(simulation)));
             runtime.shutdown_background();
             result.unwrap_or_else(|_| Err(Violation::new(Invariant::ScriptRuns, "panic")))
@@ -88,15 +105,23 @@ pub fn run(script: &Script, seed: u64, fault: Fault, idle_check: IdleCheck) -> O
 }
 
 /// Advances the clock whenever no task can run, until the script is through.
-async fn simulate(script: &Script, world: &World, clock: &Manual, idle_check: IdleCheck) -> Result<(), Violation> {
+async fn simulate<F>(
+    scenario: impl FnOnce(World, Arc<OperatorDeployment>) -> F,
+    world: &World,
+    clock: &Manual,
+    tick: Duration,
+) -> Result<(), Violation>
+where
+    F: Future<Output = Result<(), Violation>> + Send + 'static,
+{
     let operators = Arc::new(OperatorDeployment::new(world.clone()));
     operators.start_process();
     if matches!(world.lock().faults.fault, Fault::Pause(_)) {
         // It takes over from the paused one.
         operators.start_process();
     }
-    let background = tokio::spawn(run_kubernetes(world.clone(), Arc::clone(&operators)));
-    let script = tokio::spawn(run_script(script.clone(), world.clone(), operators, idle_check));
+    let background = tokio::spawn(run_kubernetes(world.clone(), Arc::clone(&operators), tick));
+    let script = tokio::spawn(scenario(world.clone(), operators));
     let result = loop {
         for _ in 0..3 {
             tokio::task::yield_now().await;
@@ -117,9 +142,9 @@ async fn simulate(script: &Script, world: &World, clock: &Manual, idle_check: Id
 }
 
 /// Everything but the operator and the script.
-async fn run_kubernetes(world: World, operators: Arc<OperatorDeployment>) {
+async fn run_kubernetes(world: World, operators: Arc<OperatorDeployment>, tick: Duration) {
     loop {
-        clock::sleep(Duration::from_millis(200)).await;
+        clock::sleep(tick).await;
         world.update(|state| {
             kubernetes::tick(state);
             check_all(state);

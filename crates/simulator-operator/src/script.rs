@@ -178,7 +178,7 @@ pub async fn execute(line: &str, world: &World, operators: &OperatorDeployment) 
     Ok(())
 }
 
-fn script_error(message: String) -> Violation {
+pub(crate) fn script_error(message: String) -> Violation {
     Violation::new(Invariant::ScriptRuns, message)
 }
 
@@ -207,7 +207,7 @@ async fn wait_for_status(world: &World, name: &str, text: &str) -> Result<(), Vi
     })
 }
 
-fn create(state: &mut State, plural: &str, namespace: &str, object: Value) -> Result<(), String> {
+pub(crate) fn create(state: &mut State, plural: &str, namespace: &str, object: Value) -> Result<(), String> {
     let kind = Kind::from_plural(plural).ok_or_else(|| format!("unknown resource {plural}"))?;
     let created = state.store.create(kind, namespace, object, "user");
     created.map(drop).map_err(|error| error.message)
@@ -381,7 +381,9 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
                 .edit(&key, |claim| claim["metadata"]["labels"][*label] = json!(value));
         }),
         ["partition", members @ ..] => for_each_member(state, members, partition),
-        ["remove-node", members @ ..] => for_each_member(state, members, remove_node),
+        ["remove-node", members @ ..] => for_each_member(state, members, |state, _, pod| {
+            remove_node(state, text(pod, "/spec/nodeName"))
+        }),
         ["alarm", member, kind] => {
             let alarm = match *kind {
                 "corrupt" => "corrupt",
@@ -451,9 +453,8 @@ fn partition(state: &mut State, _: &Key, pod: &Value) {
     }
 }
 
-/// Removes a member's node, with all processes on it and the data of their volumes.
-fn remove_node(state: &mut State, _: &Key, pod: &Value) {
-    let node = text(pod, "/spec/nodeName");
+/// Removes a node, with all processes on it and the data of their volumes.
+pub(crate) fn remove_node(state: &mut State, node: &str) {
     let processes = std::mem::take(&mut state.etcd.processes);
     let (lost, rest): (Vec<_>, Vec<_>) = processes.into_iter().partition(|(_, process)| process.node == node);
     state.etcd.processes = rest.into_iter().collect();

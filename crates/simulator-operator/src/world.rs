@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 
 /// The date on which every simulation starts, since the Unix epoch.
 const START_DATE: Duration = Duration::from_secs(1_800_000_000);
-const NODES: u32 = 6;
+pub const NODES: usize = 6;
 
 #[derive(Debug)]
 pub struct State {
@@ -40,6 +40,8 @@ pub struct State {
     pub trace: DefaultHasher,
     /// Writes of the operator to the API server, without leases and events.
     pub writes: u64,
+    /// Requests of the operator to the API server, without leases, watches and their lists.
+    pub requests: u64,
 }
 
 /// A shared handle to the simulation.
@@ -70,18 +72,21 @@ fn initial_store() -> Store {
     for name in ["default", "quorate-system", "quorate-two"] {
         create("namespaces", json!({"metadata": {"name": name}}));
     }
-    let node = |number: u32| format!("node-{number}");
-    for name in (1..=NODES).map(node) {
-        let labels = json!({"kubernetes.io/hostname": name});
-        create("nodes", json!({"metadata": {"name": name, "labels": labels}}));
-    }
+    add_nodes(&mut store, 1..=NODES);
+    store
+}
+
+/// Creates ready nodes with these numbers.
+pub fn add_nodes(store: &mut Store, numbers: impl Iterator<Item = usize>) {
+    let Some(kind) = Kind::from_plural("nodes") else { return };
     let ready = json!([{"type": "Ready", "status": "True", "lastTransitionTime": "2027-01-15T08:00:00Z"}]);
-    for name in (1..=NODES).map(node) {
+    for name in numbers.map(|number| format!("node-{number}")) {
+        let node = json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}});
+        let _ = store.create(kind, "", node, "simulator");
         store.edit(&Key::new("nodes", "", &name), |node| {
             node["status"] = json!({"conditions": ready});
         });
     }
-    store
 }
 
 impl World {
@@ -97,6 +102,7 @@ impl World {
             log: Vec::new(),
             trace: DefaultHasher::new(),
             writes: 0,
+            requests: 0,
         };
         World(Arc::new(Shared {
             state: Mutex::new(state),
@@ -258,6 +264,8 @@ impl World {
         let elapsed = self.elapsed();
         self.update(|state| {
             let revision = state.store.revision;
+            let is_relist = request.path.namespace.is_none() && request.parameter("limit").is_some();
+            state.requests += u64::from(request.caller != USER && request.kind.plural != "leases" && !is_relist);
             Checks::before_request(state, request);
             let result = request.execute(state);
             Checks::after_request(state, request, &result);

@@ -48,9 +48,8 @@ async fn run(world: World, request: ApiRequest, mut revision: u64, lines: mpsc::
             send("ERROR", &error_status(&expired));
             return;
         }
-        let visible = world.visible_revision(request.caller);
+        let visible = world.visible_revision(request.caller).min(world.lock().store.revision);
         for change in world.changes(revision, visible, &request) {
-            revision = change.revision;
             let Some((event, object)) = selected_event(&change, request.parameter("labelSelector")) else {
                 continue;
             };
@@ -65,12 +64,12 @@ async fn run(world: World, request: ApiRequest, mut revision: u64, lines: mpsc::
                 return;
             }
         }
+        revision = revision.max(visible);
         let remaining = end.saturating_duration_since(clock::now());
         if remaining.is_zero() || lines.is_closed() {
-            let current = revision.max(visible.min(world.lock().store.revision));
             let bookmark = json!({
                 "apiVersion": request.kind.api_version, "kind": request.kind.kind,
-                "metadata": {"resourceVersion": current.to_string()},
+                "metadata": {"resourceVersion": revision.to_string()},
             });
             send("BOOKMARK", &bookmark);
             return;

@@ -4,9 +4,9 @@
 use clap::{Parser, Subcommand};
 use simulator_operator::campaign::{CampaignConfig, Failure, RandomRuns, explore, scenarios};
 use simulator_operator::faults::Fault;
-use simulator_operator::report;
 use simulator_operator::run::{IdleCheck, run};
 use simulator_operator::script::Script;
+use simulator_operator::{fleet, report};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -50,6 +50,12 @@ enum Command {
         #[arg(default_value = "none")]
         fault: Vec<String>,
     },
+    /// Let many running clusters lose a tenth of their nodes, and print the API requests per cluster
+    Fleet {
+        /// Number of clusters; one run for each
+        #[arg(default_values_t = [100, 1000])]
+        clusters: Vec<usize>,
+    },
     /// Run every scenario with a sample of its possible faults
     Explore {
         /// Run every n-th fault; 1 is all
@@ -75,6 +81,7 @@ fn main() {
             Ok(fault) => run_named(name, fault),
             Err(error) => usage_error(&error),
         },
+        Some(Command::Fleet { clusters }) => clusters.iter().copied().all(run_fleet),
         Some(Command::Explore {
             every,
             limit,
@@ -102,6 +109,17 @@ fn main() {
 fn usage_error(message: &str) -> bool {
     eprintln!("simulate-operator: {message}");
     false
+}
+
+fn run_fleet(clusters: usize) -> bool {
+    let result = fleet::lose_nodes(clusters);
+    match &result {
+        Ok(result) => println!("{result}"),
+        Err(violations) => violations
+            .iter()
+            .for_each(|violation| println!("VIOLATION {violation}")),
+    }
+    result.is_ok()
 }
 
 fn run_campaign(config: &CampaignConfig) -> bool {

@@ -45,18 +45,18 @@ impl Etcd {
 
     /// From now on, the EtcdCluster with this uid looks after the members.
     pub fn assign_external(&mut self, owner: &str) {
-        for (_, volume) in self.volumes.iter_mut().filter(|(volume, _)| is_external(volume)) {
-            owner.clone_into(&mut volume.owner);
+        let external: Vec<String> = self.volumes.keys().filter(|id| is_external(id)).cloned().collect();
+        for id in external {
+            owner.clone_into(&mut self.volumes.entry(id.clone()).or_default().owner);
+            self.index_volume(&id);
         }
     }
 
     /// How many voters of a cluster are external.
     pub fn external_voters(&self, cluster: u64) -> usize {
         let voters = self.latest_data(cluster).map(DataDir::voters).unwrap_or_default();
-        let volumes = self.volumes.iter().filter(|(volume, _)| is_external(volume));
-        volumes
-            .filter_map(|(_, volume)| volume.data.as_ref())
-            .filter(|data| data.cluster_id == cluster && voters.contains(&data.member_id))
+        self.volumes_of(cluster)
+            .filter(|(id, _, data)| is_external(id) && voters.contains(&data.member_id))
             .count()
     }
 

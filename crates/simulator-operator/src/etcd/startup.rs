@@ -64,7 +64,7 @@ impl Etcd {
         if let Some(volume) = self.volumes.get_mut(&process.volume) {
             volume.used = true;
         }
-        self.processes.insert(pod.to_owned(), process);
+        self.add_process(pod, process);
         Ok(())
     }
 

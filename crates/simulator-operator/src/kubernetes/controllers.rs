@@ -8,6 +8,7 @@ use crate::world::State;
 use quorate::clock;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Time without a heartbeat until a node is NotReady.
@@ -73,10 +74,10 @@ pub fn collect_garbage(state: &mut State) {
 pub fn release_claims(state: &mut State) {
     let pods = state.store.list("pods", None);
     for (key, claim) in state.store.list("persistentvolumeclaims", None) {
-        let in_use = pods
-            .iter()
-            .any(|(pod, object)| pod.namespace == key.namespace && claim_of(object) == Some(&key.name));
-        if in_use || !is_deleting(&claim) {
+        let uses_it = |(pod, object): &(Key, _)| {
+            pod.namespace == key.namespace && claim_of(Arc::as_ref(object)) == Some(&key.name)
+        };
+        if !is_deleting(&claim) || pods.iter().any(uses_it) {
             continue;
         }
         state.etcd.volumes.remove(uid(&claim));

@@ -63,6 +63,7 @@ fn work_on_volume(etcd: &mut Etcd, id: &str, command: &str, pod: &Value) -> Resu
             mark.clone_into(&mut volume.recovery);
             volume.data = Some(single_member_data(pod, &data));
             let owner = volume.owner.clone();
+            etcd.index_volume(id);
             check_recovery(etcd, owner, &data);
             Ok(mark.to_owned())
         }
@@ -118,6 +119,7 @@ fn restore(etcd: &mut Etcd, id: &str, source: Result<(DataDir, String), &str>, k
         ..volume
     };
     etcd.volumes.insert(id.to_owned(), restored);
+    etcd.index_volume(id);
     json!({"done": "restored"})
 }
 

@@ -140,6 +140,7 @@ pub(super) fn attach_volume(state: &mut State, claim: &Value, pod: &str) {
     let id = uid(claim);
     let volume = state.etcd.volumes.entry(id.to_owned()).or_default();
     volume.owner = text(claim, "/metadata/annotations/quorate.dev~1cluster-uid").to_owned();
+    state.etcd.index_volume(id);
     if state.etcd.processes.values().any(|process| process.volume == id) {
         let message = format!("pod {pod} mounts the volume of a running member");
         state.etcd.report(Invariant::VolumesNotShared, message);

@@ -5,22 +5,42 @@ use crate::api::object::{Key, field, is_deleting, text, uid};
 use crate::api::resources::Kind;
 use crate::world::State;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
-/// Assigns one pod to a node. The next tick sees where it went.
+/// The number of pods on each node that is ready and schedulable.
+type Load = BTreeMap<String, usize>;
+
+/// Assigns one pod of each namespace to a node.
 pub fn schedule(state: &mut State) {
-    for (key, pod) in state.store.list("pods", None) {
+    let nodes = state.store.list("nodes", None).into_iter();
+    let ready = nodes.filter(|(_, node)| {
+        text(node, "/status/conditions/0/status") == "True" && node["spec"]["unschedulable"] != json!(true)
+    });
+    let mut load: Load = ready.map(|(key, _)| (key.name, 0)).collect();
+    let pods = state.store.list("pods", None);
+    for (_, pod) in &pods {
+        load.entry(text(pod, "/spec/nodeName").to_owned())
+            .and_modify(|pods| *pods += 1);
+    }
+    let mut served = None;
+    for (key, pod) in pods {
         let is_gated = field(&pod, "/spec/schedulingGates/0").is_some();
-        if !text(&pod, "/spec/nodeName").is_empty() || is_deleting(&pod) || is_gated {
+        if !text(&pod, "/spec/nodeName").is_empty()
+            || is_deleting(&pod)
+            || is_gated
+            || served.as_ref() == Some(&key.namespace)
+        {
             continue;
         }
         let claim = claim_of(&pod).map(|name| Key::new("persistentvolumeclaims", &key.namespace, name));
-        match find_node(state, &pod, claim.as_ref()) {
+        match find_node(state, &pod, claim.as_ref(), &load) {
             Ok(node) => {
                 if let Some(claim) = claim {
                     bind(state, &claim, &node);
                 }
                 state.store.edit(&key, |pod| pod["spec"]["nodeName"] = json!(node));
-                return;
+                load.entry(node).and_modify(|pods| *pods += 1);
+                served = Some(key.namespace);
             }
             Err(message) => state.store.edit(&key, |pod| {
                 pod["status"]["conditions"] =
@@ -44,16 +64,12 @@ fn selects(selector: &Value, object: &Value) -> bool {
 
 /// Of the ready nodes that can mount the claim, the one with the fewest pods that the new one avoids, and then with the fewest pods. A
 /// spread that is required excludes the others.
-fn find_node(state: &State, pod: &Value, claim: Option<&Key>) -> Result<String, &'static str> {
+fn find_node(state: &State, pod: &Value, claim: Option<&Key>, load: &Load) -> Result<String, &'static str> {
     let required = match claim {
         Some(claim) => required_node(state, claim)?,
         None => None,
     };
-    let pods = state.store.list("pods", None);
-    let load = |node: &str| {
-        let scheduled = pods.iter().filter(|(_, pod)| text(pod, "/spec/nodeName") == node);
-        scheduled.count()
-    };
+    let pods = state.store.list("pods", Some(text(pod, "/metadata/namespace")));
     let preferred = "/spec/affinity/podAntiAffinity/preferredDuringSchedulingIgnoredDuringExecution/0/podAffinityTerm";
     let avoided = field(pod, preferred).map(|term| &term["labelSelector"]);
     let avoids = |node: &str| {
@@ -61,19 +77,14 @@ fn find_node(state: &State, pod: &Value, claim: Option<&Key>) -> Result<String, 
         here.filter(|(_, other)| avoided.is_some_and(|selector| selects(selector, other)))
             .count()
     };
-    let nodes = state.store.list("nodes", None).into_iter();
-    let ready = nodes.filter(|(_, node)| {
-        text(node, "/status/conditions/0/status") == "True" && node["spec"]["unschedulable"] != json!(true)
-    });
-    let ready: Vec<String> = ready.map(|(key, _)| key.name).collect();
     let constraints = pod["spec"]["topologySpreadConstraints"].as_array();
     let strict = constraints.is_some_and(|all| all.iter().any(|one| one["whenUnsatisfiable"] == "DoNotSchedule"));
-    let fewest = ready.iter().map(|node| avoids(node)).min().unwrap_or(0);
-    ready
-        .into_iter()
-        .filter(|node| required.as_ref().is_none_or(|required| required == node))
+    let fewest = load.keys().map(|node| avoids(node)).min().unwrap_or(0);
+    load.keys()
+        .filter(|node| required.as_ref().is_none_or(|required| required == *node))
         .filter(|node| !strict || avoids(node) == fewest)
-        .min_by_key(|node| (avoids(node), load(node)))
+        .min_by_key(|node| (avoids(node), load[*node]))
+        .cloned()
         .ok_or("0 nodes are available")
 }
 
