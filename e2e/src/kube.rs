@@ -38,6 +38,7 @@ mod platforms;
 mod plugin;
 mod quorum_loss;
 mod repair;
+mod resting_clusters;
 mod rollout;
 mod s3;
 mod scale;
@@ -235,6 +236,8 @@ enum Case {
     ManyHibernated,
     /// 30 running clusters, created at once
     ManyRunning,
+    /// 1,000 pending, paused and hibernated clusters cost little, and delay no repair. Runs only if it is named
+    ManyAtRest,
 }
 
 /// Namespace of the cluster that most cases use.
@@ -383,6 +386,10 @@ impl Suite {
             Case::ManyHibernated => many_clusters::many(k8s, many_clusters::HIBERNATED).await,
             Case::ManyRunning => many_clusters::many(k8s, many_clusters::RUNNING).await,
 
+            Case::ManyAtRest => {
+                let (cluster, load) = self.main().await?;
+                resting_clusters::beside_a_repair(cluster, load).await
+            }
             Case::Acknowledged => self.check_acknowledged().await,
             case => {
                 let (cluster, load) = self.main().await?;
@@ -466,7 +473,7 @@ impl Options {
         };
         let cases = Case::value_variants().iter().copied();
         cases.filter(move |case| {
-            let is_default = self.cases.is_empty() && *case != Case::Gitops;
+            let is_default = self.cases.is_empty() && !matches!(case, Case::Gitops | Case::ManyAtRest);
             (is_default || self.cases.contains(case) || is_required(case)) && !self.without.contains(case)
         })
     }

@@ -33,7 +33,7 @@ const QUIET_PERIOD: Duration = Duration::from_secs(50);
 const MEASUREMENT: Duration = Duration::from_secs(60);
 
 /// The operator's metrics, from its only pod.
-async fn metrics(k8s: &Kubernetes) -> anyhow::Result<String> {
+pub async fn metrics(k8s: &Kubernetes) -> anyhow::Result<String> {
     let pods = k8s
         .list(&["-n", NAMESPACE, "pods", "-l", "app.kubernetes.io/name=quorate"])
         .await?;
@@ -45,7 +45,7 @@ async fn metrics(k8s: &Kubernetes) -> anyhow::Result<String> {
 }
 
 /// Requests to the API server, by verb, resource and code.
-async fn api_requests(k8s: &Kubernetes) -> anyhow::Result<BTreeMap<String, u64>> {
+pub async fn api_requests(k8s: &Kubernetes) -> anyhow::Result<BTreeMap<String, u64>> {
     let metrics = metrics(k8s).await?;
     let mut requests = BTreeMap::new();
     for line in metrics.lines() {
