@@ -386,10 +386,7 @@ impl Suite {
             Case::ManyHibernated => many_clusters::many(k8s, many_clusters::HIBERNATED).await,
             Case::ManyRunning => many_clusters::many(k8s, many_clusters::RUNNING).await,
 
-            Case::ManyAtRest => {
-                let (cluster, load) = self.main().await?;
-                resting_clusters::beside_a_repair(cluster, load).await
-            }
+            Case::ManyAtRest => resting_clusters::beside_a_repair(k8s).await,
             Case::Acknowledged => self.check_acknowledged().await,
             case => {
                 let (cluster, load) = self.main().await?;

@@ -4,13 +4,14 @@ use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::many_clusters::{api_requests, metrics};
 use super::{operator, repair};
-use crate::load::Load;
+use crate::load::{Load, Target};
 use crate::process::{cpu_seconds, rss_mib};
 use anyhow::{Context, bail, ensure};
 use std::time::{Duration, Instant};
 
 const NAMESPACE: &str = "e2e-resting";
 const CLUSTERS: usize = 1000;
+const REPAIRS: usize = 5;
 const REQUESTS_PER_SECOND_MAX: f64 = 10.0;
 const MIB_MAX: f64 = 200.0;
 /// Longer than the longest pause of a cluster, and than the interval of the full lists.
@@ -57,25 +58,29 @@ async fn wait_for_rest(k8s: &Kubernetes, pods: usize) -> anyhow::Result<()> {
     bail!("the clusters do not come to rest")
 }
 
-/// The median of three times to replace a member whose volume was deleted, in seconds.
-async fn repair_seconds(cluster: &Cluster, load: &Load) -> anyhow::Result<f64> {
-    let mut times = Vec::new();
-    for n in 0..3 {
-        times.push(repair::volume_deleted(cluster, load, n).await?.duration);
+/// The median time to replace a member whose volume was deleted, in seconds.
+async fn repair_seconds(cluster: &Cluster, times: usize) -> anyhow::Result<f64> {
+    let target = Target::Fixed(cluster.access().await?);
+    let load = Load::start(target, "e2e/", Duration::from_millis(100), Duration::from_secs(3))?;
+    let mut seconds = Vec::new();
+    for n in 0..times {
+        seconds.push(repair::volume_deleted(cluster, &load, n).await?.duration.as_secs_f64());
     }
-    println!("    repairs: {times:.1?}");
-    times.sort();
-    Ok(times[1].as_secs_f64())
+    load.stop().await;
+    println!("    repairs in seconds: {seconds:.1?}");
+    seconds.sort_by(f64::total_cmp);
+    Ok(seconds[times / 2])
 }
 
 /// The clusters are left behind, because deleting them takes as long as creating them.
-pub async fn beside_a_repair(cluster: &Cluster, load: &Load) -> anyhow::Result<String> {
-    let k8s = &cluster.k8s;
-    let alone = repair_seconds(cluster, load).await?;
+pub async fn beside_a_repair(k8s: &Kubernetes) -> anyhow::Result<String> {
+    let cluster = &Cluster::quick_start(k8s, "e2e-repaired").await?;
+    let alone = repair_seconds(cluster, REPAIRS).await?;
 
     k8s.create_restricted_namespace(NAMESPACE).await?;
     let start = Instant::now();
     apply(k8s, (0..CLUSTERS).collect(), false).await?;
+    let busy = repair_seconds(cluster, 1).await?;
     wait_for_rest(k8s, CLUSTERS * 2 / 3 * 3).await?;
     println!("    {CLUSTERS} clusters created in {:.0?}", start.elapsed());
     apply(k8s, (1..CLUSTERS).step_by(3).collect(), true).await?;
@@ -108,8 +113,10 @@ pub async fn beside_a_repair(cluster: &Cluster, load: &Load) -> anyhow::Result<S
     );
     println!("    {cost}");
 
-    let beside = repair_seconds(cluster, load).await?;
-    let summary = format!("{cost}; a repair takes {beside:.1} s, and {alone:.1} s without them");
+    let beside = repair_seconds(cluster, REPAIRS).await?;
+    let summary = format!(
+        "{cost}; a repair takes {beside:.1} s, {busy:.1} s while they are created, and {alone:.1} s without them"
+    );
     ensure!(rate <= REQUESTS_PER_SECOND_MAX && mib <= MIB_MAX, "{summary}");
     Ok(summary)
 }
