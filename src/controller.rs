@@ -203,13 +203,14 @@ pub async fn run_in(
         operator_namespace: options.operator_namespace.clone().or_else(pod),
         client_namespaces: options.client_namespaces.clone(),
     };
+    let routine = Guard::new(gate.clone(), Arc::clone(&metrics));
     let context = Arc::new(Context {
+        turns: Turns::new(routine.in_flight.clone()),
         clients: Clients {
             urgent: client.clone(),
-            routine: guarded(gate.clone())?,
+            routine: connect(routine)?,
             backups: guarded(gate.clone())?,
         },
-        turns: Turns::default(),
         runtime: kubernetes::Shared {
             settings: Arc::new(settings),
             environment: Arc::clone(&environment),

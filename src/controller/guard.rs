@@ -9,6 +9,7 @@ use mutant::Bug;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use tower::{BoxError, Layer, Service};
 
@@ -19,15 +20,45 @@ pub struct NotLeader {
     path: String,
 }
 
+/// Counts the requests of one client that wait for a response. Clones share the count.
+#[derive(Debug, Clone, Default)]
+pub struct InFlight(Arc<AtomicUsize>);
+
+/// Counts as in flight until it is dropped.
+#[derive(Debug)]
+pub struct Started(InFlight);
+
+impl InFlight {
+    pub fn count(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub fn start(&self) -> Started {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Started(self.clone())
+    }
+}
+
+impl Drop for Started {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 #[derive(Debug, Clone)]
 pub struct Guard {
+    pub in_flight: InFlight,
     gate: Gate,
     metrics: Arc<Metrics>,
 }
 
 impl Guard {
     pub fn new(gate: Gate, metrics: Arc<Metrics>) -> Guard {
-        Guard { gate, metrics }
+        Guard {
+            in_flight: InFlight::default(),
+            gate,
+            metrics,
+        }
     }
 }
 
@@ -76,9 +107,10 @@ where
             _ => method.to_string(),
         };
         let metrics = Arc::clone(&self.guard.metrics);
-        let response = self.inner.call(request);
+        let (started, response) = (self.guard.in_flight.start(), self.inner.call(request));
         Box::pin(async move {
             let response = response.await.map_err(Into::into);
+            drop(started);
             let code = response
                 .as_ref()
                 .map_or_else(|_| "error".to_owned(), |response| response.status().as_str().to_owned());
