@@ -66,8 +66,10 @@ pub trait Platform: Send + Sync {
     fn standalone_backups(&self) -> anyhow::Result<Vec<EtcdBackup>>;
     /// The recent events, the newest last.
     async fn events(&self, cluster: &KnownCluster) -> anyhow::Result<Vec<ClusterEvent>>;
-    /// The backups and events of each cluster. The number of API calls does not depend on the number of clusters.
-    async fn related(&self, clusters: &[KnownCluster]) -> anyhow::Result<Vec<Related>>;
+    /// As [`Platform::backups`] for each cluster, without an API call for each.
+    async fn backups_of_each(&self, clusters: &[KnownCluster]) -> anyhow::Result<Vec<Vec<EtcdBackup>>>;
+    /// As [`Platform::events`] for each cluster, without an API call for each.
+    async fn events_of_each(&self, clusters: &[KnownCluster]) -> anyhow::Result<Vec<Vec<ClusterEvent>>>;
     /// `None` if the cluster's data may be older than its object, as that of an external cluster is.
     fn creation(&self, cluster: &KnownCluster) -> anyhow::Result<Option<Creation>>;
     /// The spec of the object, or for a local cluster the last accepted one.
@@ -207,12 +209,6 @@ pub struct ClusterEvent {
     pub message: String,
     /// Everything in one line, as `explain` prints it.
     pub line: String,
-}
-
-/// The objects that belong to a cluster.
-pub struct Related {
-    pub backups: Vec<EtcdBackup>,
-    pub events: Vec<ClusterEvent>,
 }
 
 /// Distinguishes a cluster from earlier ones with the same name.

@@ -133,12 +133,17 @@ async fn respond<B>(collector: Arc<Collector>, request: Request<B>) -> TextRespo
     } else if !matches!(*request.method(), Method::GET | Method::HEAD) {
         text(StatusCode::METHOD_NOT_ALLOWED, "this page is read-only: use GET\n")
     } else {
+        let mut query = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
+        let filter = query
+            .find(|(name, _)| name == "filter")
+            .map(|(_, text)| text.into_owned())
+            .unwrap_or_default();
         match request.uri().path() {
             "/" => file(HTML, include_str!("status_page/page.html")),
             "/page.css" => file(CSS, include_str!("status_page/page.css")),
             "/page.js" => file(SCRIPT, include_str!("status_page/page.js")),
             "/icon.svg" => file(SVG, include_str!("status_page/icon.svg")),
-            "/status.json" => match collector.data().await {
+            "/status.json" => match collector.data(&filter).await {
                 Ok(data) => file(JSON, data),
                 Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}\n")),
             },

@@ -6,6 +6,7 @@ mod connect;
 mod events;
 mod forward;
 mod operator;
+mod pages;
 mod plan;
 mod reader;
 mod report;
@@ -15,7 +16,7 @@ pub use forward::Forward;
 use super::report::Archive;
 use super::{
     Alerting, ClusterEvent, Creation, KnownCluster, ManifestPlan, MemberConnections, MemberEndpoint, Operator,
-    Platform, Processes, Related, Store,
+    Platform, Processes, Store,
 };
 use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
@@ -25,6 +26,7 @@ use crate::reconciler::certificates::Side;
 use crate::reconciler::preview::{ClusterPlan, preview};
 use crate::reconciler::runtime::Observer;
 use crate::runtime::kubernetes::KubernetesObserver;
+use crate::runtime::kubernetes::cache::Key;
 use crate::runtime::kubernetes::names::TRUST;
 use anyhow::Context;
 use async_trait::async_trait;
@@ -34,6 +36,8 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::convert::identity;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,6 +105,16 @@ impl Kubernetes {
         };
         plan::open_live(&self.client, object, environment).await
     }
+
+    /// The items of each cluster, in the order of `clusters`.
+    fn group<T>(&self, items: Vec<(Key, T)>, clusters: &[KnownCluster]) -> Vec<Vec<T>> {
+        let mut groups: BTreeMap<Key, Vec<T>> = BTreeMap::new();
+        for (cluster, item) in items {
+            groups.entry(cluster).or_default().push(item);
+        }
+        let take = |cluster: &KnownCluster| groups.remove(&Key::new(self.namespace(cluster), &cluster.name));
+        clusters.iter().map(take).map(Option::unwrap_or_default).collect()
+    }
 }
 
 /// An empty value removes the annotation.
@@ -147,7 +161,8 @@ impl Platform for Kubernetes {
                 .push(object.with_context(|| format!("EtcdCluster {name} does not exist in namespace {namespace}"))?);
         } else {
             for api in self.apis() {
-                objects.extend(api.list(&ListParams::default()).await.context("listing EtcdClusters")?);
+                let listed = pages::list(&api, ListParams::default(), identity).await;
+                objects.extend(listed.context("listing EtcdClusters")?);
             }
         }
         Ok(objects.into_iter().map(KnownCluster::from).collect())
@@ -167,11 +182,20 @@ impl Platform for Kubernetes {
         events::list(&self.api(cluster), &cluster.name).await
     }
 
-    async fn related(&self, clusters: &[KnownCluster]) -> anyhow::Result<Vec<Related>> {
-        let mut backups: Vec<EtcdBackup> = Vec::new();
+    async fn backups_of_each(&self, clusters: &[KnownCluster]) -> anyhow::Result<Vec<Vec<EtcdBackup>>> {
+        let with_cluster = |backup: EtcdBackup| {
+            let cluster = backup.spec.cluster_ref.as_ref().map_or("", |cluster| &cluster.name);
+            (Key::new(&backup.namespace().unwrap_or_default(), cluster), backup)
+        };
+        let mut backups = Vec::new();
         for api in self.apis() {
-            backups.extend(api.list(&ListParams::default()).await.context("listing EtcdBackups")?);
+            let listed = pages::list(&api, ListParams::default(), with_cluster).await;
+            backups.extend(listed.context("listing EtcdBackups")?);
         }
+        Ok(self.group(backups, clusters))
+    }
+
+    async fn events_of_each(&self, clusters: &[KnownCluster]) -> anyhow::Result<Vec<Vec<ClusterEvent>>> {
         let mut events = Vec::new();
         for api in self.apis() {
             match events::list_all(&api).await {
@@ -180,17 +204,7 @@ impl Platform for Kubernetes {
                 Err(error) => tracing::debug!("{error:#}"),
             }
         }
-        let related = clusters.iter().map(|cluster| {
-            let is_own = |backup: &&EtcdBackup| backup.namespace() == cluster.namespace && backup.is_of(&cluster.name);
-            let own_events = events
-                .iter()
-                .filter(|((namespace, name), _)| namespace == self.namespace(cluster) && *name == cluster.name);
-            Related {
-                backups: backups.iter().filter(is_own).cloned().collect(),
-                events: own_events.map(|(_, event)| event.clone()).collect(),
-            }
-        });
-        Ok(related.collect())
+        Ok(self.group(events, clusters))
     }
 
     fn creation(&self, cluster: &KnownCluster) -> anyhow::Result<Option<Creation>> {

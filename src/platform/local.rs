@@ -6,7 +6,7 @@ mod report;
 use super::report::Archive;
 use super::{
     Alerting, BackupPlan, ClusterEvent, Creation, KnownCluster, ManifestPlan, MemberConnections, MemberEndpoint,
-    Operator, Platform, Processes, Related, Store,
+    Operator, Platform, Processes, Store,
 };
 use crate::api::EtcdBackup;
 use crate::api::etcd_cluster::EtcdClusterSpec;
@@ -28,6 +28,7 @@ use crate::runtime::local::records::{ClusterRecord, Layout};
 use crate::runtime::local::{LocalObserver, backups, lock, secure, up};
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
+use futures_util::future::try_join_all;
 use kube::ResourceExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -140,15 +141,12 @@ impl Platform for Local {
         Ok(events::list(&self.layout(cluster)))
     }
 
-    async fn related(&self, clusters: &[KnownCluster]) -> anyhow::Result<Vec<Related>> {
-        let mut all = Vec::new();
-        for cluster in clusters {
-            all.push(Related {
-                backups: self.backups(cluster).await?,
-                events: self.events(cluster).await?,
-            });
-        }
-        Ok(all)
+    async fn backups_of_each(&self, clusters: &[KnownCluster]) -> anyhow::Result<Vec<Vec<EtcdBackup>>> {
+        try_join_all(clusters.iter().map(|cluster| self.backups(cluster))).await
+    }
+
+    async fn events_of_each(&self, clusters: &[KnownCluster]) -> anyhow::Result<Vec<Vec<ClusterEvent>>> {
+        try_join_all(clusters.iter().map(|cluster| self.events(cluster))).await
     }
 
     fn creation(&self, cluster: &KnownCluster) -> anyhow::Result<Option<Creation>> {

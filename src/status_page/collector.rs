@@ -3,16 +3,19 @@
 //! Invariants:
 //! 1. However many browsers show the page, clusters are read at most once a second, and plans are forecast only while one is open.
 //! 2. Counting keys reads a whole database: it takes at most 1% of the time, and large databases are not counted.
+//! 3. With many clusters, reading them takes at most a tenth of the time, and only those that the page shows are examined.
 
 use super::history::History;
-use super::view::{self, ClusterData, PageData, Sizes, UsageData};
+use super::timeline::TimelineData;
+use super::view::{self, BackupData, ClusterData, PageData, Sizes, UsageData, Verdict};
+use crate::api::EtcdBackup;
 use crate::api::schedule::parse_rfc3339;
 use crate::clock::{self, Instant};
 use crate::describe::age;
 use crate::environment::{Environment, SystemEnvironment};
 use crate::etcd_client::usage::{self, Usage};
 use crate::planner::Timestamp;
-use crate::platform::{KnownCluster, Platform, Related};
+use crate::platform::{ClusterEvent, KnownCluster, Platform};
 use crate::reconciler::preview::ClusterPlan;
 use anyhow::Context;
 use bytes::Bytes;
@@ -25,6 +28,10 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinHandle;
 
 const DATA_MAX_AGE: Duration = Duration::from_secs(1);
+/// The page shows this many clusters, the worst first. Its filter finds the others.
+const SHOWN_MAX: usize = 50;
+/// Plans are forecast for this many of them, because each forecast reads from the API server.
+const FORECASTS_MAX: usize = 5;
 const PLAN_INTERVAL: Duration = Duration::from_secs(3);
 /// A plan that could not be renewed for this long is not shown any more.
 const PLAN_MAX_AGE: Duration = Duration::from_secs(20);
@@ -44,7 +51,42 @@ pub struct Collector {
 struct State {
     /// By namespace and name.
     clusters: BTreeMap<(Option<String>, String), Known>,
-    data: Option<(Instant, Bytes)>,
+    /// The worst first.
+    listed: Vec<Listed>,
+    /// Until when `listed` is used.
+    expires: Option<Instant>,
+}
+
+impl State {
+    fn is_expired(&self) -> bool {
+        self.expires.is_none_or(|expires| clock::now() >= expires)
+    }
+}
+
+/// A cluster as it was last read.
+struct Listed {
+    cluster: KnownCluster,
+    events: Vec<ClusterEvent>,
+    backups: Vec<BackupData>,
+    timelines: Vec<TimelineData>,
+    verdict: Verdict,
+    /// Problems that its status does not show.
+    others: Vec<String>,
+    /// Why the operator does not update the status.
+    stale: Option<String>,
+}
+
+impl Listed {
+    fn is_settled(&self) -> bool {
+        let plan = self.cluster.status.plan.as_ref();
+        plan.is_none_or(|plan| plan.next_action == "Settled")
+    }
+
+    /// Whether `NAMESPACE/NAME` contains the text.
+    fn matches(&self, filter: &str) -> bool {
+        let namespace = self.cluster.namespace.as_deref().unwrap_or_default();
+        format!("{namespace}/{}", self.cluster.name).contains(filter)
+    }
 }
 
 /// What is remembered of a cluster.
@@ -132,6 +174,9 @@ impl Collector {
                 Ok(listed) => {
                     let mut state = self.state.lock().await;
                     self.remember(&mut state, &listed);
+                    if state.is_expired() {
+                        state.listed = Vec::new();
+                    }
                 }
                 Err(error) => tracing::debug!("the status page cannot read the clusters: {error:#}"),
             }
@@ -157,49 +202,100 @@ impl Collector {
         }
     }
 
-    /// The data of the page as JSON.
-    pub async fn data(&self) -> anyhow::Result<Bytes> {
-        let mut state = self.state.lock().await;
-        if let Some((at, data)) = &state.data
-            && clock::since(*at) < DATA_MAX_AGE
-        {
-            return Ok(data.clone());
+    /// The data of the page as JSON, with the clusters that match `filter`.
+    pub async fn data(&self, filter: &str) -> anyhow::Result<Bytes> {
+        let state = &mut *self.state.lock().await;
+        if state.is_expired() {
+            self.read(state).await?;
         }
-        let listed = self.platform.clusters(None).await?;
-        self.remember(&mut state, &listed);
-        let related = self.platform.related(&listed).await?;
-        let mut clusters = Vec::new();
-        for (cluster, related) in listed.into_iter().zip(related) {
-            let key = (cluster.namespace.clone(), cluster.name.clone());
-            if let Some(known) = state.clusters.get_mut(&key) {
-                clusters.push(self.cluster(cluster, known, &related));
+        let mut counts = BTreeMap::new();
+        for listed in &state.listed {
+            *counts.entry(listed.verdict.level).or_default() += 1;
+        }
+        let mut matching = state.listed.iter().filter(|listed| listed.matches(filter));
+        let (mut clusters, mut forecasts) = (Vec::new(), 0);
+        for listed in matching.by_ref().take(SHOWN_MAX) {
+            let key = (listed.cluster.namespace.clone(), listed.cluster.name.clone());
+            let Some(known) = state.clusters.get_mut(&key) else {
+                continue;
+            };
+            if !listed.is_settled() && forecasts < FORECASTS_MAX {
+                forecasts += 1;
+                self.forecast(&listed.cluster, known);
             }
+            self.count(&listed.cluster, known);
+            clusters.push(self.cluster(listed, known));
         }
-        clusters
-            .sort_by(|a, b| (a.verdict.level, &a.namespace, &a.name).cmp(&(b.verdict.level, &b.namespace, &b.name)));
         let data = PageData {
             place: self.platform.name(),
             now: now().0,
+            counts,
             clusters,
+            omitted: matching.count(),
         };
-        let data = Bytes::from(serde_json::to_vec(&data)?);
-        state.data = Some((clock::now(), data.clone()));
-        Ok(data)
+        Ok(Bytes::from(serde_json::to_vec(&data)?))
     }
 
-    fn cluster(&self, cluster: KnownCluster, known: &mut Known, related: &Related) -> ClusterData {
-        let status = &cluster.status;
-        let is_settled = status.plan.as_ref().is_none_or(|plan| plan.next_action == "Settled");
-        if !is_settled {
-            let (slots, platform, cluster) = (Arc::clone(&self.slots), Arc::clone(&self.platform), cluster.clone());
-            let work = async move {
-                let _slot = slots.acquire().await?;
-                platform.plan(&cluster).await
-            };
-            known.plan.refresh(|took| PLAN_INTERVAL.max(took), work);
+    /// Reads all clusters with their backups and events.
+    async fn read(&self, state: &mut State) -> anyhow::Result<()> {
+        let started = clock::now();
+        state.listed = Vec::new();
+        let clusters = self.platform.clusters(None).await?;
+        self.remember(state, &clusters);
+        let events = self.platform.events_of_each(&clusters).await?;
+        let backups = self.platform.backups_of_each(&clusters).await?;
+        let all = clusters.into_iter().zip(backups).zip(events);
+        state.listed = all
+            .map(|((cluster, backups), events)| self.assess(cluster, &backups, events))
+            .collect();
+        state.listed.sort_by_cached_key(|listed| {
+            (
+                listed.verdict.level,
+                listed.cluster.namespace.clone(),
+                listed.cluster.name.clone(),
+            )
+        });
+        state.expires = Some(clock::now() + DATA_MAX_AGE.max(clock::since(started) * 9));
+        Ok(())
+    }
+
+    fn assess(&self, cluster: KnownCluster, backups: &[EtcdBackup], events: Vec<ClusterEvent>) -> Listed {
+        let stale = self.platform.why_stale(&cluster);
+        let mut others = Vec::from_iter(self.platform.manifest_error().map(|text| text.replace("\n ", "")));
+        others.extend(view::failed_backup(backups));
+        let timelines = super::timeline::timelines(backups, &self.platform.command("undelete", &cluster), now());
+        let problems = timelines.iter().filter_map(|timeline| timeline.problem.as_ref());
+        others.extend(problems.map(|problem| format!("continuous backup: {problem}")));
+        others.extend(stale.clone());
+        let observed = cluster.observed_at().and_then(parse_rfc3339);
+        let verdict = match &stale {
+            Some(why) => view::outdated(age(observed.unwrap_or_default()), why),
+            None => view::judge(&cluster.status, &others),
+        };
+        Listed {
+            cluster,
+            events,
+            backups: view::backups(backups, now()),
+            timelines,
+            verdict,
+            others,
+            stale,
         }
-        let used = status.db_size_in_use.unwrap_or(0);
-        if status.ready_replicas > 0 && used <= COUNTED_BYTES_MAX {
+    }
+
+    /// Renews the plan of a cluster in the background.
+    fn forecast(&self, cluster: &KnownCluster, known: &mut Known) {
+        let (slots, platform, cluster) = (Arc::clone(&self.slots), Arc::clone(&self.platform), cluster.clone());
+        let work = async move {
+            let _slot = slots.acquire().await?;
+            platform.plan(&cluster).await
+        };
+        known.plan.refresh(|took| PLAN_INTERVAL.max(took), work);
+    }
+
+    /// Counts the keys of a cluster in the background, unless its database is large.
+    fn count(&self, cluster: &KnownCluster, known: &mut Known) {
+        if cluster.status.ready_replicas > 0 && cluster.status.db_size_in_use.unwrap_or(0) <= COUNTED_BYTES_MAX {
             let (slots, platform, cluster) = (Arc::clone(&self.slots), Arc::clone(&self.platform), cluster.clone());
             let work = async move {
                 let _slot = slots.acquire().await?;
@@ -207,55 +303,46 @@ impl Collector {
             };
             known.usage.refresh(|took| (took * 100).max(USAGE_MIN_INTERVAL), work);
         }
-        let is_current = |plan: &&Determined<ClusterPlan>| !is_settled && clock::since(plan.ended) < PLAN_MAX_AGE;
+    }
+
+    fn cluster<'a>(&self, listed: &'a Listed, known: &Known) -> ClusterData<'a> {
+        let (cluster, status) = (&listed.cluster, &listed.cluster.status);
+        let is_current =
+            |plan: &&Determined<ClusterPlan>| !listed.is_settled() && clock::since(plan.ended) < PLAN_MAX_AGE;
         let plan = known.plan.latest.as_ref().filter(is_current);
         let plan = plan.and_then(|plan| plan.value.as_ref().ok());
-        let object = cluster.object.as_ref();
         let pids = self
             .platform
-            .processes(&cluster)
+            .processes(cluster)
             .map(|processes| processes.members)
             .unwrap_or_default();
-        let stale = self.platform.why_stale(&cluster);
-        let members = status
-            .members
-            .iter()
-            .map(|member| view::member(member, pids.get(&member.name).copied(), now()));
-        let mut others: Vec<String> = self
-            .platform
-            .manifest_error()
-            .iter()
-            .map(|text| text.replace("\n ", ""))
-            .collect();
-        others.extend(view::failed_backup(&related.backups));
-        let timelines =
-            super::timeline::timelines(&related.backups, &self.platform.command("undelete", &cluster), now());
-        let problems = timelines.iter().filter_map(|timeline| timeline.problem.as_ref());
-        others.extend(problems.map(|problem| format!("continuous backup: {problem}")));
-        others.extend(stale.clone());
-        let observed = cluster.observed_at().and_then(parse_rfc3339);
-        let verdict = match &stale {
-            Some(why) => view::outdated(age(observed.unwrap_or_default()), why),
-            None => view::judge(status, &others),
-        };
+        let members =
+            (status.members.iter()).map(|member| view::member(member, pids.get(&member.name).copied(), now()));
         ClusterData {
             namespace: cluster.namespace.clone(),
             name: cluster.name.clone(),
-            verdict,
-            next: match stale {
+            verdict: &listed.verdict,
+            next: match listed.stale {
                 Some(_) => view::Next::unknown(),
                 None => view::next(status, plan),
             },
-            todo: view::todo(status, self.platform.approval(&cluster), &others),
+            todo: view::todo(status, self.platform.approval(cluster), &listed.others),
             members: members.collect(),
             sizes: Sizes {
                 samples: known.sizes.samples().to_vec(),
-                quota_bytes: object.and_then(|object| object.spec.quota().bytes().ok()),
+                quota_bytes: cluster
+                    .object
+                    .as_ref()
+                    .and_then(|object| object.spec.quota().bytes().ok()),
             },
-            usage: usage(&known.usage, used, &self.platform.command("top", &cluster)),
-            backups: view::backups(&related.backups, now()),
-            timelines,
-            events: view::events(&related.events),
+            usage: usage(
+                &known.usage,
+                status.db_size_in_use.unwrap_or(0),
+                &self.platform.command("top", cluster),
+            ),
+            backups: &listed.backups,
+            timelines: &listed.timelines,
+            events: view::events(&listed.events),
         }
     }
 }

@@ -6,6 +6,7 @@
 const SVG = "http://www.w3.org/2000/svg";
 const POLL_SETTLED = 5000;
 const POLL_CHANGING = 2000;
+const FILTER_DELAY = 250;
 const EVENTS_SHOWN = 8;
 const STEPS_SHOWN = 5;
 // More clusters than this are shown as a list in which only those with problems are open.
@@ -361,7 +362,12 @@ function show(data) {
       clusters.delete(key);
     }
   }
-  if (keys.length === 0) main.replaceChildren(h("p", { class: "quiet" }, "There is no cluster yet: apply an EtcdCluster."));
+  const total = Object.values(data.counts).reduce((sum, count) => sum + count, 0);
+  byId("filter").hidden = total <= CLUSTERS_OPEN && !byId("filter").value;
+  byId("omitted").hidden = data.omitted === 0;
+  byId("omitted").textContent = `${plural(data.omitted, "more cluster")} can be found with the filter.`;
+  const none = total > 0 ? "No cluster matches the filter." : "There is no cluster yet: apply an EtcdCluster.";
+  if (keys.length === 0) main.replaceChildren(h("p", { class: "quiet" }, none));
   else if (clusters.size === 0) main.replaceChildren();
   data.clusters.forEach((cluster, index) => {
     const key = keys[index];
@@ -372,31 +378,35 @@ function show(data) {
     clusters.get(key).update(cluster);
     if (main.children[index] !== element) main.insertBefore(element, main.children[index] ?? null);
   });
-  summarize(data.clusters);
+  summarize(data, total);
 }
 
-function summarize(list) {
-  const count = (...levels) => list.filter((cluster) => levels.includes(cluster.level)).length;
+function summarize({ counts, clusters: [first] }, total) {
+  const count = (...levels) => levels.reduce((sum, level) => sum + (counts[level] ?? 0), 0);
   const troubled = count("warning", "critical");
   const parts = [`${number(count("healthy"))} healthy`, `${number(count("working"))} changing`, `${number(troubled)} with problems`];
-  const [first] = list;
   const single = first ? `${first.name}: ${first.headline}` : "";
-  const text = list.length > 1 ? `${plural(list.length, "cluster")}: ${parts.join(", ")}` : single;
+  const text = total > 1 ? `${plural(total, "cluster")}: ${parts.join(", ")}` : single;
   // Screen readers announce every change of this element. One cluster shows the same below.
   const summary = byId("summary");
-  summary.classList.toggle("unseen", list.length <= 1);
+  summary.classList.toggle("unseen", total <= 1);
   if (summary.textContent !== text) summary.textContent = text;
   document.title = troubled > 0 ? `! ${plural(troubled, "problem")} – Quorate` : first ? `✓ ${first.headline} – Quorate` : "Quorate";
 }
 
 let lastSuccess;
+let nextPoll;
 
 async function poll() {
   let pause = POLL_SETTLED;
+  const filter = byId("filter").value;
   try {
-    const response = await fetch("status.json", { cache: "no-store" });
+    const url = filter ? `status.json?filter=${encodeURIComponent(filter.trim().toLowerCase())}` : "status.json";
+    const response = await fetch(url, { cache: "no-store" });
     if (!response.ok) throw new Error((await response.text()).trim());
     const data = await response.json();
+    // The request for the new filter takes over.
+    if (filter !== byId("filter").value) return;
     show(data);
     lastSuccess = data.now;
     byId("offline").hidden = true;
@@ -408,8 +418,14 @@ async function poll() {
     if (offline.textContent !== text) offline.textContent = text;
     offline.hidden = false;
   }
-  setTimeout(poll, pause);
+  schedulePoll(pause);
 }
 
+function schedulePoll(pause) {
+  clearTimeout(nextPoll);
+  nextPoll = setTimeout(poll, pause);
+}
+
+byId("filter").addEventListener("input", () => schedulePoll(FILTER_DELAY));
 setInterval(updateTimes, 1000);
 poll();

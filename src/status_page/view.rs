@@ -15,6 +15,7 @@ use crate::platform::ClusterEvent;
 use crate::reconciler::preview::{ClusterPlan, Ending};
 use kube::ResourceExt;
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 const EVENTS_MAX: usize = 40;
 const BACKUPS_MAX: usize = 12;
@@ -29,29 +30,33 @@ fn milliseconds(time: &str) -> Option<Milliseconds> {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct PageData {
+pub struct PageData<'a> {
     /// The data directory, or `Kubernetes`.
     pub place: String,
     pub now: Milliseconds,
+    /// Of all clusters, whatever the filter.
+    pub counts: BTreeMap<Level, usize>,
     /// Those with problems first.
-    pub clusters: Vec<ClusterData>,
+    pub clusters: Vec<ClusterData<'a>>,
+    /// The number of further clusters that match the filter.
+    pub omitted: usize,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ClusterData {
+pub struct ClusterData<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     pub name: String,
     #[serde(flatten)]
-    pub verdict: Verdict,
+    pub verdict: &'a Verdict,
     pub next: Next,
     pub todo: Vec<Task>,
     pub members: Vec<MemberData>,
     pub sizes: Sizes,
     pub usage: UsageData,
-    pub backups: Vec<BackupData>,
-    pub timelines: Vec<super::timeline::TimelineData>,
+    pub backups: &'a [BackupData],
+    pub timelines: &'a [super::timeline::TimelineData],
     pub events: Vec<EventData>,
 }
 

@@ -15,9 +15,12 @@ use crate::planner::Timestamp;
 use crate::platform::Processes;
 use kube::ResourceExt;
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
+
+/// More clusters than this get one line each.
+const DETAILED_MAX: usize = 20;
 
 /// The JSON output for a cluster.
 #[derive(Debug, Serialize)]
@@ -52,9 +55,9 @@ pub async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -
         Some(_) => Vec::new(),
     };
     let mut output_of = Vec::new();
-    for mut cluster in known {
+    let backups = platform.backups_of_each(&known).await?;
+    for (mut cluster, backups) in known.into_iter().zip(backups) {
         cluster.status.journal = None;
-        let backups = platform.backups(&cluster).await?;
         output_of.push(ClusterOutput {
             processes: platform.processes(&cluster),
             observed_at: operator.observed_at(&cluster),
@@ -79,7 +82,12 @@ pub async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -
             }
             texts.push(text);
         }
-        texts.extend(output_of.iter().map(|cluster| text(cluster, now(), output, colors)));
+        if output_of.len() > DETAILED_MAX && output == Format::Table {
+            let clusters = output_of.iter().map(|cluster| (cluster.name.as_str(), &cluster.status));
+            texts.push(overview(clusters, colors));
+        } else {
+            texts.extend(output_of.iter().map(|cluster| text(cluster, now(), output, colors)));
+        }
         if !standalone.is_empty() {
             texts.push(format!(
                 "backups without a cluster here:\n{}",
@@ -102,14 +110,45 @@ pub(super) fn days_until(moment: &str, now: i64) -> Option<i64> {
     Some((moment - now).div_euclid(86_400))
 }
 
-fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> String {
-    let status = &cluster.status;
+fn phase(status: &EtcdClusterStatus) -> (&str, Paint) {
     let phase = status.phase.as_deref().unwrap_or("Unknown");
     let style = match phase {
         "Running" => Paint::Good,
         "Degraded" | "QuorumLost" | "AccessDenied" => Paint::Bad,
         _ => Paint::Warning,
     };
+    (phase, style)
+}
+
+/// One line for each cluster, and the number in each phase. The worst clusters come last, where they stay on the screen.
+fn overview<'a>(clusters: impl Iterator<Item = (&'a str, &'a EtcdClusterStatus)>, colors: bool) -> String {
+    let mut clusters: Vec<_> = clusters.collect();
+    clusters.sort_by_key(|(_, status)| (phase(status).1 == Paint::Bad, problems(status).next().is_some()));
+    let (mut rows, mut counts) = (Vec::new(), BTreeMap::new());
+    for (name, status) in &clusters {
+        let (phase, style) = phase(status);
+        *counts.entry(phase).or_insert(0) += 1;
+        let first_problem = problems(status).next().map(problem).unwrap_or_default();
+        rows.push([
+            plain(*name),
+            (phase.to_owned(), style),
+            plain(format!("{}/{}", status.ready_replicas, status.replicas)),
+            plain(format!("{}%", status.quota_percent.unwrap_or(0))),
+            plain(line(&first_problem, Format::Table)),
+        ]);
+    }
+    let counts: Vec<String> = counts.iter().map(|(phase, count)| format!("{count} {phase}")).collect();
+    format!(
+        "{}\n{} clusters: {}. For details, name a cluster or use -o wide.\n",
+        table::table(["CLUSTER", "PHASE", "READY", "QUOTA", "PROBLEM"], &rows, colors),
+        clusters.len(),
+        counts.join(", ")
+    )
+}
+
+fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> String {
+    let status = &cluster.status;
+    let (phase, style) = phase(status);
     let mut text = format!(
         "{}: {}, {} of {} voters ready, leader {}, revision {}, database {}% of its quota{}{}\n",
         table::paint(&cluster.name, Paint::Heading, colors),
@@ -271,4 +310,21 @@ pub(super) fn indented(text: &str) -> String {
         let _ = writeln!(all, "  {line}");
         all
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_overview_ends_with_the_worst_cluster_and_the_totals() {
+        let statuses = ["QuorumLost", "Running", "Running"].map(|phase| EtcdClusterStatus {
+            phase: Some(phase.to_owned()),
+            ..EtcdClusterStatus::default()
+        });
+        let text = overview(["a", "b", "c"].into_iter().zip(&statuses), false);
+        let first_words: Vec<&str> = text.lines().filter_map(|line| line.split_whitespace().next()).collect();
+        assert_eq!(first_words, ["CLUSTER", "b", "c", "a", "3"]);
+        assert!(text.contains("3 clusters: 1 QuorumLost, 2 Running."), "{text}");
+    }
 }

@@ -1,7 +1,9 @@
 //! The events of clusters, from events.k8s.io.
 
+use super::pages;
 use crate::api::schedule::parse_rfc3339;
 use crate::platform::ClusterEvent;
+use crate::runtime::kubernetes::cache::Key;
 use anyhow::Context;
 use k8s_openapi::api::events::v1::Event;
 use kube::Api;
@@ -13,26 +15,25 @@ const ABOUT_CLUSTERS: &str = "regarding.kind=EtcdCluster";
 /// The recent events of a cluster, the newest last.
 pub async fn list(api: &Api<Event>, cluster: &str) -> anyhow::Result<Vec<ClusterEvent>> {
     let events = list_selected(api, &format!("{ABOUT_CLUSTERS},regarding.name={cluster}")).await?;
-    Ok(events.iter().map(kubernetes_event).collect())
+    Ok(events.into_iter().map(|(_, event)| event).collect())
 }
 
-/// The recent events of all clusters, with namespace and name of the cluster.
-pub async fn list_all(api: &Api<Event>) -> anyhow::Result<Vec<((String, String), ClusterEvent)>> {
-    let events = list_selected(api, ABOUT_CLUSTERS).await?;
-    let with_cluster = events.iter().map(|event| {
-        let about = event.regarding.clone().unwrap_or_default();
-        let cluster = (about.namespace.unwrap_or_default(), about.name.unwrap_or_default());
-        (cluster, kubernetes_event(event))
-    });
-    Ok(with_cluster.collect())
+/// The recent events of all clusters, each with its cluster.
+pub async fn list_all(api: &Api<Event>) -> anyhow::Result<Vec<(Key, ClusterEvent)>> {
+    list_selected(api, ABOUT_CLUSTERS).await
 }
 
 /// Sorted by time.
-async fn list_selected(api: &Api<Event>, fields: &str) -> anyhow::Result<Vec<Event>> {
-    let listed = api.list(&ListParams::default().fields(fields)).await;
-    let mut events = listed.context("cannot list events")?.items;
-    events.sort_by_key(last_seen);
-    Ok(events)
+async fn list_selected(api: &Api<Event>, fields: &str) -> anyhow::Result<Vec<(Key, ClusterEvent)>> {
+    let keep = |event: Event| {
+        let about = event.regarding.clone().unwrap_or_default();
+        let cluster = Key::new(&about.namespace.unwrap_or_default(), &about.name.unwrap_or_default());
+        (last_seen(&event), (cluster, kubernetes_event(&event)))
+    };
+    let listed = pages::list(api, ListParams::default().fields(fields), keep).await;
+    let mut events = listed.context("cannot list events")?;
+    events.sort_by_key(|(at, _)| *at);
+    Ok(events.into_iter().map(|(_, event)| event).collect())
 }
 
 fn last_seen(event: &Event) -> Option<jiff::Timestamp> {

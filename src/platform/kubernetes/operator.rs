@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 /// Namespaces and Leases of the operators that manage clusters of a namespace.
 pub async fn releases(client: &Client, namespace: &str) -> Result<BTreeSet<(String, String)>, kube::Error> {
     let records: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
-    let records = records.list(&ListParams::default().labels(CLUSTER)).await?;
+    let records = records.list_metadata(&ListParams::default().labels(CLUSTER)).await?;
     let releases = records.iter().filter_map(|record| record.annotations().get(RELEASE));
     let parts = releases.filter_map(|release| release.split_once('/'));
     Ok(parts
