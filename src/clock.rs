@@ -156,6 +156,12 @@ impl Drop for ClockGuard {
     }
 }
 
+/// A timeout for work on a whole database. `timeout` applies up to 4 GiB, and grows in proportion beyond that.
+pub fn scaled_to_size(timeout: Duration, db_bytes: u64) -> Duration {
+    let factor = (db_bytes as f64 / (4_u64 << 30) as f64).max(1.0);
+    Duration::try_from_secs_f64(timeout.as_secs_f64() * factor).unwrap_or(timeout)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

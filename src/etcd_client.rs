@@ -7,8 +7,10 @@
 //! 4. Members that are trusted with TLS get no password or token over plain HTTP, whatever URL they advertise.
 
 pub mod api;
+pub mod clients;
 pub mod handshake;
 pub mod key_space;
+pub mod load;
 pub mod login;
 pub mod range;
 pub mod tls;
@@ -23,6 +25,7 @@ use etcd_client::{AuthClient, Client, SnapshotStreaming};
 use login::Login;
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use token::{Authenticator, Session};
@@ -302,6 +305,7 @@ impl Connections {
             calls: dialing.await?,
             endpoint: endpoint.to_owned(),
             logs_in: authenticator.is_some(),
+            db_bytes: Arc::default(),
         };
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.access_for(endpoint) == access
@@ -325,6 +329,8 @@ pub struct Member {
     calls: Arc<dyn EtcdApi>,
     endpoint: String,
     logs_in: bool,
+    /// The size of its database in the last status, for the timeouts of calls that read all of it.
+    db_bytes: Arc<AtomicU64>,
 }
 
 impl std::fmt::Debug for Member {
@@ -397,7 +403,13 @@ impl Member {
 
     /// Answered from memory, with or without a quorum.
     pub async fn status(&self) -> Result<Status, Error> {
-        self.call("status", STATUS_TIMEOUT, self.calls.status()).await
+        let status = self.call("status", STATUS_TIMEOUT, self.calls.status()).await?;
+        self.db_bytes.store(status.db_size, Ordering::Relaxed);
+        Ok(status)
+    }
+
+    fn scaled(&self, timeout: Duration) -> Duration {
+        clock::scaled_to_size(timeout, self.db_bytes.load(Ordering::Relaxed))
     }
 
     /// The member list as this member has applied it.
@@ -443,14 +455,18 @@ impl Member {
 
     /// Returns free space of the database to the file system. Upstream etcd is blocked meanwhile.
     pub async fn defragment(&self) -> Result<(), Error> {
-        self.call("defragment", MAINTENANCE_TIMEOUT, self.calls.defragment())
+        self.call("defragment", self.scaled(MAINTENANCE_TIMEOUT), self.calls.defragment())
             .await
     }
 
     /// Deletes history before `revision`. With `physical`, returns after the space in the database is free.
     pub async fn compact(&self, revision: i64, physical: bool) -> Result<(), Error> {
-        self.call("compact", MAINTENANCE_TIMEOUT, self.calls.compact(revision, physical))
-            .await
+        self.call(
+            "compact",
+            self.scaled(MAINTENANCE_TIMEOUT),
+            self.calls.compact(revision, physical),
+        )
+        .await
     }
 
     /// Alarms of all members, with their member ids.
@@ -470,12 +486,14 @@ impl Member {
 
     /// The hash at `revision`; 0 is the latest.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKv, Error> {
-        self.call("hashkv", SCAN_TIMEOUT, self.calls.hash_kv(revision)).await
+        self.call("hashkv", self.scaled(SCAN_TIMEOUT), self.calls.hash_kv(revision))
+            .await
     }
 
     /// The number of keys at `revision` in this member's own store.
     pub async fn count_keys(&self, revision: i64) -> Result<u64, Error> {
-        self.call("count", SCAN_TIMEOUT, self.calls.count_keys(revision)).await
+        self.call("count", self.scaled(SCAN_TIMEOUT), self.calls.count_keys(revision))
+            .await
     }
 
     /// Streams a consistent copy of the database, followed by its SHA-256. The caller sets a deadline for each message.

@@ -26,6 +26,7 @@ pub mod estimate;
 mod external;
 pub mod forecast;
 pub mod journal;
+pub mod limits;
 mod maintenance;
 mod membership;
 pub mod migration;

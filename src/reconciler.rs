@@ -8,6 +8,7 @@
 //! preview    all remaining steps               backups    reconciles an EtcdBackup
 //! access     users and permissions in etcd   client_secret  credentials in the form that a platform reads
 //! external   observation of external members
+//! limits     limits of clients, and their use
 //! pace       how far the next reconciliation may be postponed
 //! passwords  reads and generates passwords and token keys
 //! reported_quota  the quota of external members before etcd 3.6
@@ -26,6 +27,7 @@ pub mod data_dir;
 pub mod etcd;
 pub mod exit_log;
 pub mod external;
+mod limits;
 pub mod member_names;
 pub mod pace;
 pub mod passwords;
@@ -100,6 +102,7 @@ pub struct EventDeduplicator {
     failed: Option<String>,
     complaints: BTreeSet<String>,
     space: SpaceReport,
+    limits: limits::LimitSync,
     /// Crashes of members up to this time are reported.
     crashed: Option<Timestamp>,
 }
@@ -143,6 +146,9 @@ pub async fn observe(observer: &mut impl Observer) -> Result<ClusterState, Error
 pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDeduplicator) -> Result<Outcome, Error> {
     let mut observed = observe(runtime.observer_mut()).await?;
     runtime.record_observation(&mut observed).await?;
+    for event in events.limits.sync(runtime.observer(), &mut observed).await {
+        runtime.emit(&event).await;
+    }
     let (wanted, now) = (runtime.observer().wanted(), runtime.observer().now());
     let mut plan = plan(&wanted, &observed, now);
     if let Some(migration) = &mut plan.status.migration {

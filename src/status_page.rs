@@ -14,6 +14,7 @@
 
 mod collector;
 mod history;
+mod load;
 mod timeline;
 mod view;
 

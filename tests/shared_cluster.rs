@@ -11,6 +11,7 @@ use quorate::api::status::EtcdClusterStatus;
 use quorate::certificates::Identity;
 use quorate::etcd_client::{Access, Connections, connect};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Detects a hang, not a slow machine.
@@ -143,6 +144,13 @@ async fn share_cluster(engine: &str, server: Option<PathBuf>) {
         })
         .await;
 
+    let (_, top) = cluster.quorate(&["kubectl", "top", "--by=client"]);
+    assert_eq!(
+        top.contains("etcd does not count requests by client"),
+        cluster.server.is_some(),
+        "{top}"
+    );
+
     let clients = cluster.cluster().join("clients");
     let kubeadm = ["etcd-ca.crt", "apiserver-etcd-client.crt", "apiserver-etcd-client.key"];
     let a = read_access(&clients.join("team-a"), kubeadm);
@@ -197,4 +205,164 @@ async fn control_planes_share_an_upstream_etcd() {
         return;
     };
     share_cluster("engine: etcd, version: 3.7.3", Some(etcd)).await;
+}
+
+/// Runs `flood` beside ordinary traffic until the first line of `top` names what is expected.
+async fn expect_top(cluster: &Arc<LocalCluster>, flood: impl AsyncFn(), expected: &[(&str, &str)]) {
+    let check = async {
+        for (by, expected) in expected {
+            let end = Instant::now() + TIMEOUT;
+            loop {
+                let (cluster, by) = (cluster.clone(), format!("--by={by}"));
+                let top = move || cluster.quorate(&["kubectl", "top", &by]).1;
+                let output = tokio::task::spawn_blocking(top).await.expect("runs");
+                let first = output.lines().next().unwrap_or_default();
+                if expected.split('*').all(|part| first.contains(part)) {
+                    println!("{output}");
+                    break;
+                }
+                assert!(Instant::now() < end, "{expected}:\n{output}");
+                tokio::time::sleep(Duration::from_millis(300)).await;
+            }
+        }
+    };
+    tokio::select! {
+        () = check => {}
+        () = async { loop { flood().await } } => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn top_names_the_client_of_a_flood_and_limits_stop_it() {
+    let mut cluster = LocalCluster::new();
+    let spec = |limits: &str| {
+        let client = |name| {
+            format!(
+                "{{name: {name}, permissions: [{{prefix: /{name}/}}]{}}}",
+                if name == "hot" { limits } else { "" }
+            )
+        };
+        let clients = ["normal", "hot", "lister", "watcher"].map(client).join(", ");
+        format!(
+            "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {{name: db}}\n\
+             spec: {{replicas: 1, auth: {{enabled: true}}, auditLog: {{readPrefixes: ['/hot/a,$(b)']}}, clients: [{clients}]}}\n"
+        )
+    };
+    cluster.write_manifest(&spec(""));
+    cluster.start_operator();
+    let status = cluster
+        .wait_until("a member", |status| {
+            has_members(status, 1) && status.phase.as_deref() == Some("Running")
+        })
+        .await;
+    let cluster = Arc::new(cluster);
+    let connect = async |name: &str| {
+        let access = read_access(
+            &cluster.cluster().join("clients").join(name),
+            ["ca.crt", "tls.crt", "tls.key"],
+        );
+        cluster.client(&status, &access).await
+    };
+    let (mut normal, hot, lister) = (connect("normal").await, connect("hot").await, connect("lister").await);
+    let put = async |client: &Client, key: &str, bytes: usize| client.kv_client().put(key, vec![0; bytes], None).await;
+    let traffic = tokio::spawn(async move {
+        for n in 0_u64.. {
+            normal
+                .put(format!("/normal/pods/{}", n % 50), [0; 1000], None)
+                .await
+                .expect("is never affected");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
+
+    let flood = async || drop(put(&hot, "/hot/locks/leader", 10_000).await);
+    expect_top(
+        &cluster,
+        flood,
+        &[
+            ("client", "hot causes*on /hot/locks/leader"),
+            ("writes", "/hot/locks/ causes*on /hot/locks/leader by hot"),
+        ],
+    )
+    .await;
+    for n in 0..20 {
+        put(&lister, &format!("/lister/pods/{n}"), 100_000)
+            .await
+            .expect("writes");
+    }
+    let flood = async || {
+        drop(
+            lister
+                .kv_client()
+                .get("/lister/pods/", Some(GetOptions::new().with_prefix()))
+                .await,
+        )
+    };
+    expect_top(
+        &cluster,
+        flood,
+        &[
+            ("client", "lister causes*on /lister/pods/"),
+            ("reads", "/lister/pods/ causes*by lister"),
+        ],
+    )
+    .await;
+    let (mut stalled, writer) = (connect("watcher").await, connect("watcher").await);
+    let watch = stalled.watch("/watcher/pods/a", None).await.expect("watches");
+    for _ in 0..10 {
+        put(&writer, "/watcher/pods/a", 1_000_000).await.expect("writes");
+    }
+    let wait = async || tokio::time::sleep(TIMEOUT).await;
+    expect_top(
+        &cluster,
+        wait,
+        &[
+            ("client", "watcher has a slow watcher"),
+            ("reads", "/watcher/pods/ has a slow watcher"),
+        ],
+    )
+    .await;
+    let (_, doctor) = cluster.quorate(&["kubectl", "doctor"]);
+    assert!(doctor.contains("watcher has a slow watcher"), "{doctor}");
+    drop(watch);
+
+    cluster.write_manifest(&spec(", limits: {storage: 12Ki}"));
+    let is_near = |status: &EtcdClusterStatus| {
+        status
+            .conditions
+            .iter()
+            .any(|condition| condition.reason == "LimitNearlyUsed")
+    };
+    let limited = cluster.wait_until("the limit is nearly used", is_near).await;
+    assert_eq!(
+        (
+            limited.limits[0].client.as_str(),
+            limited.limits[0].percent,
+            limited.term
+        ),
+        ("hot", 81, status.term)
+    );
+    let error = put(&hot, "/hot/more", 10_000).await.expect_err("exceeds the limit");
+    assert!(error.to_string().contains("database space exceeded"), "{error}");
+    assert!(cluster.log().contains("LimitNearlyUsed"), "{}", cluster.log());
+    cluster.write_manifest(&spec(""));
+    cluster
+        .wait_until("the limit is removed", |status| status.limits.is_empty())
+        .await;
+    put(&hot, "/hot/more", 10_000).await.expect("has no limit");
+
+    hot.kv_client().get("/hot/a,$(b)c", None).await.expect("reads");
+    let log = cluster
+        .cluster()
+        .join("members")
+        .join(&status.members[0].name)
+        .join("log");
+    let is_audited = |_: &EtcdClusterStatus| {
+        std::fs::read_to_string(&log)
+            .expect("a log")
+            .contains(r#""Range","key":"/hot/a,$(b)c""#)
+    };
+    cluster.wait_until("the read is audited", is_audited).await;
+    assert!(!traffic.is_finished());
+    traffic.abort();
 }

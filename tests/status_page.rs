@@ -117,7 +117,7 @@ fn shows_a_cluster_and_requests_nothing_from_elsewhere() {
     let end = Instant::now() + TIMEOUT;
     let (dom, log) = loop {
         let (dom, log) = open_page(&chromium, url, cluster.directory.path());
-        if ["<code>/&lt;img src=x", "To undo it", "1 of 1 voting"]
+        if ["<code>/&lt;img src=x", "To undo it", "1 of 1 voting", "Requests/s"]
             .iter()
             .all(|text| dom.contains(text))
         {

@@ -24,7 +24,7 @@ pub struct Options {
     /// Few requests, 1 and 100 clients, one round
     #[arg(long)]
     pub quick: bool,
-    /// Only workloads whose name contains this; `continuous` measures the continuous backup
+    /// Only workloads whose name contains this. `kubernetes`, `overhead` (of statistics and the audit log) and `continuous` (backup) select those parts
     #[arg(long)]
     pub only: Option<String>,
     /// Comma-separated numbers of clients [default: 1,100,1000]
@@ -42,6 +42,9 @@ pub struct Options {
     /// Processors of the load generator [default: all]
     #[arg(long, value_name = "LIST", value_parser = parse_cores)]
     pub client_cores: Option<String>,
+    /// Directory of kube-apiserver, for one run through it
+    #[arg(long, env = "QUORATE_KUBE_BIN_DIR")]
+    pub kube_bin_dir: Option<std::path::PathBuf>,
     /// Print a table, or a JSON document; checks then go to standard error
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Output,

@@ -174,7 +174,7 @@ pub async fn suite(programs: &Programs, rounds: usize) -> anyhow::Result<bool> {
             format!("{:.0}x: {ours:.0} and {theirs:.0} revisions/s", ours / theirs),
         );
     }
-    for (name, total, rate) in [("at full rate", 50_000, 0), ("at 1,000 writes/s", 5000, 1000)] {
+    for (name, total, rate) in [("at full rate", 150_000, 0), ("at 1,000 writes/s", 5000, 1000)] {
         let mut ratios = Vec::new();
         for _ in 0..rounds {
             let mut used = Vec::new();
@@ -182,8 +182,10 @@ pub async fn suite(programs: &Programs, rounds: usize) -> anyhow::Result<bool> {
                 bench.record(on).await?;
                 let before = bench.members_cpu();
                 bench.write(total, rate).await?;
-                bench.record(on).await?;
+                // Both sides wait equally long. The status shows only later that the recorder has everything.
+                tokio::time::sleep(Duration::from_secs(1)).await;
                 used.push(bench.members_cpu() - before);
+                bench.record(on).await?;
             }
             ratios.push(used[1] / used[0]);
         }

@@ -4,13 +4,15 @@
 //! Invariants: times are printed, never asserted. Asserted is that all data is there afterwards.
 
 use crate::bench::{Output, median};
+use crate::bench_kubernetes::load::{CpuTimer, Values, quantile};
 use crate::harness::access::Access;
-use crate::harness::process::{Programs, peak_memory_mib, reset_peak_memory, run};
+use crate::harness::process::{Programs, peak_memory_mib, reset_peak_memory, rss_mib, run};
 use crate::harness::servers::Servers;
 use anyhow::{Context, bail, ensure};
 use etcd_client::{Client, CompactionOptions, DeleteOptions, GetOptions, MemberAddOptions, WatchOptions};
 use nix::sys::signal::Signal;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
 use tokio::task::JoinSet;
@@ -26,45 +28,63 @@ pub struct Options {
     /// Measurements of each size on both sides
     #[arg(long, default_value_t = 1)]
     pub rounds: usize,
+    /// Members of the cluster. A single one is not replaced
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=3))]
+    pub members: u8,
+    /// Measure only our server, and only the full size
+    #[arg(long)]
+    pub alone: bool,
     /// Print medians, or a JSON document with every round; checks then go to standard error
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Output,
 }
 
 const VALUE_BYTES: usize = 10 * 1024;
-const WRITERS: usize = 16;
+const WRITERS: usize = 64;
+/// A response is limited to 2 GiB.
+const LISTED_KEYS_MAX: usize = 100_000;
 const WATCHES_PER_STREAM: usize = 100;
 const EVENTS: usize = 20;
 /// The pace of the writer during a defragmentation.
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 /// Followers finish a compaction within this time after their leader.
 const COMPACTION_LAG: Duration = Duration::from_secs(2);
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Names and units of what [`measure`] returns.
-const FIGURES: [&str; 8] = [
+const FIGURES: [&str; 14] = [
     "list of a quarter, s",
     "memory for the list, MiB",
     "event to all watchers, ms",
-    "longest write while the leader is defragmented, ms",
+    "longest write during the compaction and the defragmentation, ms",
     "longest write in the same time afterwards, ms",
     "defragmentation of the leader, s",
     "restart of a member, s",
     "new member until it votes, s",
+    "CPU time of the list, s",
+    "bytes sent to the new member, MiB",
+    "RSS of a member, MiB",
+    "hash of all keys, s",
+    "p99.9 of a write during the compaction and the defragmentation, ms",
+    "p99.9 of a write in the same time afterwards, ms",
 ];
 
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
     let (etcd, etcdctl) = (programs.upstream("etcd")?, programs.upstream("etcdctl")?);
     let mut report = options.output.report("bench-size");
     let mut rows = Vec::new();
-    for (mib, watchers) in [
+    let sizes = [
         (options.mib / 10, options.watchers / 10),
         (options.mib, options.watchers),
-    ] {
+    ];
+    for (mib, watchers) in sizes.into_iter().skip(options.alone.into()) {
         let (mut theirs, mut ours) = (Vec::new(), Vec::new());
         for round in 1..=options.rounds {
-            for (name, program, results) in [("etcd", &etcd, &mut theirs), ("quorate", &programs.server, &mut ours)] {
-                let measured = measure(program, &etcdctl, mib.max(1), watchers.max(1)).await;
+            for (name, program, results) in [("etcd", &etcd, &mut theirs), ("quorate", &programs.server, &mut ours)]
+                .into_iter()
+                .skip(options.alone.into())
+            {
+                let measured = measure(program, &etcdctl, options.members.into(), mib.max(1), watchers.max(1)).await;
                 let title = format!(
                     "{name}: {mib} MiB, {watchers} watchers, round {round} of {}",
                     options.rounds
@@ -73,7 +93,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
                 report.check(&title, measured.map(|_| "all data is there"));
             }
         }
-        if theirs.is_empty() || ours.is_empty() {
+        if ours.is_empty() {
             continue;
         }
         for (n, name) in FIGURES.iter().enumerate() {
@@ -82,10 +102,10 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
                 "figure": name, "mib": mib, "watchers": watchers, "etcd": rounds[0], "quorate": rounds[1],
             }));
             let [theirs, ours] = rounds.map(|side| median(side.into_iter()));
-            let text = format!(
-                "etcd {theirs:.2}, quorate {ours:.2}, ratio {:.2}x",
-                ours / theirs.max(f64::MIN_POSITIVE)
-            );
+            let text = match theirs > 0.0 {
+                true => format!("etcd {theirs:.2}, quorate {ours:.2}, ratio {:.2}x", ours / theirs),
+                false => format!("quorate {ours:.2}"),
+            };
             report.figure(&format!("{mib} MiB: {name}"), text);
         }
     }
@@ -95,11 +115,18 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     Ok(report.finish())
 }
 
-async fn measure(program: &Path, etcdctl: &Path, mib: usize, watchers: usize) -> anyhow::Result<[f64; FIGURES.len()]> {
+async fn measure(
+    program: &Path,
+    etcdctl: &Path,
+    members: usize,
+    mib: usize,
+    watchers: usize,
+) -> anyhow::Result<[f64; FIGURES.len()]> {
     let temp = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
-    let programs: Vec<PathBuf> = vec![program.to_owned(); 3];
+    let programs: Vec<PathBuf> = vec![program.to_owned(); members];
     // A member that was restarted counts as unhealthy for some seconds.
-    let flags = ["--quota-backend-bytes=8589934592", "--strict-reconfig-check=false"];
+    let quota = format!("--quota-backend-bytes={}", (2 * mib).max(8192) << 20);
+    let flags = [&quota, "--strict-reconfig-check=false"];
     let mut servers = Servers::new(temp.path(), &programs, &flags)?;
     servers.mixes_thread_layouts = false;
     servers.start_all().await?;
@@ -107,27 +134,51 @@ async fn measure(program: &Path, etcdctl: &Path, mib: usize, watchers: usize) ->
     let keys = mib * 1024 * 1024 / VALUE_BYTES;
     fill(&access, keys).await?;
 
-    let (list, memory) = list(&servers, etcdctl, keys / 4).await?;
+    let rss = servers.pid(0).and_then(rss_mib).unwrap_or_default();
+    let timer = CpuTimer::start(servers.pid(0).into_iter().collect());
+    let (list, memory) = list(&servers, etcdctl, keys.min(LISTED_KEYS_MAX * 4) / 4).await?;
+    let (list_cpu, started) = (timer.seconds(), Instant::now());
+    access
+        .client_for(&access.endpoints[..1], TIMEOUT)
+        .await?
+        .hash_kv(0)
+        .await?;
+    let hash = started.elapsed().as_secs_f64();
     let event = watch(&access, watchers).await?;
     let restart = restart(&mut servers).await?;
-    let join = replace_member(&mut servers).await?;
+    let (join, sent) = match members {
+        3 => replace_member(&mut servers).await?,
+        _ => (0.0, 0.0),
+    };
     // The first half of the file becomes free, so that all remaining data has to move.
-    let leader = access.wait_for_leader(3, TIMEOUT).await?.endpoint;
+    let leader = access.wait_for_leader(members, TIMEOUT).await?.endpoint;
     let mut client = access.client_for(&[leader], TIMEOUT).await?;
     let middle = key(keys / 2);
     client
         .delete(key(0), Some(DeleteOptions::new().with_range(middle.as_str())))
         .await?;
-    let physical = CompactionOptions::new().with_physical();
-    client.compact(access.revision().await?, Some(physical)).await?;
-    tokio::time::sleep(COMPACTION_LAG).await;
-    let (stall, control, defragmentation) = defragment(client).await?;
-
+    let (mut during, mut afterwards, defragmentation) = maintain(client, access.revision().await?).await?;
     let count = GetOptions::new().with_prefix().with_count_only();
     let left = access.client().await?.get("data/", Some(count)).await?.count();
     ensure!(left as usize == keys - keys / 2, "{left} of {keys} keys are left");
     servers.stop_all().await?;
-    Ok([list, memory, event, stall, control, defragmentation, restart, join])
+    let (stall, control) = (quantile(&mut during, 1.0), quantile(&mut afterwards, 1.0));
+    Ok([
+        list,
+        memory,
+        event,
+        stall,
+        control,
+        defragmentation,
+        restart,
+        join,
+        list_cpu,
+        sent,
+        rss,
+        hash,
+        quantile(&mut during, 0.999),
+        quantile(&mut afterwards, 0.999),
+    ])
 }
 
 fn key(n: usize) -> String {
@@ -146,12 +197,12 @@ async fn put(client: &mut Client, key: &str, value: &[u8]) -> Result<(), etcd_cl
 }
 
 async fn fill(access: &Access, keys: usize) -> anyhow::Result<()> {
-    let mut writers = JoinSet::new();
+    let (mut writers, values) = (JoinSet::new(), Arc::new(Values::new()));
     for writer in 0..WRITERS {
-        let mut client = access.client().await?;
+        let (mut client, values) = (access.client().await?, values.clone());
         writers.spawn(async move {
             for n in (writer..keys).step_by(WRITERS) {
-                put(&mut client, &key(n), &[n as u8; VALUE_BYTES]).await?;
+                put(&mut client, &key(n), values.get(n, VALUE_BYTES)).await?;
             }
             Ok::<(), etcd_client::Error>(())
         });
@@ -228,38 +279,42 @@ async fn watch(access: &Access, watchers: usize) -> anyhow::Result<f64> {
     Ok(last.duration_since(first_write).as_secs_f64() * 1e3 / EVENTS as f64)
 }
 
-/// The longest write in milliseconds during the defragmentation and without one, and its duration in seconds.
-async fn defragment(mut leader: Client) -> anyhow::Result<(f64, f64, f64)> {
-    let mut writer = leader.clone();
-    let defragmentation = tokio::spawn(async move {
+/// The times of writes during a compaction and a defragmentation, those without them, and the seconds of the defragmentation.
+async fn maintain(mut leader: Client, revision: i64) -> anyhow::Result<(Vec<Duration>, Vec<Duration>, f64)> {
+    let (mut writer, started) = (leader.clone(), Instant::now());
+    let maintenance = tokio::spawn(async move {
+        leader
+            .compact(revision, Some(CompactionOptions::new().with_physical()))
+            .await?;
+        tokio::time::sleep(COMPACTION_LAG).await;
         let started = Instant::now();
         leader.defragment().await.map(|_| started.elapsed())
     });
-    let stall = longest_write(&mut writer, || defragmentation.is_finished()).await?;
-    let duration = defragmentation.await??;
-    let end = Instant::now() + duration;
-    let control = longest_write(&mut writer, || Instant::now() > end).await?;
-    Ok((stall, control, duration.as_secs_f64()))
+    let during = write_steadily(&mut writer, || maintenance.is_finished()).await?;
+    let defragmentation = maintenance.await??;
+    let end = Instant::now() + started.elapsed();
+    let afterwards = write_steadily(&mut writer, || Instant::now() > end).await?;
+    Ok((during, afterwards, defragmentation.as_secs_f64()))
 }
 
-/// In milliseconds.
-async fn longest_write(writer: &mut Client, is_over: impl Fn() -> bool) -> anyhow::Result<f64> {
-    let mut longest = Duration::ZERO;
+async fn write_steadily(writer: &mut Client, is_over: impl Fn() -> bool) -> anyhow::Result<Vec<Duration>> {
+    let mut times = Vec::new();
     while !is_over() {
         let started = Instant::now();
         put(writer, "writer", b"x").await?;
-        longest = longest.max(started.elapsed());
+        times.push(started.elapsed());
         tokio::time::sleep(WRITE_INTERVAL.saturating_sub(started.elapsed())).await;
     }
-    Ok(longest.as_secs_f64() * 1e3)
+    Ok(times)
 }
 
 /// Seconds from the start of the process until the member serves a linearizable read.
 async fn restart(servers: &mut Servers) -> anyhow::Result<f64> {
-    servers.stop(1, Signal::SIGTERM).await?;
+    let n = servers.members.len() / 2;
+    servers.stop(n, Signal::SIGTERM).await?;
     let started = Instant::now();
-    servers.start(1)?;
-    wait_until_served(servers, 1, started).await
+    servers.start(n)?;
+    wait_until_served(servers, n, started).await
 }
 
 async fn wait_until_served(servers: &Servers, n: usize, started: Instant) -> anyhow::Result<f64> {
@@ -274,8 +329,8 @@ async fn wait_until_served(servers: &Servers, n: usize, started: Instant) -> any
     bail!("{endpoint} serves nothing after {TIMEOUT:?}")
 }
 
-/// Replaces the third member by an empty one. Returns the seconds from its start until it is a voter.
-async fn replace_member(servers: &mut Servers) -> anyhow::Result<f64> {
+/// Replaces the third member by an empty one. Returns the seconds from its start until it is a voter, and the MiB that it has received.
+async fn replace_member(servers: &mut Servers) -> anyhow::Result<(f64, f64)> {
     let access = servers.access();
     let statuses = access.statuses().await;
     let old = statuses
@@ -296,5 +351,9 @@ async fn replace_member(servers: &mut Servers) -> anyhow::Result<f64> {
         ensure!(started.elapsed() < TIMEOUT, "the new member does not catch up");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    Ok(started.elapsed().as_secs_f64())
+    let seconds = started.elapsed().as_secs_f64();
+    let sent = servers
+        .metric_sum(&format!("etcd_network_peer_sent_bytes_total{{To=\"{id:x}\"}}"))
+        .await?;
+    Ok((seconds, sent / f64::from(1 << 20)))
 }

@@ -33,6 +33,7 @@ mod many_clusters;
 mod monitoring;
 mod names;
 mod node_loss;
+mod noisy_tenant;
 mod operator;
 mod platforms;
 mod plugin;
@@ -130,6 +131,8 @@ enum Case {
     Clients,
     /// Two API servers share a cluster, and neither has access to the keys of the other
     Tenants,
+    /// One of two API servers on a cluster writes ten times its limits
+    NoisyTenant,
     /// The disruption budget and the network policy are disabled and enabled
     OptionalObjects,
     /// Every member is defragmented under load
@@ -360,6 +363,7 @@ impl Suite {
             Case::ResourceQuota => invalid_specs::resource_quota(k8s).await,
             Case::Names => names::names(k8s).await,
             Case::Tenants => tenants::two_api_servers(k8s).await,
+            Case::NoisyTenant => noisy_tenant::limits(k8s).await,
             Case::Clients => clients::clients(k8s).await,
             Case::NamespaceDeleted => deletion::namespace_deleted(k8s).await,
             Case::DeletionPolicies => deletion::deletion_policies(k8s).await,

@@ -6,6 +6,7 @@ mod adoption;
 mod bad_input;
 mod bench;
 mod bench_history;
+mod bench_kubernetes;
 mod bench_size;
 mod chaos;
 mod conformance;
@@ -89,7 +90,7 @@ enum Suite {
     Kube(kube::Options),
     /// A real Kubernetes whose API servers store everything in three of our members. Needs root
     KubernetesStore(kubernetes_store::Options),
-    /// Upstream benchmark on real etcd and ours, alternating
+    /// The load of Kubernetes and of upstream's benchmark on real etcd and ours, alternating
     Bench(bench::Options),
     /// Lists, watchers, defragmentation, restarts and new members with much data, on real etcd and ours
     BenchSize(bench_size::Options),
@@ -168,17 +169,25 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Kube(options) => kube::suite(&options).await,
         Suite::Overload(options) => overload::suite(&programs, &options).await,
         Suite::KubernetesStore(options) => kubernetes_store::suite(&programs, &options).await,
-        Suite::Bench(options) if options.only.as_deref() == Some("continuous") => {
-            bench_history::suite(&programs, options.rounds).await
-        }
-        Suite::Bench(options) => {
-            let is_complete = options.only.is_none() && !options.quick && options.output == bench::Output::Table;
-            Ok(bench::suite(&programs, &options).await?
-                && (!is_complete || bench_history::suite(&programs, options.rounds).await?))
-        }
+        Suite::Bench(options) => benchmarks(&programs, &options).await,
         Suite::BenchSize(options) => bench_size::suite(&programs, &options).await,
         Suite::Conformance(options) => conformance::suite(&programs, &options).await,
         Suite::All { seconds } => all(&programs, seconds).await,
+    }
+}
+
+async fn benchmarks(programs: &Programs, options: &bench::Options) -> anyhow::Result<bool> {
+    match options.only.as_deref() {
+        Some("kubernetes") => bench_kubernetes::suite(programs, options).await,
+        Some("overhead") => bench_kubernetes::overhead(programs, options).await,
+        Some("continuous") => bench_history::suite(programs, options.rounds).await,
+        None if !options.quick && options.output == bench::Output::Table => {
+            Ok(bench_kubernetes::suite(programs, options).await?
+                && bench::suite(programs, options).await?
+                && bench_kubernetes::overhead(programs, options).await?
+                && bench_history::suite(programs, options.rounds).await?)
+        }
+        _ => bench::suite(programs, options).await,
     }
 }
 
@@ -236,6 +245,7 @@ async fn all(programs: &Programs, seconds: u64) -> anyhow::Result<bool> {
                     clients: Vec::new(),
                     rounds: 1,
                     member_cores: None,
+                    kube_bin_dir: None,
                     client_cores: None,
                     tls: false,
                     output: bench::Output::Table,

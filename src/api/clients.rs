@@ -2,6 +2,7 @@
 
 use super::parts::SecretKeyRef;
 use super::quantity::Duration;
+use super::quantity::Quantity;
 use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -108,9 +109,50 @@ pub struct ClusterClient {
     /// Lets the client log in with a password, which its Secret gets as `username` and `password`. Use `{}` for a generated one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<ClientPassword>,
+    /// Limits that protect the other clients from this one. A change needs no restart. Only with engine `quorate`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<ClientLimits>,
     /// The Secret with its credentials.
     #[serde(default)]
     pub secret: ClientSecret,
+}
+
+/// Limits of a client, for the whole cluster. Beyond them it can still delete keys and renew leases.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("!has(self.storage) || quantity(string(self.storage)).isGreaterThan(quantity('0'))").message(ZERO_LIMIT_MESSAGE),
+    validation = Rule::new("!has(self.readBytesPerSecond) || quantity(string(self.readBytesPerSecond)).isGreaterThan(quantity('0'))").message(ZERO_LIMIT_MESSAGE),
+)]
+pub struct ClientLimits {
+    /// Size of the current keys and values under the prefixes that it may write, e.g. `1Gi`. Their history does not count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<Quantity>,
+    /// Puts and new leases per second.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub writes_per_second: Option<i64>,
+    /// Size of its responses per second, e.g. `20Mi`. Events of watches do not count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_bytes_per_second: Option<Quantity>,
+}
+
+pub(super) const ZERO_LIMIT_MESSAGE: &str = "a limit must be more than 0: raise it, or remove it for no limit";
+pub(super) const ENGINE_RULE: &str = "self.engine == 'quorate' || (!has(self.auditLog) && (!has(self.clients) || !self.clients.exists(c, has(c.limits))))";
+pub(super) const ENGINE_MESSAGE: &str =
+    "etcd has neither limits of clients nor an audit log: remove clients[].limits and auditLog, or use engine quorate";
+pub(super) const STORAGE_RULE: &str = "!has(self.clients) || self.clients.all(c, !has(c.limits) || !has(c.limits.storage) \
+     || (has(c.permissions) && c.permissions.exists(p, p.access != 'Read')))";
+pub(super) const STORAGE_MESSAGE: &str = "limits.storage counts the keys that a client may write: set auth.enabled and give it permissions, or remove the limit";
+
+/// The audit log. Each member writes one JSON line for every change to its standard output.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct AuditLog {
+    /// Reads and watches of keys with these prefixes are logged too, e.g. `/registry/secrets/`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32), inner(length(min = 1, max = 1024)))]
+    pub read_prefixes: Vec<String>,
 }
 
 /// Access to keys.

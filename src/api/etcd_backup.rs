@@ -126,7 +126,7 @@ pub struct EtcdBackupSpec {
     /// The member that the snapshot is taken from.
     #[serde(default)]
     pub source: Source,
-    /// Time after which a backup has failed.
+    /// Time after which a backup has failed. For a database of more than 4 GiB, it grows in proportion to the size.
     #[serde(default = "timeout")]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1s')").message("timeout must be at least 1s: use e.g. 15m"))]
     pub timeout: Duration,

@@ -73,6 +73,8 @@ use super::status::EtcdClusterStatus;
         .message("repair.mode: Manual requires recovery.mode: Manual: a cluster that must not replace one member automatically must not replace most of them"),
     validation = Rule::new(super::convert::version_change_rule()).message(super::convert::VERSION_CHANGE_MESSAGE),
     validation = Rule::new(super::clients::CERTIFICATE_RULE).message(super::clients::CERTIFICATE_MESSAGE),
+    validation = Rule::new(super::clients::ENGINE_RULE).message(super::clients::ENGINE_MESSAGE),
+    validation = Rule::new(super::clients::STORAGE_RULE).message(super::clients::STORAGE_MESSAGE),
     validation = Rule::new(super::clients::PASSWORD_RULE).message(super::clients::PASSWORD_MESSAGE),
     validation = Rule::new("!has(self.clients) || (has(self.auth) && self.auth.enabled ? self.clients.all(c, has(c.permissions) != (c.secret.format == 'Kamaji')) : !self.clients.exists(c, has(c.permissions)))")
         .message("clients have permissions if, and only if, auth.enabled is true (prefix: \"\" means all keys); format Kamaji has none, because Kamaji manages the users of its tenants"),
@@ -128,6 +130,9 @@ pub struct EtcdClusterSpec {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     #[schemars(length(max = 64))]
     pub clients: Vec<ClusterClient>,
+    /// Write `{}` to log every change. A change restarts the members, one at a time. Only with engine `quorate`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audit_log: Option<super::clients::AuditLog>,
     /// etcd options.
     #[serde(default)]
     pub options: Options,
@@ -391,8 +396,8 @@ pub struct Rotation {
         .message("options.maxRequestBytes must be more than 0 and less than options.quotaBackendBytes: use e.g. 1536Ki"),
 )]
 pub struct Options {
-    /// Maximum size of the database. Writes are refused beyond it. Defaults to two thirds of `storage.size` (half of it with
-    /// engine `etcd`), and at most 8Gi.
+    /// Maximum size of the database. Writes are refused beyond it. Defaults to two thirds of `storage.size` up to 8Gi,
+    /// and to half of a volume of more than 16Gi. With engine `etcd`, defaults to half of `storage.size`, and at most 8Gi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota_backend_bytes: Option<Quantity>,
     /// How members compact their history: by time (`periodic`), by number of revisions (`revision`) or not at all
@@ -926,10 +931,13 @@ impl EtcdClusterSpec {
         (size as f64 / self.engine.volume_per_quota()) as u64
     }
 
-    /// The quota of the owner, or else the largest that fits. etcd recommends at most 8Gi.
+    /// The quota of the owner, or else the largest that fits. etcd recommends at most 8Gi. Beyond that, our engine gets half of the
+    /// volume, which leaves room for a database from the leader beside its own.
     pub fn quota(&self) -> Quantity {
+        let half = self.storage.size.bytes().unwrap_or(0) / 2;
         match &self.options.quota_backend_bytes {
             Some(quota) => quota.clone(),
+            None if self.engine == Engine::Quorate && half > 8 << 30 => Quantity(format!("{}Mi", half >> 20)),
             None if self.largest_quota() >= 8 << 30 => Quantity("8Gi".into()),
             None => Quantity(format!("{}Mi", self.largest_quota() >> 20)),
         }

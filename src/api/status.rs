@@ -76,6 +76,9 @@ pub struct EtcdClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub clients: Vec<ClientStatus>,
+    /// How much of each limit in `spec.clients` is used. Unset while no member reports it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub limits: Vec<LimitStatus>,
     /// The next action of the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<PlanStatus>,
@@ -117,6 +120,30 @@ pub struct ClientStatus {
     /// The Secret has changed, and the copies must be replaced. Only with `secret.copied`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies_outdated: Option<bool>,
+}
+
+/// The use of one limit of a client.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LimitStatus {
+    /// Name of the client.
+    pub client: String,
+    /// `storage`, `writesPerSecond` or `readBytesPerSecond`.
+    pub limit: String,
+    /// Bytes, or the rate of about the last 10 seconds.
+    pub used: i64,
+    /// Share of the limit, in percent.
+    pub percent: i32,
+}
+
+impl From<&planner::limits::LimitUsage> for LimitStatus {
+    fn from(usage: &planner::limits::LimitUsage) -> Self {
+        LimitStatus {
+            client: usage.client.clone(),
+            limit: usage.limit.to_owned(),
+            used: i64::try_from(usage.used).unwrap_or(i64::MAX),
+            percent: i32::try_from(usage.percent()).unwrap_or(i32::MAX),
+        }
+    }
 }
 
 /// Observed state of a member.
@@ -281,6 +308,7 @@ impl From<&Plan> for EtcdClusterStatus {
             endpoints: Vec::new(),
             external_endpoints: Vec::new(),
             clients: Vec::new(),
+            limits: status.limits.iter().map(LimitStatus::from).collect(),
             cluster_id: status.cluster_id.map(|id| id.to_string()),
             leader: status.leader.clone(),
             term: size(status.term),

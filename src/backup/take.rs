@@ -41,7 +41,7 @@ pub struct BackupJob {
     pub compression: Compression,
     /// `None`: no verification.
     pub verify: Option<Verification>,
-    /// Time limit for the whole backup.
+    /// Time limit for the whole backup, see [`crate::clock::scaled_to_size`].
     pub timeout: Duration,
     pub spool: PathBuf,
     pub etcdutl: Etcdutl,
@@ -51,8 +51,10 @@ pub struct BackupJob {
 impl BackupJob {
     /// Takes the backup from a member. On failure the store contains no such backup.
     pub async fn take(&self, member: &Member, progress: &(dyn Fn(Progress) + Sync)) -> Result<Manifest, Error> {
-        let (store, end) = (&self.location.store, Instant::now() + self.timeout);
-        let late = || Error::Timeout(self.timeout);
+        let db_bytes = member.status().await.map_or(0, |status| status.db_size);
+        let timeout = crate::clock::scaled_to_size(self.timeout, db_bytes);
+        let (store, end) = (&self.location.store, Instant::now() + timeout);
+        let late = || Error::Timeout(timeout);
         let mut free = Vec::new();
         for key in &self.keys {
             match timeout_at(end, read_manifest(store, key)).await.map_err(|_| late())? {

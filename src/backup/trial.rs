@@ -69,7 +69,9 @@ impl Server {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| failed("it cannot be started", error))?;
-        let found = ask(&mut child, &client, access, revision, &log).await;
+        let db_bytes = std::fs::metadata(data.join("member/snap/db")).map_or(0, |file| file.len());
+        let timeout = crate::clock::scaled_to_size(START, db_bytes);
+        let found = ask(&mut child, &client, access, revision, &log, timeout).await;
         // Its files are removed with the spool directory.
         child.kill().await.ok();
         found
@@ -103,8 +105,15 @@ fn issue_certificates(data: &Path) -> Result<Access, Error> {
     Ok(Access { authorities, identity })
 }
 
-async fn ask(child: &mut Child, url: &str, access: Access, revision: i64, log: &Path) -> Result<RestoredData, Error> {
-    let end = Instant::now() + START;
+async fn ask(
+    child: &mut Child,
+    url: &str,
+    access: Access,
+    revision: i64,
+    log: &Path,
+    timeout: Duration,
+) -> Result<RestoredData, Error> {
+    let end = Instant::now() + timeout;
     let connections = Connections::new();
     connections.trust(Some(access));
     loop {

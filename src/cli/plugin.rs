@@ -93,7 +93,7 @@ pub enum Command {
     Recover(request::Recover),
     /// Hand a cluster over to external members, with a check of every step
     Handover(handover::Options),
-    /// Show the largest key prefixes of the database
+    /// Show the key prefixes that use the most space, or the clients and prefixes that cause the most load
     Top(top::Options),
     /// Write an archive for support: status, events, plans, logs and metrics, without Secrets or etcd values
     Report(report::Options),

@@ -218,6 +218,11 @@ impl Objects {
             help: "When the certificate in the Secret of a client expires",
             samples: Vec::new(),
         };
+        let mut limits = Samples::<4> {
+            name: "client_limit_used_ratio",
+            help: "Share of a limit that its client uses",
+            samples: Vec::new(),
+        };
         let mut copies = Samples::<3> {
             name: "client_copy_expiry_timestamp_seconds",
             help: "When the oldest copy of a client's Secret that may be in use stops working",
@@ -249,6 +254,11 @@ impl Objects {
                 clients.samples.extend(sample(Some(&client.cert_not_after)));
                 copies.samples.extend(sample(client.copies_not_after.as_deref()));
             }
+            for usage in &status.limits {
+                let [namespace, name, client] = named("client", &usage.client);
+                let labels = [namespace, name, client, ("limit", usage.limit.clone())];
+                limits.samples.push((labels, f64::from(usage.percent) / 100.0));
+            }
             let plan = status.plan.as_ref();
             if plan.is_some_and(|plan| plan.blocked_by.is_some()) {
                 let why = status
@@ -271,6 +281,7 @@ impl Objects {
                 ends.samples.push((labels(cluster.as_ref()), first));
             }
         }
+        limits.encode(encoder)?;
         for gauge in [&conditions, &blocked, &clients, &copies] {
             gauge.encode(encoder)?;
         }

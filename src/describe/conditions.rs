@@ -3,7 +3,7 @@
 use crate::api::status::{Condition, EtcdClusterStatus};
 
 /// Conditions that describe a problem of a cluster that works, by the status that they have then.
-const PROBLEMS: [(&str, &str); 8] = [
+const PROBLEMS: [(&str, &str); 9] = [
     ("MembersCrashed", "True"),
     ("StorageReady", "False"),
     ("DiskFull", "True"),
@@ -12,6 +12,7 @@ const PROBLEMS: [(&str, &str); 8] = [
     ("PlatformReady", "False"),
     ("Spread", "False"),
     ("VolumesLeft", "True"),
+    ("ClientsWithinLimits", "False"),
 ];
 
 /// Conditions that report a problem.

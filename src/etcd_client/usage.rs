@@ -9,6 +9,7 @@ mod old_versions;
 
 use super::range::RangeReader;
 use super::{Connections, Error, Member};
+use load::prefix_of;
 use old_versions::{Old, OldVersions};
 use serde::Serialize;
 use std::collections::HashMap;
@@ -192,24 +193,6 @@ impl Tally {
             hot_keys: self.hot,
             ..Usage::default()
         }
-    }
-}
-
-/// The first `depth` parts of a path; for a key without `/`, the part before another separator; else the whole key.
-fn prefix_of(key: &[u8], depth: usize) -> &[u8] {
-    let begin = usize::from(key.first() == Some(&b'/'));
-    let mut ends = key
-        .iter()
-        .enumerate()
-        .skip(begin)
-        .filter(|(_, byte)| **byte == b'/')
-        .map(|(at, _)| at + 1);
-    if let Some(end) = ends.by_ref().take(depth).last() {
-        return &key[..end];
-    }
-    match key.iter().skip(begin).position(|byte| b":-_.".contains(byte)) {
-        Some(at) => &key[..begin + at + 1],
-        None => key,
     }
 }
 

@@ -102,6 +102,7 @@ pub struct Client {
     pub secret: ClientSecret,
     /// `None`: that of all certificates.
     pub certificate_validity: Option<Duration>,
+    pub limits: Option<super::limits::Limits>,
 }
 
 impl Client {
@@ -319,6 +320,7 @@ mod tests {
             name: name.into(),
             permissions,
             certificate_validity: None,
+            limits: None,
             password: None,
             secret: ClientSecret {
                 copied: false,

@@ -92,6 +92,7 @@ pub(super) fn conditions(
     drafts.extend(volumes_left(view));
     drafts.extend(spread(view));
     drafts.extend(crashes(view));
+    drafts.extend(within_limits(view));
     drafts.push(paused(view));
     if let Some(why) = &view.spec.rejected {
         for draft in drafts
@@ -382,6 +383,16 @@ fn crashes(view: &ClusterView<'_>) -> Option<Draft> {
     });
     let recent: Vec<String> = recent.collect();
     (!recent.is_empty()).then(|| Draft::new("MembersCrashed", true, "Restarted", recent.join("; ")))
+}
+
+/// Only while members report the use of limits.
+fn within_limits(view: &ClusterView<'_>) -> Option<Draft> {
+    let limits = &view.state.limits;
+    let near = limits
+        .iter()
+        .filter(|usage| usage.percent() >= super::limits::NEARLY_USED_PERCENT);
+    let near: Vec<String> = near.map(ToString::to_string).collect();
+    (!limits.is_empty()).then(|| Draft::none_of("ClientsWithinLimits", &near, "BelowLimits", "LimitNearlyUsed"))
 }
 
 fn paused(view: &ClusterView<'_>) -> Draft {

@@ -152,6 +152,15 @@ fn tls(spec: &ClusterSpec, state: &ClusterState) -> Tls {
     tls
 }
 
+/// Commas separate the values of a flag, and Kubernetes expands `$(NAME)` in arguments.
+fn percent_encoded(text: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"/._-".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
+}
+
 /// Flags without dashes that all members have in common, sorted by name. The runtime adds the flags of a single member:
 /// name, directories, URLs, certificates and initial cluster.
 pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
@@ -169,6 +178,18 @@ pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
     }
     if options.extensive_metrics {
         set("metrics", "extensive".into());
+    }
+    // During an adoption, members may run upstream etcd first.
+    if let Some(prefixes) = spec.audit_log.as_ref().filter(|_| spec.engine == Engine::Quorate) {
+        let prefixes: Vec<String> = prefixes.iter().map(|prefix| percent_encoded(prefix)).collect();
+        for (flag, value) in [
+            ("audit-log-output", "stdout".into()),
+            ("audit-log-read-prefixes", prefixes.join(",")),
+        ] {
+            if !value.is_empty() && !spec.extra_args.contains_key(flag) {
+                set(flag, value);
+            }
+        }
     }
     match &options.auto_compaction {
         AutoCompaction::Off => {}

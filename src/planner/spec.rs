@@ -43,6 +43,8 @@ pub struct ClusterSpec {
     pub passwords: Option<Passwords>,
     /// Clients with credentials of their own.
     pub clients: Vec<Client>,
+    /// The prefixes whose reads are logged; `None` without an audit log.
+    pub audit_log: Option<Vec<String>>,
     pub options: Options,
     /// Additional etcd flags without dashes; never those that the operator sets.
     pub extra_args: BTreeMap<String, String>,
@@ -580,6 +582,7 @@ impl ClusterSpec {
                 log_level: "info".into(),
             },
             extra_args: BTreeMap::new(),
+            audit_log: None,
             pod: PodSettings::default(),
             client_service: ClientService {
                 kind: "ClusterIP".into(),

@@ -36,6 +36,8 @@ pub struct ClusterState {
     pub predecessor: Predecessor,
     /// The Services in `bootstrap.adopt.services`.
     pub services: Vec<AdoptedService>,
+    /// The use of the limits of clients; empty if no member has reported it.
+    pub limits: Vec<super::limits::LimitUsage>,
 }
 
 /// A Service through which clients reach an adopted cluster.

@@ -45,6 +45,7 @@ pub struct Status {
     /// Share of the quota that the largest database uses.
     pub quota_percent: u32,
     pub members: Vec<MemberStatus>,
+    pub limits: Vec<super::limits::LimitUsage>,
     /// A step, `Settled` or a wait.
     pub next_action: String,
     pub blocked_by: Option<String>,
@@ -145,6 +146,7 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
         volume_bytes: state.members.iter().map(|m| m.volume.size_bytes).max().unwrap_or(0),
         quota_percent: percent,
         members: members(view),
+        limits: state.limits.clone(),
         next_since: journal.next_since.as_ref().map(|(_, since)| *since),
         last_backup: view.newest_backup().map(|run| run.name.clone()),
         last_defrag: journal.defragmented.iter().map(|d| d.at).max(),

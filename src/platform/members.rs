@@ -3,10 +3,12 @@
 use super::fetch::{self, Answer, RequestTls};
 use super::kubernetes::Forward;
 use crate::certificates::Identity;
+use crate::etcd_client::load::Load;
 use crate::etcd_client::login::Login;
 use crate::etcd_client::{Access, Connections, Member, token};
 use crate::reconciler::etcd;
 use std::sync::Arc;
+use std::time::Duration;
 
 #[derive(Debug, Clone)]
 pub struct MemberEndpoint {
@@ -60,6 +62,19 @@ impl MemberConnections {
 
     pub fn connections(&self) -> Arc<Connections> {
         Arc::clone(&self.connections)
+    }
+
+    /// See [`Load::measure`].
+    pub async fn load(&self, only: Option<&str>, sample: Option<(&str, Duration)>) -> anyhow::Result<Load> {
+        let mut members = Vec::new();
+        for endpoint in self
+            .endpoints
+            .iter()
+            .filter(|endpoint| only.is_none_or(|name| name == endpoint.name))
+        {
+            members.push((endpoint.name.clone(), self.member(endpoint).await?));
+        }
+        Ok(Load::measure(&members, sample).await?)
     }
 
     pub async fn member(&self, endpoint: &MemberEndpoint) -> anyhow::Result<Member> {

@@ -246,7 +246,8 @@ impl DataDir {
         // The same files as a running member's: an operator that takes over finds the process by them.
         let (log, pid) = (self.file("log"), self.file("pid"));
         let (process, _) = process::start(&self.programs.server, &arguments, &log, &pid, Arc::default())?;
-        let served = serves(&process, &client).await;
+        let db_bytes = std::fs::metadata(self.data().join("member/snap/db")).map_or(0, |file| file.len());
+        let served = serves(&process, &client, crate::clock::scaled_to_size(SERVES_ALONE, db_bytes)).await;
         process.stop(STOP_GRACE).await;
         served.map_err(|why| Error::ServesNotAlone {
             name: member.name.clone(),
@@ -299,9 +300,9 @@ impl RevisionFloor {
 }
 
 /// Waits until the member confirms a read, which it does once it has applied its log.
-async fn serves(process: &process::Process, client: &str) -> Result<(), String> {
+async fn serves(process: &process::Process, client: &str, timeout: Duration) -> Result<(), String> {
     let connections = Connections::new();
-    let end = tokio::time::Instant::now() + SERVES_ALONE;
+    let end = tokio::time::Instant::now() + timeout;
     loop {
         let answer = match connections.member(client).await {
             Ok(member) => member.linearizable().await,

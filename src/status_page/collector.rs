@@ -10,6 +10,7 @@ use crate::api::schedule::parse_rfc3339;
 use crate::clock::{self, Instant};
 use crate::describe::age;
 use crate::environment::{Environment, SystemEnvironment};
+use crate::etcd_client::load::Load;
 use crate::etcd_client::usage::{self, Usage};
 use crate::planner::Timestamp;
 use crate::platform::{KnownCluster, Platform, Related};
@@ -29,6 +30,7 @@ const PLAN_INTERVAL: Duration = Duration::from_secs(3);
 /// A plan that could not be renewed for this long is not shown any more.
 const PLAN_MAX_AGE: Duration = Duration::from_secs(20);
 const USAGE_MIN_INTERVAL: Duration = Duration::from_secs(10);
+const LOAD_MIN_INTERVAL: Duration = Duration::from_secs(5);
 const TASKS_MAX: usize = 2;
 /// Bytes in use in the largest database whose keys are counted.
 const COUNTED_BYTES_MAX: i64 = 256 << 20;
@@ -52,6 +54,7 @@ struct Known {
     sizes: History,
     plan: Background<ClusterPlan>,
     usage: Background<Usage>,
+    load: Background<Load>,
 }
 
 /// A value that is determined in the background.
@@ -148,6 +151,7 @@ impl Collector {
                 sizes: History::new(self.platform.status_interval()),
                 plan: Background::new(),
                 usage: Background::new(),
+                load: Background::new(),
             });
             let status = &cluster.status;
             if let Some(file) = status.db_size {
@@ -207,6 +211,14 @@ impl Collector {
             };
             known.usage.refresh(|took| (took * 100).max(USAGE_MIN_INTERVAL), work);
         }
+        if status.ready_replicas > 0 {
+            let (slots, platform, cluster) = (Arc::clone(&self.slots), Arc::clone(&self.platform), cluster.clone());
+            let work = async move {
+                let _slot = slots.acquire().await?;
+                platform.connect(&cluster).await?.load(None, None).await
+            };
+            known.load.refresh(|took| (took * 20).max(LOAD_MIN_INTERVAL), work);
+        }
         let is_current = |plan: &&Determined<ClusterPlan>| !is_settled && clock::since(plan.ended) < PLAN_MAX_AGE;
         let plan = known.plan.latest.as_ref().filter(is_current);
         let plan = plan.and_then(|plan| plan.value.as_ref().ok());
@@ -253,6 +265,14 @@ impl Collector {
                 quota_bytes: object.and_then(|object| object.spec.quota().bytes().ok()),
             },
             usage: usage(&known.usage, used, &self.platform.command("top", &cluster)),
+            load: super::load::clients(
+                known
+                    .load
+                    .latest
+                    .as_ref()
+                    .filter(|_| status.ready_replicas > 0)
+                    .map(|latest| (&latest.value, latest.at)),
+            ),
             backups: view::backups(&related.backups, now()),
             timelines,
             events: view::events(&related.events),

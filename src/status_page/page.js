@@ -215,6 +215,22 @@ function prefixes(usage) {
     history && h("p", { class: "quiet" }, history));
 }
 
+function clientLoad({ measured, clients, outliers, unknown }) {
+  const rows = clients.map((client) => [
+    { content: [client.name, client.key && h("p", {}, "Busiest key: ", h("code", {}, client.key))] },
+    `${Math.round(client.share * 100)}%`,
+    number(Math.round(client.requestsPerSecond)),
+    bytes(client.writtenBytesPerSecond),
+    bytes(client.readBytesPerSecond),
+  ]);
+  return h("section", { class: "part" },
+    h("h3", {}, "Busiest clients"),
+    measured && h("p", { class: "quiet" }, "The last 10 to 20 seconds, measured ", moment(measured)),
+    outliers.map((text) => h("p", { class: "bad" }, text)),
+    rows.length > 0 && table(["Client", "#Share", "#Requests/s", "#Written/s", "#Read/s"], rows),
+    unknown.map((text) => h("p", { class: "quiet" }, text)));
+}
+
 function backups(list) {
   const tones = { Failed: "bad", Completed: "good" };
   const rows = list.map((backup) => [
@@ -321,6 +337,7 @@ class Cluster {
       members: new Part(members),
       sizes: new Part(sizes),
       usage: new Part(prefixes),
+      load: new Part(clientLoad),
       timelines: new Part((list) => h("div", {}, list.map(timeline))),
       backups: new Part(backups),
       events: new Part(events),
@@ -331,6 +348,7 @@ class Cluster {
       others.answers.element,
       others.members.element,
       h("div", { class: "pair" }, left.element, right.element),
+      others.load.element,
       others.timelines.element,
       others.backups.element,
       others.events.element);
@@ -344,7 +362,7 @@ class Cluster {
     const { detail, problems, next, todo } = data;
     this.parts.answers.update({ detail, problems, next, todo });
     this.parts.members.update({ members: data.members });
-    for (const part of ["sizes", "usage", "timelines", "backups", "events"]) this.parts[part].update(data[part]);
+    for (const part of ["sizes", "usage", "load", "timelines", "backups", "events"]) this.parts[part].update(data[part]);
   }
 }
 

@@ -50,6 +50,7 @@ pub struct ClusterData {
     pub members: Vec<MemberData>,
     pub sizes: Sizes,
     pub usage: UsageData,
+    pub load: super::load::LoadData,
     pub backups: Vec<BackupData>,
     pub timelines: Vec<super::timeline::TimelineData>,
     pub events: Vec<EventData>,

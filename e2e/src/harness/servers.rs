@@ -48,6 +48,9 @@ pub struct Tls {
 }
 
 impl Tls {
+    /// The name in generated certificates: the default of rcgen.
+    pub const COMMON_NAME: &str = "rcgen self signed cert";
+
     /// Generates the files in `directory`, for members on 127.0.0.1.
     pub fn generate(directory: &Path) -> anyhow::Result<Tls> {
         Tls::generate_for(directory, &["127.0.0.1".to_owned(), "localhost".to_owned()])
@@ -301,17 +304,31 @@ impl Servers {
 
     /// The sum of a metric without labels over all members.
     pub async fn metric(&self, name: &str) -> anyhow::Result<f64> {
-        let mut sum = 0.0;
+        let values = self.metric_values(name).await?;
+        values
+            .into_iter()
+            .sum::<Option<f64>>()
+            .with_context(|| format!("a member has no metric {name}"))
+    }
+
+    /// The sum of a series, with its labels, over the members that have it.
+    pub async fn metric_sum(&self, series: &str) -> anyhow::Result<f64> {
+        Ok(self.metric_values(series).await?.into_iter().flatten().sum())
+    }
+
+    async fn metric_values(&self, series: &str) -> anyhow::Result<Vec<Option<f64>>> {
+        let mut values = Vec::new();
         for member in &self.members {
             let mut stream = TcpStream::connect(&member.metrics_address).await?;
             stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
             let mut text = String::new();
             stream.read_to_string(&mut text).await?;
-            let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            let value = value.with_context(|| format!("{} has no metric {name}", member.name))?;
-            sum += value.trim().parse::<f64>()?;
+            let value = text
+                .lines()
+                .find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+            values.push(value.map(|value| value.trim().parse()).transpose()?);
         }
-        Ok(sum)
+        Ok(values)
     }
 
     /// Adds flags for the next start. They override earlier ones.

@@ -4,8 +4,8 @@ use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::many_clusters::{api_requests, metrics};
 use super::{operator, repair};
-use crate::load::{Load, Target};
-use crate::process::{cpu_seconds, rss_mib};
+use crate::harness::load::{Load, Target};
+use crate::harness::process::{cpu_seconds, rss_mib};
 use anyhow::{Context, bail, ensure};
 use std::time::{Duration, Instant};
 

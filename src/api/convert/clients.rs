@@ -2,10 +2,13 @@
 
 use super::Checker;
 use crate::api::clients::{self as api, ClusterClient, KeyAccess, SecretFormat};
+use crate::api::etcd_cluster::Engine;
 use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::parts::SecretKeyRef;
+use crate::api::quantity::Quantity;
 use crate::etcd_client::range::prefix_range;
 use crate::planner::access::{self, ADMINISTRATORS, Access, Permission};
+use crate::planner::limits::Limits;
 use crate::planner::spec::ExternalAddress;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -62,6 +65,7 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
         });
         converted.push(access::Client {
             certificate_validity,
+            limits: limits(check, &format!("{path}.limits"), spec, client),
             name: client.name.clone(),
             permissions: client.permissions.iter().map(permission).collect(),
             password: client
@@ -72,6 +76,49 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
         });
     }
     converted
+}
+
+fn limits(check: &mut Checker, path: &str, spec: &EtcdClusterSpec, client: &ClusterClient) -> Option<Limits> {
+    let limits = client.limits.as_ref()?;
+    check.require(spec.engine == Engine::Quorate, path, api::ENGINE_MESSAGE);
+    let writable = client
+        .permissions
+        .iter()
+        .filter(|permission| permission.access != KeyAccess::Read);
+    let prefixes: Vec<String> = writable.map(|permission| permission.prefix.clone()).collect();
+    let has_keys = limits.storage.is_none() || !prefixes.is_empty();
+    check.require(has_keys, &format!("{path}.storage"), api::STORAGE_MESSAGE);
+    let mut size = |field: &str, quantity: &Option<Quantity>| {
+        let path = format!("{path}.{field}");
+        let bytes = check.bytes(&path, quantity.as_ref()?);
+        check.require(bytes > 0, &path, api::ZERO_LIMIT_MESSAGE);
+        Some(bytes)
+    };
+    let storage_bytes = size("storage", &limits.storage);
+    let read_bytes_per_second = size("readBytesPerSecond", &limits.read_bytes_per_second);
+    let is_positive = limits.writes_per_second.is_none_or(|writes| writes > 0);
+    check.require(is_positive, &format!("{path}.writesPerSecond"), api::ZERO_LIMIT_MESSAGE);
+    Some(Limits {
+        storage_bytes,
+        writes_per_second: limits.writes_per_second.map(i64::unsigned_abs),
+        read_bytes_per_second,
+        prefixes,
+    })
+}
+
+/// The prefixes whose reads are logged; `None` without an audit log.
+pub(super) fn audit_log(check: &mut Checker, spec: &EtcdClusterSpec) -> Option<Vec<String>> {
+    let prefixes = &spec.audit_log.as_ref()?.read_prefixes;
+    check.require(spec.engine == Engine::Quorate, "spec.auditLog", api::ENGINE_MESSAGE);
+    check.require(
+        prefixes.len() <= 32
+            && prefixes
+                .iter()
+                .all(|prefix| (1..=1024).contains(&prefix.chars().count())),
+        "spec.auditLog.readPrefixes",
+        "has at most 32 prefixes of 1 to 1024 characters: use e.g. / for all keys of Kubernetes",
+    );
+    Some(prefixes.clone())
 }
 
 /// Whether every client gets a certificate of its own, by which members identify it.

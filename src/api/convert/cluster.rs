@@ -3,7 +3,7 @@
 use kube::ResourceExt;
 
 use super::backup::policy;
-use super::clients::{clients, external_addresses, passwords};
+use super::clients::{audit_log, clients, external_addresses, passwords};
 use super::external::{adopt, external, handover};
 use super::options::{extra_args, options};
 use super::store::store;
@@ -179,6 +179,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         auth: spec.auth.as_ref().map(|auth| auth.enabled),
         passwords: passwords(check, spec),
         clients: clients(check, spec),
+        audit_log: audit_log(check, spec),
         options,
         extra_args: spec.extra_args.clone(),
         pod: plan::PodSettings {

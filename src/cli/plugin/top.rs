@@ -1,6 +1,6 @@
-//! `kubectl quorate top`: the key prefixes that use the most space, with their history.
+//! `kubectl quorate top`: the key prefixes that use the most space, with their history. [`load`] shows what loads the cluster.
 //!
-//! Invariant: it reads one member's own store at one revision, page by page, and keeps only the counts.
+//! Invariant: for the space, it reads one member's own store at one revision, page by page, and keeps only the counts.
 
 use super::table::{self, bytes, plain};
 use super::{Format, Selection};
@@ -13,20 +13,43 @@ use serde::Serialize;
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
+mod load;
+
+/// The pause between two results with `--watch`.
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum By {
+    /// The size of prefixes, with their history
+    Space,
+    /// The requests of each client in the last 10 to 20 seconds
+    Client,
+    /// Recent writes by prefix
+    Writes,
+    /// Recent reads and watch events by prefix
+    Reads,
+}
+
 #[derive(Debug, Clone, Args)]
 pub struct Options {
     /// Name of the cluster; optional if there is only one
     pub cluster: Option<String>,
+    /// What to rank
+    #[arg(long, value_enum, default_value = "space")]
+    pub by: By,
+    /// Repeat until interrupted
+    #[arg(short, long)]
+    pub watch: bool,
     /// Count only keys with this prefix
     #[arg(long, default_value = "")]
     pub prefix: String,
-    /// Path segments per prefix: 2 shows /registry/pods/, 3 shows each namespace
+    /// Path segments per prefix, with --by space: 2 shows /registry/pods/, 3 shows each namespace
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=16))]
     pub depth: u64,
-    /// Number of prefixes to show
+    /// Number of rows to show
     #[arg(long, default_value_t = 15)]
     pub count: usize,
-    /// Member to read from [default: a follower]
+    /// Member to read from [default: a follower for the space, all members for the load]
     #[arg(long)]
     pub member: Option<String>,
 }
@@ -40,7 +63,27 @@ struct TopOutput {
 
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
     let members = selection.connect(options.cluster.as_deref()).await?;
-    let (name, member) = select_member(&members, options.member.as_deref()).await?;
+    loop {
+        let started = Instant::now();
+        let pause = match options.by {
+            By::Space => space(&members, options, output)
+                .await
+                .map(|()| started.elapsed() * 10)?,
+            by => load::show(&members, by, options, output)
+                .await
+                .map(|()| Duration::ZERO)?,
+        };
+        if !options.watch {
+            return Ok(());
+        }
+        // Counting the space reads the whole database, which must not become a load of its own.
+        tokio::time::sleep(pause.max(WATCH_INTERVAL)).await;
+        crate::stdout::print_line(if output == Format::Yaml { "---" } else { "" });
+    }
+}
+
+async fn space(members: &MemberConnections, options: &Options, output: Format) -> anyhow::Result<()> {
+    let (name, member) = select_member(members, options.member.as_deref()).await?;
     let (started, mut printed) = (Instant::now(), Instant::now());
     let depth = usize::try_from(options.depth)?;
     let mut usage = member

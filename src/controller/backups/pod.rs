@@ -113,7 +113,8 @@ pub fn render(object: &EtcdBackup, attempt: &Attempt, origin: &Origin, image: &s
     let pull_secret = |secret: &NameRef| LocalObjectReference {
         name: secret.name.clone(),
     };
-    let deadline = object.spec.timeout.get().unwrap_or(Duration::from_secs(900)) + DEADLINE_GRACE;
+    let timeout = object.spec.timeout.get().unwrap_or(Duration::from_secs(900));
+    let deadline = crate::clock::scaled_to_size(timeout, origin.db_bytes.map_or(0, i64::unsigned_abs)) + DEADLINE_GRACE;
     let mut spec = PodSpec {
         restart_policy: Some("Never".into()),
         active_deadline_seconds: i64::try_from(deadline.as_secs()).ok(),

@@ -21,6 +21,7 @@ impl World {
         let retired = self.retired.iter().map(|(r, _)| r.clone()).collect();
         let fresh_names = (0..12).map(|i| self.name(self.names_used + i)).collect();
         ClusterState {
+            limits: Vec::new(),
             members,
             retired,
             fresh_names,

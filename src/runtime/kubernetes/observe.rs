@@ -162,6 +162,7 @@ impl KubernetesObserver {
         let own = self.backups.iter().filter(|backup| backup.is_of(&render.wanted.name));
         let backups = own.filter_map(|backup| convert::run(backup)).collect();
         Ok(ClusterState {
+            limits: Vec::new(),
             members,
             retired,
             fresh_names: self.fresh_names(&claims, render.wanted.replicas as usize + 1),

@@ -122,6 +122,10 @@ fn without_progress(status: &EtcdClusterStatus) -> EtcdClusterStatus {
     plain.revision_high_water = None;
     plain.db_size = None;
     plain.db_size_in_use = None;
+    plain
+        .limits
+        .iter_mut()
+        .for_each(|limit| (limit.used, limit.percent) = (0, 0));
     for member in &mut plain.members {
         member.db_size = None;
         member.raft_index_lag = None;

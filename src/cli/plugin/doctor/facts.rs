@@ -33,6 +33,8 @@ pub(crate) struct Facts {
     /// Recent crashes of members, as the operator reports them.
     pub crashes: Option<String>,
     pub alerting: Alerting,
+    /// The recent load; `None` if the members do not report it.
+    pub load: Option<crate::etcd_client::load::Load>,
 }
 
 /// Settings of a cluster that Quorate runs.

@@ -58,6 +58,8 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
         }
     };
     eprintln!("querying {} members of {}", members.endpoints.len(), facts.name);
+    // First, so that it does not contain the requests of this command.
+    facts.load = members.load(None, None).await.ok();
     ask_all(&members, &mut facts).await;
     if facts.members.iter().all(|member| member.status.is_none()) {
         let why: Vec<String> = facts

@@ -39,6 +39,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
         monitoring::backend_commit,
         monitoring::round_trip,
         monitoring::size,
+        monitoring::outliers,
         security::client_tls,
         security::client_certificates,
         security::peer_tls,

@@ -105,3 +105,33 @@ pub(super) fn size(facts: &Facts) -> Finding {
     let seen = format!("{} of {}, {percent} %", bytes(size), bytes(quota));
     finding(Section::Monitoring, check, pass_if(percent < 80), seen, fix)
 }
+
+pub(super) fn outliers(facts: &Facts) -> Finding {
+    let check = "no client or key stands out";
+    let Some(load) = facts.load.as_ref().filter(|load| !load.sampled) else {
+        let why = if facts.load.is_some() {
+            crate::etcd_client::load::NOT_COUNTED
+        } else {
+            "no member reports its statistics"
+        };
+        return unseen(
+            Section::Monitoring,
+            check,
+            why,
+            "kubectl quorate top --by writes shows the busiest prefixes",
+        );
+    };
+    let fix = "kubectl quorate top --by client shows what it does: docs/runbooks/noisy-client.md";
+    let found = load.outliers();
+    if found.is_empty() && !load.unknown.is_empty() {
+        return unseen(Section::Monitoring, check, &load.unknown.join("; "), fix);
+    }
+    let seen = match found.is_empty() {
+        true => load
+            .clients
+            .first()
+            .map_or("no requests".to_owned(), |row| row.headline()),
+        false => found[..found.len().min(3)].join("; "),
+    };
+    finding(Section::Monitoring, check, pass_if(found.is_empty()), seen, fix)
+}

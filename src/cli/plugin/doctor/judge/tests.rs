@@ -94,6 +94,7 @@ fn healthy() -> Facts {
         compacted_by_api_server: false,
         shares_kubernetes_authority: Some(false),
         crashes: None,
+        load: Some(Default::default()),
         backups: Backups {
             archives: Vec::new(),
             problem: None,
@@ -121,7 +122,7 @@ fn healthy_cluster_passes_all_checks() {
     assert_eq!(not_passed(&healthy()), Vec::new());
     let all = judge(&healthy());
     let names: BTreeSet<&str> = all.iter().map(|finding| finding.check).collect();
-    assert_eq!((all.len(), names.len()), (27, 27), "duplicate or missing checks");
+    assert_eq!((all.len(), names.len()), (28, 28), "duplicate or missing checks");
     for section in [Section::Health, Section::Tuning, Section::Monitoring, Section::Security] {
         assert!(all.iter().any(|finding| finding.section == section));
     }

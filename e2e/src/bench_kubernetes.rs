@@ -1,0 +1,249 @@
+//! The load of Kubernetes on three members with mutual TLS: real etcd and ours in turn, each on a new cluster.
+//!
+//! Invariant: times are printed, never asserted. A ratio is the median of the ratios of the rounds.
+
+mod api_server;
+pub mod load;
+
+use self::load::Figures;
+use crate::bench::{Options, Output, median};
+use crate::harness::process::Programs;
+use crate::harness::servers::{Servers, Tls};
+use std::path::Path;
+use std::time::Duration;
+
+const TIME: Duration = Duration::from_secs(9);
+const QUOTA: &str = "--quota-backend-bytes=8589934592";
+
+/// A configuration of our server.
+struct Variant {
+    name: &'static str,
+    layout: &'static str,
+    has_auth: bool,
+}
+
+const VARIANTS: [Variant; 4] = [
+    Variant {
+        name: "shared",
+        layout: "--thread-layout=shared",
+        has_auth: false,
+    },
+    Variant {
+        name: "dedicated",
+        layout: "--thread-layout=dedicated",
+        has_auth: false,
+    },
+    Variant {
+        name: "shared, auth",
+        layout: "--thread-layout=shared",
+        has_auth: true,
+    },
+    Variant {
+        name: "dedicated, auth",
+        layout: "--thread-layout=dedicated",
+        has_auth: true,
+    },
+];
+
+type Column = (&'static str, fn(&Figures) -> f64);
+const COLUMNS: [Column; 5] = [
+    ("writes/s", |figures| figures.writes_per_second),
+    ("CPU us per write", |figures| figures.cpu_us_per_write),
+    ("p99 ms", |figures| figures.write_p99_ms),
+    ("p99 ms to the event", |figures| figures.event_p99_ms),
+    ("CPU ms of a list", |figures| figures.list_cpu_ms),
+];
+
+struct Cluster {
+    servers: Servers,
+    tls: Tls,
+    directory: tempfile::TempDir,
+}
+
+impl Cluster {
+    async fn start(program: &Path, flags: &[&str], has_auth: bool, options: &Options) -> anyhow::Result<Cluster> {
+        // The disk may still be writing for the previous cluster.
+        nix::unistd::sync();
+        let directory = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
+        let tls = Tls::generate(directory.path())?;
+        let programs = vec![program.to_owned(); 3];
+        let mut servers = Servers::with_tls(
+            directory.path(),
+            &programs,
+            &[flags, &[QUOTA]].concat(),
+            Some(tls.clone()),
+        )?;
+        servers.cores.clone_from(&options.member_cores);
+        servers.mixes_thread_layouts = false;
+        servers.start_all().await?;
+        if has_auth {
+            // As for an API server, the user is the name in the certificate. Compactions need the role root.
+            let (mut client, user) = (servers.access().client().await?, Tls::COMMON_NAME);
+            for user in ["root", user] {
+                client.user_add(user, "unused", None).await?;
+                client.user_grant_role(user, "root").await?;
+            }
+            client.auth_enable().await?;
+        }
+        Ok(Cluster {
+            servers,
+            tls,
+            directory,
+        })
+    }
+}
+
+async fn measure(program: &Path, flags: &[&str], has_auth: bool, options: &Options) -> anyhow::Result<Figures> {
+    let cluster = Cluster::start(program, flags, has_auth, options).await?;
+    load::measure(&cluster.servers, TIME, true).await
+}
+
+fn ratio<T>(ours: &[T], theirs: &[T], figure: impl Fn(&T) -> f64) -> f64 {
+    median(
+        ours.iter()
+            .zip(theirs)
+            .map(|(ours, theirs)| figure(ours) / figure(theirs)),
+    )
+}
+
+/// The medians of both sides, and the ratio.
+fn comparison<T>(ours: &[T], theirs: &[T], figure: impl Fn(&T) -> f64) -> String {
+    let [own, other] = [ours, theirs].map(|side| median(side.iter().map(&figure)));
+    format!("{other:.0} {own:.0} {:.2}x", ratio(ours, theirs, &figure))
+}
+
+pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
+    let (etcd, server) = (programs.upstream("etcd")?, &programs.server);
+    let mut report = options.output.report("bench, load of Kubernetes");
+    let mut theirs: [Vec<Figures>; 2] = Default::default();
+    let mut ours: [Vec<Figures>; 4] = Default::default();
+    let (mut uncompacted, mut through_api) = (Vec::new(), [Vec::new(), Vec::new()]);
+    for round in 1..=options.rounds.max(1) {
+        for has_auth in [false, true] {
+            theirs[usize::from(has_auth)].push(measure(&etcd, &[], has_auth, options).await?);
+            for (variant, results) in VARIANTS
+                .iter()
+                .zip(&mut ours)
+                .filter(|(variant, _)| variant.has_auth == has_auth)
+            {
+                results.push(measure(server, &[variant.layout], has_auth, options).await?);
+            }
+        }
+        let cluster = Cluster::start(server, &[VARIANTS[0].layout], false, options).await?;
+        uncompacted.push(load::measure(&cluster.servers, TIME, false).await?);
+        drop(cluster);
+        if let Some(directory) = options.kube_bin_dir.as_ref().filter(|_| round == 1) {
+            for (program, results) in [&etcd, server].into_iter().zip(&mut through_api) {
+                let Cluster {
+                    servers,
+                    tls,
+                    directory: state,
+                } = &Cluster::start(program, &[], false, options).await?;
+                results.push(api_server::measure(&directory.join("kube-apiserver"), state.path(), servers, tls).await?);
+            }
+        }
+        report.check_that(
+            &format!("round {round}"),
+            true,
+            "no request failed, and every watcher has every event",
+        );
+    }
+    if options.output == Output::Json {
+        let variants: serde_json::Map<_, _> = VARIANTS
+            .iter()
+            .zip(&ours)
+            .map(|(variant, rounds)| (variant.name.to_owned(), serde_json::json!(rounds)))
+            .collect();
+        let document = serde_json::json!({
+            "etcd": { "plain": theirs[0], "auth": theirs[1] },
+            "quorate": variants,
+            "without_compactions": uncompacted,
+            "api_server": { "etcd": through_api[0], "quorate": through_api[1] },
+        });
+        println!("{document:#}");
+        return Ok(report.finish());
+    }
+    println!("  medians of alternating rounds: etcd, quorate, ratio quorate / etcd");
+    println!(
+        "  {:<16}{}",
+        "layout",
+        COLUMNS.map(|(name, _)| format!("{name:>22}")).concat()
+    );
+    for (variant, ours) in VARIANTS.iter().zip(&ours) {
+        let cells = COLUMNS.map(|(_, figure)| {
+            format!(
+                "{:>22}",
+                comparison(ours, &theirs[usize::from(variant.has_auth)], figure)
+            )
+        });
+        println!("  {:<16}{}", variant.name, cells.concat());
+    }
+    let compacting = ratio(&ours[0], &uncompacted, |figures| figures.writes_per_second);
+    report.figure(
+        "writes/s against a run without compactions",
+        format!("{compacting:.2}x"),
+    );
+    let threads = ours[1][0].leader_threads.keys().map(|name| {
+        let cpu = median(
+            ours[1]
+                .iter()
+                .filter_map(|figures| figures.leader_threads.get(name).copied()),
+        );
+        format!("{name} {cpu:.1}")
+    });
+    report.figure(
+        "CPU us per write of the leader's threads, dedicated",
+        threads.collect::<Vec<_>>().join(", "),
+    );
+    match &through_api {
+        [theirs, _] if theirs.is_empty() => {
+            report.figure("through kube-apiserver", "not measured without --kube-bin-dir")
+        }
+        [theirs, ours] => {
+            report.figure(
+                "through kube-apiserver: CPU us of the store per patch",
+                comparison(ours, theirs, |run| run.store_cpu_us_per_patch),
+            );
+            report.figure(
+                "through kube-apiserver: p50 ms",
+                comparison(ours, theirs, |run| run.p50_ms),
+            );
+            report.figure(
+                "through kube-apiserver: p99 ms",
+                comparison(ours, theirs, |run| run.p99_ms),
+            );
+        }
+    }
+    Ok(report.finish())
+}
+
+/// The cost of statistics and of the audit log. Three clusters get the load at the same time, so that all have the same disturbances.
+pub async fn overhead(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
+    let report = options.output.report("bench, statistics and audit log");
+    let mut results: [Vec<f64>; 3] = Default::default();
+    for _ in 0..options.rounds.max(1) {
+        let start = |flags| Cluster::start(&programs.server, flags, false, options);
+        let clusters = [
+            start(&["--client-statistics=false"]).await?,
+            start(&[]).await?,
+            start(&["--audit-log-output=stdout"]).await?,
+        ];
+        let run = |n: usize| load::measure(&clusters[n].servers, TIME, true);
+        let figures = tokio::try_join!(run(0), run(1), run(2))?;
+        for (results, figures) in results.iter_mut().zip(<[Figures; 3]>::from(figures)) {
+            results.push(figures.cpu_us_per_write);
+        }
+    }
+    for (name, pair) in ["statistics", "the audit log"].iter().zip(results.windows(2)) {
+        let ratios: Vec<f64> = pair[1]
+            .iter()
+            .zip(&pair[0])
+            .map(|(with, without)| with / without)
+            .collect();
+        report.figure(
+            &format!("CPU time per write with {name}"),
+            format!("{:.3}x, of {ratios:.2?}", median(ratios.iter().copied())),
+        );
+    }
+    Ok(report.finish())
+}
