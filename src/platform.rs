@@ -60,6 +60,10 @@ pub trait Platform: Send + Sync {
 
     /// All clusters, or the one with this name.
     async fn clusters(&self, name: Option<&str>) -> anyhow::Result<Vec<KnownCluster>>;
+    /// Of all clusters.
+    async fn database_sizes(&self) -> anyhow::Result<Vec<DatabaseSize>> {
+        Ok(self.clusters(None).await?.iter().map(DatabaseSize::of).collect())
+    }
     /// The backups and policies of a cluster.
     async fn backups(&self, cluster: &KnownCluster) -> anyhow::Result<Vec<EtcdBackup>>;
     /// The backups that `status` lists apart, because their cluster runs elsewhere.
@@ -209,6 +213,26 @@ pub struct ClusterEvent {
     pub message: String,
     /// Everything in one line, as `explain` prints it.
     pub line: String,
+}
+
+/// The size of a cluster's largest database.
+pub struct DatabaseSize {
+    pub namespace: Option<String>,
+    pub cluster: String,
+    /// `None` if no member has reported it.
+    pub file_bytes: Option<i64>,
+    pub used_bytes: i64,
+}
+
+impl DatabaseSize {
+    pub fn of(cluster: &KnownCluster) -> DatabaseSize {
+        DatabaseSize {
+            namespace: cluster.namespace.clone(),
+            cluster: cluster.name.clone(),
+            file_bytes: cluster.status.db_size,
+            used_bytes: cluster.status.db_size_in_use.unwrap_or(0),
+        }
+    }
 }
 
 /// Distinguishes a cluster from earlier ones with the same name.

@@ -13,9 +13,10 @@ use crate::api::schedule::parse_rfc3339;
 use crate::clock::{self, Instant};
 use crate::describe::age;
 use crate::environment::{Environment, SystemEnvironment};
+use crate::etcd_client::load::Load;
 use crate::etcd_client::usage::{self, Usage};
 use crate::planner::Timestamp;
-use crate::platform::{ClusterEvent, KnownCluster, Platform};
+use crate::platform::{ClusterEvent, DatabaseSize, KnownCluster, Platform};
 use crate::reconciler::preview::ClusterPlan;
 use anyhow::Context;
 use bytes::Bytes;
@@ -36,6 +37,7 @@ const PLAN_INTERVAL: Duration = Duration::from_secs(3);
 /// A plan that could not be renewed for this long is not shown any more.
 const PLAN_MAX_AGE: Duration = Duration::from_secs(20);
 const USAGE_MIN_INTERVAL: Duration = Duration::from_secs(10);
+const LOAD_MIN_INTERVAL: Duration = Duration::from_secs(5);
 const TASKS_MAX: usize = 2;
 /// Bytes in use in the largest database whose keys are counted.
 const COUNTED_BYTES_MAX: i64 = 256 << 20;
@@ -94,6 +96,7 @@ struct Known {
     sizes: History,
     plan: Background<ClusterPlan>,
     usage: Background<Usage>,
+    load: Background<Load>,
 }
 
 /// A value that is determined in the background.
@@ -170,10 +173,10 @@ impl Collector {
     /// Records the sizes of all databases until it is cancelled.
     pub async fn record_sizes(&self) {
         loop {
-            match self.platform.clusters(None).await {
-                Ok(listed) => {
+            match self.platform.database_sizes().await {
+                Ok(sizes) => {
                     let mut state = self.state.lock().await;
-                    self.remember(&mut state, &listed);
+                    self.remember(&mut state, sizes);
                     if state.is_expired() {
                         state.listed = Vec::new();
                     }
@@ -184,19 +187,19 @@ impl Collector {
         }
     }
 
-    /// Records the sizes of the databases of `listed`, and forgets all other clusters.
-    fn remember(&self, state: &mut State, listed: &[KnownCluster]) {
+    /// Records the sizes of the databases of these clusters, and forgets all others.
+    fn remember(&self, state: &mut State, sizes: Vec<DatabaseSize>) {
         let mut before = std::mem::take(&mut state.clusters);
-        for cluster in listed {
-            let key = (cluster.namespace.clone(), cluster.name.clone());
+        for size in sizes {
+            let key = (size.namespace, size.cluster);
             let mut known = before.remove(&key).unwrap_or_else(|| Known {
                 sizes: History::new(self.platform.status_interval()),
                 plan: Background::new(),
                 usage: Background::new(),
+                load: Background::new(),
             });
-            let status = &cluster.status;
-            if let Some(file) = status.db_size {
-                known.sizes.record(now(), file, status.db_size_in_use.unwrap_or(0));
+            if let Some(file) = size.file_bytes {
+                known.sizes.record(now(), file, size.used_bytes);
             }
             state.clusters.insert(key, known);
         }
@@ -223,7 +226,7 @@ impl Collector {
                 forecasts += 1;
                 self.forecast(&listed.cluster, known);
             }
-            self.count(&listed.cluster, known);
+            self.measure(&listed.cluster, known);
             clusters.push(self.cluster(listed, known));
         }
         let data = PageData {
@@ -241,7 +244,7 @@ impl Collector {
         let started = clock::now();
         state.listed = Vec::new();
         let clusters = self.platform.clusters(None).await?;
-        self.remember(state, &clusters);
+        self.remember(state, clusters.iter().map(DatabaseSize::of).collect());
         let events = self.platform.events_of_each(&clusters).await?;
         let backups = self.platform.backups_of_each(&clusters).await?;
         let all = clusters.into_iter().zip(backups).zip(events);
@@ -293,8 +296,8 @@ impl Collector {
         known.plan.refresh(|took| PLAN_INTERVAL.max(took), work);
     }
 
-    /// Counts the keys of a cluster in the background, unless its database is large.
-    fn count(&self, cluster: &KnownCluster, known: &mut Known) {
+    /// Reads the load of a cluster in the background, and counts its keys unless its database is large.
+    fn measure(&self, cluster: &KnownCluster, known: &mut Known) {
         if cluster.status.ready_replicas > 0 && cluster.status.db_size_in_use.unwrap_or(0) <= COUNTED_BYTES_MAX {
             let (slots, platform, cluster) = (Arc::clone(&self.slots), Arc::clone(&self.platform), cluster.clone());
             let work = async move {
@@ -302,6 +305,14 @@ impl Collector {
                 count_keys(&*platform, &cluster).await
             };
             known.usage.refresh(|took| (took * 100).max(USAGE_MIN_INTERVAL), work);
+        }
+        if cluster.status.ready_replicas > 0 {
+            let (slots, platform, cluster) = (Arc::clone(&self.slots), Arc::clone(&self.platform), cluster.clone());
+            let work = async move {
+                let _slot = slots.acquire().await?;
+                platform.connect(&cluster).await?.load(None, None).await
+            };
+            known.load.refresh(|took| (took * 20).max(LOAD_MIN_INTERVAL), work);
         }
     }
 
@@ -318,6 +329,7 @@ impl Collector {
             .unwrap_or_default();
         let members =
             (status.members.iter()).map(|member| view::member(member, pids.get(&member.name).copied(), now()));
+        let load = known.load.latest.as_ref().filter(|_| status.ready_replicas > 0);
         ClusterData {
             namespace: cluster.namespace.clone(),
             name: cluster.name.clone(),
@@ -340,6 +352,7 @@ impl Collector {
                 status.db_size_in_use.unwrap_or(0),
                 &self.platform.command("top", cluster),
             ),
+            load: super::load::clients(load.map(|latest| (&latest.value, latest.at))),
             backups: &listed.backups,
             timelines: &listed.timelines,
             events: view::events(&listed.events),

@@ -55,6 +55,7 @@ pub struct ClusterData<'a> {
     pub members: Vec<MemberData>,
     pub sizes: Sizes,
     pub usage: UsageData,
+    pub load: super::load::LoadData,
     pub backups: &'a [BackupData],
     pub timelines: &'a [super::timeline::TimelineData],
     pub events: Vec<EventData>,

@@ -5,7 +5,7 @@ use kube::api::ListParams;
 use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
 
-const PAGE_SIZE: u32 = 250;
+const PAGE_SIZE: u32 = 100;
 
 /// Returns what `keep` makes of each object.
 pub async fn list<K, T>(api: &Api<K>, params: ListParams, keep: impl Fn(K) -> T) -> kube::Result<Vec<T>>
