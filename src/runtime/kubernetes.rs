@@ -20,6 +20,7 @@
 //! eviction  marks for cluster-autoscaler (pure)    passwords      the root password and the token key
 //! adopted_services  Services of an adopted cluster   cache        the objects of one watched kind
 //! watched   the caches that all clusters share     source         cached or live reads, and their confirmation
+//! digest    detects changed values (pure)
 //! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
 //! ```
 //! Invariants:
@@ -44,6 +45,7 @@ pub mod containers;
 mod copies;
 pub mod data_command;
 mod data_jobs;
+mod digest;
 pub mod events;
 mod eviction;
 mod external;

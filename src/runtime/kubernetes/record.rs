@@ -9,6 +9,7 @@
 //! 3. A volume belongs to the cluster if the record contains its uid. An unrecorded volume is adopted if it carries the
 //!    cluster's uid and the journal says that it was being created, or if there is no record at all.
 
+use super::digest::Digest;
 use super::names::{CLUSTER_UID, RELEASE, VOLUME};
 use super::reader::ReadApi;
 use super::{Failure, apply};
@@ -65,9 +66,9 @@ pub struct Record {
 #[derive(Debug, Clone)]
 struct Written {
     resource_version: String,
-    journal: JournalRecord,
-    volumes: BTreeMap<String, VolumeRecord>,
-    accepted: Option<String>,
+    /// See [`Record::decisions`].
+    decisions: Digest,
+    revision_high_water: i64,
     at: Instant,
 }
 
@@ -88,20 +89,16 @@ impl Record {
         // An unreadable record is treated as missing: the volumes and the status are used instead.
         let missing = journal.is_none() || volumes.is_none();
         let (journal, volumes) = (journal.unwrap_or_default(), volumes.unwrap_or_default());
-        Ok(Record {
+        let mut record = Record {
             journal: Journal::from(&journal),
-            volumes: volumes.clone(),
+            volumes,
             accepted: data.get("spec").cloned(),
             missing,
             release: map.annotations().get(RELEASE).cloned(),
-            written: Some(Written {
-                resource_version: map.resource_version().unwrap_or_default(),
-                journal,
-                volumes,
-                accepted: data.get("spec").cloned(),
-                at: clock::now(),
-            }),
-        })
+            written: None,
+        };
+        record.note_written(&map, &journal);
+        Ok(record)
     }
 
     pub fn resource_version(&self) -> Option<&str> {
@@ -154,30 +151,37 @@ impl Record {
         };
         self.missing = false;
         self.release = release.cloned();
-        self.written = Some(Written {
-            resource_version: stored.resource_version().unwrap_or_default(),
-            journal: text,
-            volumes: self.volumes.clone(),
-            accepted: self.accepted.clone(),
-            at: clock::now(),
-        });
+        self.note_written(&stored, &text);
         Ok(())
     }
 
-    /// Whether storing this journal would change a decision or a fact, not only terms, revisions and times.
+    fn note_written(&mut self, stored: &ConfigMap, text: &JournalRecord) {
+        self.written = Some(Written {
+            resource_version: stored.resource_version().unwrap_or_default(),
+            decisions: self.decisions(text),
+            revision_high_water: text.revision_high_water,
+            at: clock::now(),
+        });
+    }
+
+    /// Covers the record with this journal, except for terms, revisions and times.
+    fn decisions(&self, text: &JournalRecord) -> Digest {
+        Digest::of(&(without_progress(text), &self.volumes, &self.accepted))
+    }
+
+    /// Whether storing this journal would change a decision or a fact.
     pub fn is_changed_by(&self, journal: &Journal) -> bool {
-        let text = without_progress(&JournalRecord::from(journal));
-        (self.written.as_ref()).is_none_or(|written| text != without_progress(&written.journal))
+        let decisions = self.decisions(&JournalRecord::from(journal));
+        self.written
+            .as_ref()
+            .is_none_or(|written| written.decisions != decisions)
     }
 
     fn has_relevant_change(&self, written: &Written, text: &JournalRecord) -> bool {
-        if self.volumes != written.volumes
-            || self.accepted != written.accepted
-            || without_progress(text) != without_progress(&written.journal)
-        {
+        if self.decisions(text) != written.decisions {
             return true;
         }
-        let moved = text.revision_high_water - written.journal.revision_high_water;
+        let moved = text.revision_high_water - written.revision_high_water;
         moved >= REVISION_WRITE_DELTA || (moved > 0 && clock::since(written.at) >= REVISION_WRITE_INTERVAL)
     }
 

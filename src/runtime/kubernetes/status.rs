@@ -9,6 +9,7 @@
 
 use super::Failure;
 use super::clients::PublishedClients;
+use super::digest::Digest;
 use super::names::FIELD_MANAGER;
 use super::reach::Reach;
 use super::render::Render;
@@ -58,14 +59,32 @@ pub async fn apply(client: &Client, object: &EtcdCluster, status: &EtcdClusterSt
 /// The last published status.
 #[derive(Debug, Default)]
 pub struct Published {
-    last: Option<(EtcdClusterStatus, Instant)>,
+    last: Option<Summary>,
+}
+
+/// What is compared of a status, and when it was computed.
+#[derive(Debug)]
+struct Summary {
+    without_times: Digest,
+    without_progress: Digest,
+    at: Instant,
+}
+
+impl Summary {
+    fn of(status: &EtcdClusterStatus) -> Summary {
+        Summary {
+            without_times: Digest::of(&without_times(status)),
+            without_progress: Digest::of(&without_progress(status)),
+            at: clock::now(),
+        }
+    }
 }
 
 impl Published {
     /// Initializes the last status from the object.
     pub fn seen(&mut self, status: &EtcdClusterStatus) {
         if self.last.is_none() {
-            self.last = Some((status.clone(), clock::now()));
+            self.last = Some(Summary::of(status));
         }
     }
 
@@ -85,12 +104,13 @@ impl Published {
         status.clients = clients.status(render);
         // The journal is kept in the cluster's record.
         status.journal = None;
-        if let Some((last, at)) = &self.last
+        let summary = Summary::of(&status);
+        if let Some(last) = &self.last
             && !mutant::planted(Bug::WriteUnchangedStatus)
         {
-            let progressed = without_times(&status) != without_times(last);
-            if without_progress(&status) == without_progress(last)
-                && !(progressed && clock::since(*at) >= PROGRESS_INTERVAL)
+            let progressed = summary.without_times != last.without_times;
+            if summary.without_progress == last.without_progress
+                && !(progressed && clock::since(last.at) >= PROGRESS_INTERVAL)
             {
                 return Ok(());
             }
@@ -101,7 +121,7 @@ impl Published {
             Err(kube::Error::Api(error)) if error.code == 404 => {}
             Err(error) => return Err(error.into()),
         }
-        self.last = Some((status, clock::now()));
+        self.last = Some(summary);
         Ok(())
     }
 }
@@ -122,6 +142,10 @@ fn without_progress(status: &EtcdClusterStatus) -> EtcdClusterStatus {
     plain.revision_high_water = None;
     plain.db_size = None;
     plain.db_size_in_use = None;
+    plain
+        .limits
+        .iter_mut()
+        .for_each(|limit| (limit.used, limit.percent) = (0, 0));
     for member in &mut plain.members {
         member.db_size = None;
         member.raft_index_lag = None;
