@@ -35,25 +35,24 @@ async fn apply(k8s: &Kubernetes, numbers: Vec<usize>, pause: bool) -> anyhow::Re
     Ok(())
 }
 
-/// Waits until the operator has created this many pods, and has then written nothing for 20 seconds.
-async fn wait_for_rest(k8s: &Kubernetes, pods: usize) -> anyhow::Result<()> {
+/// Waits until the operator has written nothing for 20 seconds, and all pods exist.
+async fn wait_for_rest(k8s: &Kubernetes) -> anyhow::Result<()> {
     let end = Instant::now() + Duration::from_secs(3600);
-    let mut before = 0;
+    let is_write = |labels: &str| !["GET", "WATCH", "leases"].iter().any(|word| labels.contains(word));
+    let mut before = None;
     while Instant::now() < end {
-        tokio::time::sleep(Duration::from_secs(20)).await;
-        let requests = api_requests(k8s).await?;
-        let count = |matches: fn(&str) -> bool| -> u64 {
-            requests
-                .iter()
-                .filter(|(labels, _)| matches(labels))
-                .map(|(_, count)| count)
-                .sum()
-        };
-        let created = count(|labels| labels == r#"verb="POST",resource="pods",code="201""#);
-        let writes = count(|labels| !["GET", "WATCH", "leases"].iter().any(|word| labels.contains(word)));
-        if created >= pods as u64 && std::mem::replace(&mut before, writes) == writes {
+        let requests = api_requests(k8s).await?.into_iter();
+        let writes: u64 = requests
+            .filter(|(labels, _)| is_write(labels))
+            .map(|(_, count)| count)
+            .sum();
+        if before.replace(writes) == Some(writes) {
+            let pods = k8s.kubectl(&["-n", NAMESPACE, "get", "pods", "--no-headers"]).await?;
+            let (found, expected) = (pods.lines().count(), CLUSTERS * 2 / 3 * 3);
+            ensure!(found == expected, "the operator rests with {found} of {expected} pods");
             return Ok(());
         }
+        tokio::time::sleep(Duration::from_secs(20)).await;
     }
     bail!("the clusters do not come to rest")
 }
@@ -81,10 +80,10 @@ pub async fn beside_a_repair(k8s: &Kubernetes) -> anyhow::Result<String> {
     let start = Instant::now();
     apply(k8s, (0..CLUSTERS).collect(), false).await?;
     let busy = repair_seconds(cluster, 1).await?;
-    wait_for_rest(k8s, CLUSTERS * 2 / 3 * 3).await?;
+    wait_for_rest(k8s).await?;
     println!("    {CLUSTERS} clusters created in {:.0?}", start.elapsed());
     apply(k8s, (1..CLUSTERS).step_by(3).collect(), true).await?;
-    wait_for_rest(k8s, 0).await?;
+    wait_for_rest(k8s).await?;
 
     let pid = operator::pid()?;
     let usage = async || -> anyhow::Result<(u64, f64)> {
