@@ -487,7 +487,7 @@ impl Member {
     pub fn channel(&self) -> Result<etcd_client::Channel, Error> {
         self.calls
             .channel()
-            .ok_or_else(|| Error::unreachable(&self.endpoint, "it has no key space".to_owned()))
+            .ok_or_else(|| Error::unreachable(&self.endpoint, "the member does not provide a key space".to_owned()))
     }
 
     /// Calls the service for users and roles.

@@ -86,16 +86,16 @@ async fn rotate(programs: &Programs, report: &mut Report) -> anyhow::Result<()> 
     let start = Instant::now();
     let mut stages = Vec::new();
     for stage in ["1 of 3", "2 of 3", "3 of 3"] {
-        for side in ["clients", "peers"] {
+        for side in ["client", "peer"] {
             let end = Instant::now() + STAGE_TIMEOUT;
             while !local
                 .log()
                 .lines()
-                .any(|line| line.contains(&format!("authority of {side}")) && line.contains(stage))
+                .any(|line| line.contains(&format!("{side} CA: ")) && line.contains(stage))
             {
                 ensure!(
                     Instant::now() < end,
-                    "the CA of {side} does not reach stage {stage}:\n{}",
+                    "the {side} CA does not reach stage {stage}:\n{}",
                     local.log_tail()
                 );
                 tokio::time::sleep(Duration::from_millis(200)).await;

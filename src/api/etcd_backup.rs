@@ -329,7 +329,7 @@ pub struct EtcdBackupStatus {
     /// Generation of the spec that this status is based on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// `Pending`, `Running`, `Verifying`, `Completed`, `Unusable` (it cannot be restored any more) or `Failed`; for a
+    /// `Pending`, `Running`, `Verifying`, `Completed`, `Unusable` (it can no longer be restored) or `Failed`; for a
     /// policy `Scheduled` or `Suspended`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]

@@ -172,7 +172,7 @@ pub struct EtcdClusterSpec {
     /// How changes are rolled out.
     #[serde(default)]
     pub update_strategy: UpdateStrategy,
-    /// An etcd cluster that the operator does not run, e.g. that of a kubeadm control plane. Only `maintenance`, `paused` and
+    /// An etcd cluster that the operator does not run, e.g. a kubeadm control plane's etcd. Only `maintenance`, `paused` and
     /// `progressDeadlineSeconds` apply to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external: Option<External>,
@@ -339,7 +339,7 @@ pub struct IssuerRef {
     /// Name of the issuer.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Kind of the issuer: `Issuer`, `ClusterIssuer`, or that of an external issuer.
+    /// Kind of the issuer: `Issuer`, `ClusterIssuer`, or an external issuer's kind.
     #[serde(default = "defaults::issuer_kind")]
     #[schemars(length(min = 1, max = 63))]
     pub kind: String,
@@ -358,7 +358,7 @@ pub struct IssuerRef {
     validation = Rule::new("duration(self.caRenewBefore) < duration(self.caValidity)")
         .message("rotation.caRenewBefore must be shorter than rotation.caValidity: shorten it, or lengthen caValidity"),
     validation = Rule::new("duration(self.validity) >= duration('1m') && duration(self.caValidity) >= duration(self.validity)")
-        .message("rotation.validity must be at least 1m, and rotation.caValidity no shorter: increase them"),
+        .message("rotation.validity must be at least 1m, and rotation.caValidity must not be shorter: increase them"),
 )]
 pub struct Rotation {
     /// Lifetime of a leaf certificate.
@@ -382,7 +382,7 @@ pub struct Rotation {
     validation = Rule::new("duration(self.electionTimeout).getMilliseconds() >= 5 * duration(self.heartbeatInterval).getMilliseconds()")
         .message("options.electionTimeout must be at least 5 times options.heartbeatInterval: raise it, or lower heartbeatInterval"),
     validation = Rule::new("duration(self.electionTimeout) <= duration('50s') && duration(self.heartbeatInterval) >= duration('1ms')")
-        .message("options.electionTimeout may be at most 50s, options.heartbeatInterval at least 1ms"),
+        .message("options.electionTimeout may be at most 50s, and options.heartbeatInterval must be at least 1ms"),
     validation = Rule::new("!has(self.autoCompactionRetention) || (self.autoCompactionMode in ['revision', 'Revision'] ? self.autoCompactionRetention.matches('^[0-9]+$') : self.autoCompactionRetention.matches('^([0-9]+(\\\\.[0-9]+)?(ms|s|m|h))+$'))")
         .message("options.autoCompactionRetention is a duration (1h) with mode periodic and a number of revisions (\"10000\") with mode revision"),
     validation = Rule::new("!has(self.quotaBackendBytes) || quantity(string(self.quotaBackendBytes)).isGreaterThan(quantity('0'))")
@@ -615,7 +615,7 @@ pub struct Restore {
     /// revision, and a single backup or a key yields exactly that snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<super::continuous::RestoreTarget>,
-    /// How far revisions are raised above those of the backup, so that clients never see a revision twice with
+    /// How far revisions are raised above the backup's revisions, so that clients never see a revision twice with
     /// different content. Defaults to 1000000000, more than a cluster writes between two backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]

@@ -147,7 +147,7 @@ pub struct S3 {
     #[x_kube(validation = Rule::new("self in ['AES256', 'aws:kms']").message("sse is AES256 or aws:kms: use one of them, or remove it"))]
     #[schemars(length(max = 32))]
     pub sse: Option<String>,
-    /// Id or ARN of the key for `sse: aws:kms`. Defaults to the key of the bucket.
+    /// Id or ARN of the key for `sse: aws:kms`. Defaults to the bucket's default key.
     #[serde(default, rename = "kmsKeyID", skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 2048))]
     pub kms_key_id: Option<String>,

@@ -90,7 +90,7 @@ impl CertificateAuthority {
             (Err(error), _) | (_, Err(error)) => return Some(error.to_string()),
         };
         let (Ok(cert), Ok(ca)) = (pem.parse_x509(), signing.parse_x509()) else {
-            return Some("it cannot be parsed".to_owned());
+            return Some("the certificate cannot be parsed".to_owned());
         };
         // Without its key, the current CA signs nothing more, but what it has signed is good.
         let current = parse(&self.current.certificate, "CA").ok();
@@ -104,14 +104,20 @@ impl CertificateAuthority {
             // Renewal does not help if the CA expires as well.
             let best = (now + policy.validity).min(timestamp(ca.validity().not_after.timestamp()));
             if best > not_after + Duration::from_secs(60) {
-                return Some("it expires soon".to_owned());
+                return Some("the certificate expires soon".to_owned());
             }
         }
         let mut has = names_in(&cert);
         let mut wants = names.to_vec();
         has.sort();
         wants.sort();
-        (has != wants).then(|| format!("it is valid for {} instead of {}", has.join(", "), wants.join(", ")))
+        (has != wants).then(|| {
+            format!(
+                "the certificate is valid for {} instead of {}",
+                has.join(", "),
+                wants.join(", ")
+            )
+        })
     }
 }
 
@@ -137,7 +143,7 @@ mod tests {
         let late = now + policy.validity - policy.renew_before + DAY;
         assert_eq!(
             trust.reason_to_renew(&leaf, &local(), &policy, late).as_deref(),
-            Some("it expires soon")
+            Some("the certificate expires soon")
         );
         let more = trust.reason_to_renew(&leaf, &[local(), vec!["a.example".into()]].concat(), &policy, now);
         assert!(more.expect("names differ").contains("a.example"));

@@ -135,7 +135,7 @@ impl Election {
         let mut other = String::new();
         loop {
             let acquired = clock::timeout(self.config.deadline, self.try_acquire()).await;
-            let acquired = acquired.map_or_else(|_| Err("no answer".to_owned()), |it| it.map_err(|e| e.to_string()));
+            let acquired = acquired.map_or_else(|_| Err("no response".to_owned()), |it| it.map_err(|e| e.to_string()));
             match acquired {
                 Ok(true) => return,
                 Ok(false) => {
@@ -170,7 +170,7 @@ impl Election {
                     return format!("{holder:?} acquired the lease");
                 }
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "no answer".to_owned(),
+                Err(_) => "no response".to_owned(),
             };
             if !self.gate.open() {
                 self.gate.set(None);

@@ -21,7 +21,7 @@ pub fn problem(policy: &EtcdBackup, now: Timestamp) -> Option<String> {
         (Some(condition), _) if condition.status != "True" => Some(condition.message.clone()),
         (Some(_), Some(observed)) if now.since(observed) <= STATUS_MAX_AGE => None,
         (_, Some(observed)) => Some(format!(
-            "its state is unknown since {}: check the operator",
+            "its state has been unknown since {}: check the operator",
             observed.exact()
         )),
         (_, None) => Some("the recorder has not reported yet".to_owned()),

@@ -68,7 +68,10 @@ pub async fn handshake(
             return Err("it closed the connection without a response".into());
         }
         let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let certificate = presented.ok_or("it presented no certificate")?.clone().into_owned();
+        let certificate = presented
+            .ok_or("it did not present a certificate")?
+            .clone()
+            .into_owned();
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Presented { certificate })
     };
     match clock::timeout(TIMEOUT, shaken).await {

@@ -188,7 +188,7 @@ pub fn refusal(windows: &[Window], target: Target) -> String {
         ),
         (None, None, None) => "there is no backup".to_owned(),
         (None, None, _) => "it is before the oldest backup".to_owned(),
-        (None, _, None) => "it is after the last one that can be restored".to_owned(),
+        (None, _, None) => "it is later than the last restorable point".to_owned(),
         (None, ..) => "it is in a gap of the backups".to_owned(),
     };
     match nearest.is_empty() {

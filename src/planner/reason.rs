@@ -705,7 +705,7 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             Reason::DiskFull { member } => write!(
                 f,
                 "the disk of {member} is full, so it cannot write: raise spec.storage.size, or delete other files on \
-                 that disk; {member} then continues by itself"
+                 that disk; {member} then resumes automatically"
             ),
             Reason::VolumeNotGrown { member, size, quota } => write!(
                 f,

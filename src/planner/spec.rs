@@ -246,7 +246,7 @@ pub enum Issuer {
     /// An issuer of cert-manager.
     CertManager {
         name: String,
-        /// `Issuer`, `ClusterIssuer`, or that of an external issuer.
+        /// `Issuer`, `ClusterIssuer`, or an external issuer's kind.
         kind: String,
         /// API group of the kind.
         group: String,

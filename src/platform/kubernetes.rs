@@ -94,7 +94,10 @@ impl Kubernetes {
     }
 
     async fn observer(&self, cluster: &KnownCluster) -> anyhow::Result<KubernetesObserver> {
-        let object = cluster.object.clone().context("the EtcdCluster is not known")?;
+        let object = cluster
+            .object
+            .clone()
+            .context("the EtcdCluster object is not available")?;
         let environment: Arc<dyn Environment> = match self.is_in_pod_network {
             true => Arc::new(SystemEnvironment),
             false => Arc::new(ForwardingEnvironment::new(self.api(cluster))),

@@ -281,7 +281,7 @@ async fn peer_problem(connections: &Connections, url: &str, peer: &PeerProbe, at
         .any(|word| error.contains(word));
     Some(match is_closed && peer.is_bound_to_members {
         true => PeerProblem::Unchecked(
-            "the old members accept the certificate only from addresses that match its names, so the first learner will show it".into(),
+            "the old members accept the certificate only from addresses that match its names, so this is checked when the first learner joins".into(),
         ),
         false => PeerProblem::Rejected(error),
     })
@@ -359,7 +359,7 @@ fn template(name: &str, url: &str, source: &Source<'_>, at: Timestamp) -> Member
     member.process = Process::Unknown { since: at };
     member.health = Health {
         status: HealthStatus::Unknown,
-        ..Health::unhealthy("it responds at none of its client URLs".to_owned(), at)
+        ..Health::unhealthy("the member does not respond at any of its client URLs".to_owned(), at)
     };
     // Only the client certificate is known, and without it nothing can be done.
     let identity = match &source.credentials {

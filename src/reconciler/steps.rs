@@ -225,9 +225,9 @@ async fn start_member<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, sta
     let MemberVolume { mut state, .. } = volume(runtime, member)?;
     runtime.check_volume(&member.name).await?;
     match start {
-        StartMode::Resume if !state.wrote => return Err(Error::refused("it has no data to resume from")),
+        StartMode::Resume if !state.wrote => return Err(Error::refused("the member has no data to resume from")),
         StartMode::New { .. } if !matches!(state.origin, OriginRecord::Initial { .. }) => {
-            return Err(Error::refused("it is not one of the initial members"));
+            return Err(Error::refused("the member is not one of the initial members"));
         }
         StartMode::New { .. } | StartMode::Join { .. } if state.wrote => {
             return Err(Error::refused("its data directory is not empty"));

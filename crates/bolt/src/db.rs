@@ -257,7 +257,7 @@ impl<D: Disk> Shared<D> {
         if !(2..high_water).contains(&id) {
             return Err(Error::corrupt(
                 id,
-                format!("the page is outside of the database of {high_water} pages"),
+                format!("the page is outside the database of {high_water} pages"),
             ));
         }
         let mut data = vec![0; self.page_size];

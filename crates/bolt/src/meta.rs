@@ -70,13 +70,13 @@ impl Meta {
         let in_file = |id: u64| (2..meta.high_water).contains(&id);
         if !in_file(meta.root) {
             return Err(format!(
-                "root page {} is outside of the {} pages",
+                "root page {} is outside the {} pages",
                 meta.root, meta.high_water
             ));
         }
         if meta.freelist != NO_FREELIST && !in_file(meta.freelist) {
             return Err(format!(
-                "freelist page {} is outside of the {} pages",
+                "freelist page {} is outside the {} pages",
                 meta.freelist, meta.high_water
             ));
         }

@@ -195,7 +195,7 @@ impl PageSet {
         if let Some(id) = children.iter().find(|id| !(2..high_water).contains(*id)) {
             return Err(Error::corrupt(
                 *id,
-                format!("page {} refers to it, but it is outside of the database", branch.id),
+                format!("page {} refers to it, but it is outside the database", branch.id),
             ));
         }
         let near = |a: &u64, b: &u64| b - a <= MAX_GAP_PAGES;

@@ -55,7 +55,7 @@ pub struct SalvageConfig {
 pub enum Error {
     #[error("{} exists: choose another output file", path.display())]
     OutputExists { path: PathBuf },
-    #[error("{} is inside of {}, which must not change: choose an output file elsewhere", path.display(), dir.display())]
+    #[error("{} is inside {}, which must not change: choose an output file elsewhere", path.display(), dir.display())]
     OutputInside { path: PathBuf, dir: PathBuf },
     #[error("{} is locked by another process: stop that process first", path.display())]
     Locked { path: PathBuf },

@@ -60,7 +60,7 @@ pub enum StartError {
     /// The cluster cannot be bootstrapped or joined.
     #[error("{0}")]
     Bootstrap(String),
-    #[error("--audit-log-output: cannot open it: {0}")]
+    #[error("--audit-log-output: cannot open the output: {0}")]
     AuditLog(io::Error),
     #[error("cannot start a thread: {0}")]
     Thread(#[from] io::Error),

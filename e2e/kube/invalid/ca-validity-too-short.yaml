@@ -1,4 +1,4 @@
-# error: rotation.caValidity no shorter
+# error: rotation.caValidity must not be shorter
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -112,7 +112,7 @@ pub async fn kubeadm(programs: &Programs) -> anyhow::Result<String> {
     adoption.finished().await?;
     adoption
         .local
-        .wait_for_log("authority of peers: a new one is trusted", TIMEOUT)
+        .wait_for_log("peer CA: a new CA is trusted", TIMEOUT)
         .await?;
     let access = tls.access(adoption.local.access()?.endpoints);
     access

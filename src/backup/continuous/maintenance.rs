@@ -281,7 +281,7 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
             catalog.defects.extend(replay.catalog.defects);
         }
         recording.wake.notify_one();
-        return Err(Error::Search("a part of the chain is unusable".to_owned()));
+        return Err(Error::Search("part of the segment chain is unusable".to_owned()));
     };
     let proof = Proof {
         from: before.revision,

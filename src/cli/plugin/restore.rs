@@ -212,7 +212,7 @@ async fn check(platform: &dyn Platform, cluster: &KnownCluster, backup: &EtcdBac
     let (name, request) = (backup.name_any(), jiff::Timestamp::now().as_millisecond().to_string());
     let checked = async {
         platform.require_operator()?;
-        backup.artifact().context("it is not completed")?;
+        backup.artifact().context("the backup has not completed")?;
         platform.annotate_backup(cluster, &name, CHECK, &request).await?;
         eprintln!("{name}: checking the stored backup");
         loop {
@@ -331,7 +331,7 @@ fn summary(plan: &Plan) -> Vec<String> {
                 let bound = if plan.revision_is_current { "" } else { "at least " };
                 format!("missing: writes of the last {} min, {bound}{lost} revisions", age / 60)
             }
-            _ => "unknown how much was written since".to_owned(),
+            _ => "the number of later writes is unknown".to_owned(),
         },
         "revisions are bumped and history is marked as compacted, so watchers list again".to_owned(),
     ];

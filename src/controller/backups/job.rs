@@ -43,7 +43,7 @@ fn outcome(pod: &Pod) -> Option<Outcome> {
         return Some(outcome);
     }
     let why = match (status.reason.as_deref(), terminated) {
-        (Some("DeadlineExceeded"), _) => "it timed out: raise spec.timeout".to_owned(),
+        (Some("DeadlineExceeded"), _) => "the attempt timed out: raise spec.timeout".to_owned(),
         (Some(reason), _) => format!(
             "its pod was terminated ({reason}: {})",
             status.message.as_deref().unwrap_or_default()

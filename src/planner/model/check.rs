@@ -158,7 +158,7 @@ impl<'a> Facts<'a> {
                 match create {
                     CreateMode::Initial { cluster, .. } => {
                         must(self.decided(), "no bootstrap decision was read back");
-                        must(cluster.contains(name), "it is not one of the initial members");
+                        must(cluster.contains(name), "the member is not one of the initial members");
                         must(
                             self.state.journal.cluster_id.is_none() && !quorate,
                             "the cluster already exists",

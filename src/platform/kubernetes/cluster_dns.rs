@@ -54,7 +54,7 @@ pub async fn resolve(pods: &Api<Pod>, host: &str, port: u16) -> anyhow::Result<O
         .get(name.service)
         .await;
     let spec = service
-        .with_context(|| format!("reading the Service of {host}"))?
+        .with_context(|| format!("reading the Service for {host}"))?
         .spec
         .unwrap_or_default();
     let labels = spec
@@ -63,7 +63,7 @@ pub async fn resolve(pods: &Api<Pod>, host: &str, port: u16) -> anyhow::Result<O
         .flatten()
         .map(|(key, value)| format!("{key}={value}"));
     let selector = labels.collect::<Vec<_>>().join(",");
-    anyhow::ensure!(!selector.is_empty(), "the Service of {host} selects no pods");
+    anyhow::ensure!(!selector.is_empty(), "the Service for {host} does not select any pods");
     let pods = Api::<Pod>::namespaced(client, name.namespace);
     let running = ListParams::default().labels(&selector).fields("status.phase=Running");
     let selected = pods.list(&running).await.context("listing pods")?;

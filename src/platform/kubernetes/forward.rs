@@ -52,7 +52,9 @@ pub async fn open(pods: Api<Pod>, pod: String, port: u16) -> anyhow::Result<Forw
 
 async fn forward(pods: &Api<Pod>, pod: &str, port: u16, mut local: TcpStream) -> anyhow::Result<()> {
     let mut forwarder = pods.portforward(pod, &[port]).await?;
-    let mut remote = forwarder.take_stream(port).context("the API server opened no stream")?;
+    let mut remote = forwarder
+        .take_stream(port)
+        .context("the API server did not open a stream")?;
     let copied = tokio::io::copy_bidirectional(&mut local, &mut remote).await;
     drop(remote);
     forwarder.abort();

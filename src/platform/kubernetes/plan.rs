@@ -167,7 +167,7 @@ async fn apply_dry(
             }
             Err(kube::Error::Api(status)) if status.code == 404 => {
                 bail!(
-                    "the API server does not know EtcdClusters: install the operator first, or `quorate crds | kubectl apply --server-side -f -`"
+                    "the EtcdCluster CRD is not installed: install the operator first, or `quorate crds | kubectl apply --server-side -f -`"
                 )
             }
             Err(error) => Err(refused(error)),

@@ -194,7 +194,7 @@ impl Reader {
             .await
             .context("running a command in the pod")?;
         let streams = process.stdout().zip(process.stderr()).zip(process.take_status());
-        let ((mut stdout, stderr), status) = streams.context("the API server opened no stream")?;
+        let ((mut stdout, stderr), status) = streams.context("the API server did not open a stream")?;
         let mut file = tokio::fs::File::from_std(out.try_clone()?);
         let log = async {
             let (mut lines, mut error) = (BufReader::new(stderr).lines(), None);

@@ -138,8 +138,8 @@ async fn query(
     };
     let why = match &job.state {
         JobState::Ended(outcome) => format!(
-            "the recorder has ended: {}",
-            outcome.error().unwrap_or("it was stopped")
+            "the recorder has exited: {}",
+            outcome.error().unwrap_or("the recorder was stopped")
         ),
         _ if job.terminating || job.attempt.basis != basis => "the recorder is restarting".to_owned(),
         JobState::Starting(why) => return Ok(Err(format!("the recorder is starting: {why}"))),

@@ -404,7 +404,7 @@ impl Source {
             Source::Provided(provided) => provided
                 .get(&Source::client_key(&client.name))
                 .cloned()
-                .ok_or_else(|| Failure::Other("there is no certificate for it".to_owned())),
+                .ok_or_else(|| Failure::Other("the client's certificate has not been issued".to_owned())),
         }
     }
 

@@ -39,7 +39,7 @@ impl KubernetesRuntime {
         let result = self.run_job(member, "inspect", Vec::new()).await?;
         serde_json::from_str(&result).map_err(|error| {
             Failure::Other(format!(
-                "pod {member}-inspect returned no log position ({error}): {result}"
+                "pod {member}-inspect did not return a log position ({error}): {result}"
             ))
         })
     }
@@ -118,8 +118,12 @@ impl KubernetesRuntime {
         (spec.volumes, spec.containers[0].volume_mounts) = (Some(vec![spool]), Some(vec![mount]));
         self.mount_damaged(&mut pod, member).await?;
         let result = self.poll_job(&pod).await?;
-        serde_json::from_str(&result)
-            .map_err(|error| Error::runtime(format!("pod {} returned no report ({error}): {result}", pod.name_any())))
+        serde_json::from_str(&result).map_err(|error| {
+            Error::runtime(format!(
+                "pod {} did not return a report ({error}): {result}",
+                pod.name_any()
+            ))
+        })
     }
 
     /// Mounts the volume of a damaged member read-only. The member's pod keeps trying to start, so the job must run on its node.

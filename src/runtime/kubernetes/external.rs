@@ -88,7 +88,7 @@ impl KubernetesObserver {
                 })
             }
             (Issuer::SelfSigned, None) | (Issuer::CertManager { .. }, _) => Err(PeerProblem::Unchecked(
-                "certificates are issued only for members, so the first learner will show it".into(),
+                "certificates are issued only for members, so this is checked when the first learner joins".into(),
             )),
         }
     }

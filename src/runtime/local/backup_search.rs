@@ -29,7 +29,7 @@ impl LocalObserver {
         let spec = self
             .record
             .accepted()
-            .ok_or_else(|| Error::refused("no spec is accepted yet"))?
+            .ok_or_else(|| Error::refused("no spec has been accepted yet"))?
             .spec;
         let found = self.found.as_ref().and_then(|(_, _, found)| found_in(found, expected));
         let mut failure = None;

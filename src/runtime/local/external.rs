@@ -156,7 +156,7 @@ impl LocalObserver {
                     },
                 })
             }
-            (_, Ok(None)) => Err("the old members do not know the CA of the new ones".to_owned()),
+            (_, Ok(None)) => Err("the old members do not trust the new members' CA".to_owned()),
         }
     }
 }

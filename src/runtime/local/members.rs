@@ -151,7 +151,7 @@ impl LocalRuntime {
         let resumes = matches!(start, StartMode::Resume);
         match presence::of_log(&self.observer.layout, member, volume.own_disk) {
             Presence::Inaccessible(why) => return Err(Error::refused(why)),
-            Presence::Absent if resumes => return Err(Error::refused("it has no data to resume from")),
+            Presence::Absent if resumes => return Err(Error::refused("the member has no data to resume from")),
             Presence::Present if !resumes => return Err(Error::refused("its data directory is not empty")),
             Presence::Present | Presence::Absent => {}
         }

@@ -21,7 +21,7 @@ pub struct Ports {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("no three free ports in a row between {} and {} on 127.0.0.1; stop the processes that listen there", RANGE.start, RANGE.end)]
+#[error("cannot find three consecutive free ports between {} and {} on 127.0.0.1; stop the processes that listen there", RANGE.start, RANGE.end)]
 pub struct NoneFree;
 
 impl Ports {

@@ -101,7 +101,7 @@ fn ensure_side(
     });
     // All certificates were replaced in the reconciliation in which the current authority started to sign.
     if authority.advance(&title, &policy, now, all_read)? {
-        rotated.push(format!("authority of {}s: {}", side.name, describe(authority.stage())));
+        rotated.push(format!("{} CA: {}", side.name, describe(authority.stage())));
     }
     files::write_json(&file, &authority)?;
 

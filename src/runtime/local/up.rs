@@ -184,7 +184,7 @@ fn apply(
     for (name, cluster) in running {
         if !manifests.clusters.contains_key(name) && !std::mem::replace(&mut cluster.missing, true) {
             let message = format!(
-                "{name} is not in {} any more and keeps running; to delete it: quorate local delete {name} --dir {}",
+                "{name} is no longer in {} and keeps running; to delete it: quorate local delete {name} --dir {}",
                 options.file.display(),
                 options.directory.display()
             );

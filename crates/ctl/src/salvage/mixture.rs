@@ -134,7 +134,7 @@ fn describe_keys(survey: &Survey, unread: usize, report: &mut Report) {
     if !unlinked.is_empty() {
         report
             .sources
-            .push(format!("leaf pages outside of the tree: {} keys", unlinked.len()));
+            .push(format!("leaf pages outside the tree: {} keys", unlinked.len()));
     }
     let mut say = |text: String| report.uncertain.push(text);
     if let (Some(first), Some(last)) = (survey.gaps.first(), survey.gaps.last()) {

@@ -95,7 +95,7 @@ impl Limits {
             Ok(limits) => Some(limits),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Some(pb::Limits::default()),
             Err(error) => {
-                tracing::warn!(?path, %error, "cannot read the limits of clients: there are none until they are set again");
+                tracing::warn!(?path, %error, "cannot read the client limits: no limits apply until they are set again");
                 None
             }
         };
@@ -121,7 +121,7 @@ impl Limits {
         self.enforce(&limits);
         *stored = None;
         replace_file(&self.path, &[FILE_HEADER, &limits.encode_to_vec()].concat())?;
-        tracing::info!(clients = limits.clients.len(), "changed the limits of clients");
+        tracing::info!(clients = limits.clients.len(), "changed the client limits");
         *stored = Some(limits);
         Ok(())
     }

@@ -260,7 +260,7 @@ pub(super) static FLAGS: &[Flag] = flags! {
     "client-statistics" Bool "Count the load by client and by key prefix, for 'kubectl quorate top'. etcd does not have this flag." => |c, v| boolean(&mut c.client_statistics, v);
     "audit-log-output" Text "Write a JSON line for every change to 'stdout', or to this file, which is rotated at 100 MB. etcd does not have this flag." => |c, v| text(&mut c.audit_log_output, v);
     "audit-log-read-prefixes" List "Also log reads and watches of keys with these prefixes. Write other bytes, such as commas, as %2C. etcd does not have this flag." => |c, v| { c.audit_log_read_prefixes = v.split(',').filter(|prefix| !prefix.is_empty()).map(crate::percent::decode).collect(); Ok(()) };
-    "audit-log-maxbackup" Number "Number of rotated files of the audit log to keep (0: all). etcd does not have this flag." => |c, v| number(&mut c.audit_log_maxbackup, v);
+    "audit-log-maxbackup" Number "Number of rotated audit log files to keep (0: all). etcd does not have this flag." => |c, v| number(&mut c.audit_log_maxbackup, v);
     "thread-layout" Text "'shared': one thread runs the replica and all connections. 'dedicated': the replica has its own thread, and connections have one per core. 'auto': shared on up to two cores. etcd does not have this flag." => |c, v| { c.thread_layout = ThreadLayout::parse(v)?; Ok(()) };
     "memory-mlock" Bool "No effect: the database is not mapped into memory." => |c, v| boolean(&mut c.memory_mlock, v);
     "quota-backend-bytes" Number "Maximum size of the database (0: 2 GiB, negative: unlimited)." => |c, v| number(&mut c.quota_backend_bytes, v);

@@ -50,7 +50,7 @@ impl PeerClient {
             )));
         }
         let cluster_id = id_header(response.headers(), CLUSTER_ID_HEADER)
-            .ok_or_else(|| io::Error::other(format!("{url}/members returned no cluster ID")))?;
+            .ok_or_else(|| io::Error::other(format!("{url}/members did not return a cluster ID")))?;
         Ok((cluster_id, members::from_json(response.body())?))
     }
 
@@ -155,7 +155,7 @@ impl PeerClient {
     /// Reports what limited clients have used at this member.
     pub async fn share_consumption(&self, urls: &[String], consumption: &Consumption) {
         if let Err(error) = self.post(urls, CONSUMPTION_PATH, consumption.encode_to_vec()).await {
-            tracing::debug!(%error, "cannot report the consumption of clients to a peer");
+            tracing::debug!(%error, "cannot report client usage to a peer");
         }
     }
 

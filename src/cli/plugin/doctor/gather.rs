@@ -304,7 +304,7 @@ fn authorities(path: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
         .map(|certificate| certificate.to_vec())
         .collect();
     if found.is_empty() {
-        bail!("--kubernetes-cacert {} contains no certificate", path.display());
+        bail!("--kubernetes-cacert {} does not contain a certificate", path.display());
     }
     Ok(found)
 }

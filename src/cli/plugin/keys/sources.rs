@@ -63,7 +63,7 @@ pub(super) struct State {
 
 impl State {
     pub fn new(excerpt: Excerpt, part: usize, revision: Option<i64>) -> anyhow::Result<State> {
-        let found = excerpt.parts.get(part).context("the source returned nothing")?;
+        let found = excerpt.parts.get(part).context("the source did not return any data")?;
         let revision = revision.unwrap_or(found.last);
         let source = format!("revision {revision} from {}", found.source);
         Ok(State {
@@ -224,7 +224,7 @@ impl Sources {
                 }
                 self.stored(Span::At(target))
                     .await
-                    .with_context(|| format!("{error:#}. In the backups"))?
+                    .with_context(|| format!("{error:#}. Reading the backups failed too"))?
             }
         };
         State::new(Excerpt::open(file)?, 0, None)

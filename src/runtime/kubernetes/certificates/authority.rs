@@ -61,7 +61,7 @@ impl KubernetesRuntime {
         let authority = stored.and_then(|bytes| serde_json::from_slice(&bytes.0).ok());
         let authority = authority.ok_or_else(|| {
             Failure::Other(format!(
-                "Secret {name} contains no CA: restore it, or delete it to issue all certificates again"
+                "Secret {name} does not contain a CA: restore it, or delete it to issue all certificates again"
             ))
         })?;
         let mut signer = Signer { authority, policy, now };
@@ -153,13 +153,13 @@ impl KubernetesRuntime {
                     );
                     handshake::handshake(dialer, signer.now, address, port, &host, &bundle, &identity).await
                 }
-                None => Err("it does not respond".to_owned()),
+                None => Err("the member does not respond".to_owned()),
             };
             let why = match handshake {
                 Ok(presented) if authority.next.is_some() || presented.issued_by(&authority.current.certificate) => {
                     continue;
                 }
-                Ok(_) => "it has its previous certificate".to_owned(),
+                Ok(_) => "the member still presents its previous certificate".to_owned(),
                 Err(error) => error,
             };
             tracing::info!(member, why, "rotation of the {} CA is waiting", side.name);
