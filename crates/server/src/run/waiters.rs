@@ -236,7 +236,7 @@ mod tests {
     fn requests_of_a_hanging_member_fail_early() {
         let mut waiters = Waiters::default();
         let ((write, mut written), (first, mut first_read)) = (channel(), channel());
-        waiters.add_proposal(1, Reply::Task(write));
+        waiters.add_proposal(1, Reply::Task(write), None);
         waiters.add_read(Reply::Task(first));
         waiters.time_out();
         assert_eq!(written.try_recv().unwrap(), Err(Error::Timeout));
@@ -252,10 +252,10 @@ mod tests {
     fn proposals_to_a_lost_leader_fail() {
         let mut waiters = Waiters::default();
         let ((first, mut lost), (second, mut applied), (third, mut later)) = (channel(), channel(), channel());
-        waiters.add_proposal(1, Reply::Task(first));
-        waiters.add_proposal(2, Reply::Task(second));
+        waiters.add_proposal(1, Reply::Task(first), None);
+        waiters.add_proposal(2, Reply::Task(second), None);
         waiters.leader_lost();
-        waiters.add_proposal(3, Reply::Task(third));
+        waiters.add_proposal(3, Reply::Task(third), None);
         waiters.proposal_applied(2, Err(state_machine::Error::NoSpace));
         assert!(waiters.has_doubtful());
         waiters.fail_doubtful();
@@ -272,11 +272,11 @@ mod tests {
     fn removes_requests_of_disconnected_clients() {
         let mut waiters = Waiters::default();
         let (reply, result) = channel();
-        waiters.add_proposal(1, Reply::Task(reply));
+        waiters.add_proposal(1, Reply::Task(reply), None);
         let (reply, mut connected) = channel();
         waiters.add_read(Reply::Task(reply));
         drop(result);
-        waiters.remove_closed();
+        waiters.remove_closed(Duration::MAX);
         assert_eq!(waiters.pending_proposals(), 0);
         waiters.reads_ready(1);
         assert_eq!(connected.try_recv().unwrap(), Ok(()));
