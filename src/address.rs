@@ -152,13 +152,13 @@ mod tests {
 
     #[test]
     fn extracts_the_host() {
-        for (url, wanted) in [
+        for (url, desired) in [
             ("https://s3.example.com:9000/x", "s3.example.com"),
             ("http://user:word@[fe80::1]:80", "fe80::1"),
             ("https://10.0.0.1", "10.0.0.1"),
             ("https://a@169.254.169.254/", "169.254.169.254"),
         ] {
-            assert_eq!(host(url), wanted, "{url}");
+            assert_eq!(host(url), desired, "{url}");
         }
     }
 

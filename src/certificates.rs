@@ -38,8 +38,8 @@ pub enum Error {
     UnsupportedKey,
     #[error("tls.key is not the key of tls.crt: store the CA's certificate and its own key")]
     WrongKey,
-    #[error("tls.crt is not a CA certificate: store the certificate of the CA, not one that it has issued")]
-    NotAuthority,
+    #[error("tls.crt is not a CA certificate: store the CA's certificate, not one that it has issued")]
+    NotCa,
 }
 
 /// Lifetimes and renewal of certificates.
@@ -158,21 +158,21 @@ impl CertificateAuthority {
         inspect(&current.certificate, "the CA", |parsed| {
             // Certificates of version 1 have no extensions, and are accepted as roots.
             if !parsed.is_ca() && !parsed.extensions().is_empty() {
-                return Err(Error::NotAuthority);
+                return Err(Error::NotCa);
             }
             match *parsed.public_key().subject_public_key.data == *pair.public_key_raw() {
                 true => Ok(()),
                 false => Err(Error::WrongKey),
             }
         })??;
-        let authority = CertificateAuthority {
+        let ca = CertificateAuthority {
             current: Identity { key, ..current },
             next: None,
             previous: None,
             generation: 1,
         };
-        authority.issue("check", &[], Usage::Client, policy, now)?;
-        Ok(authority)
+        ca.issue("check", &[], Usage::Client, policy, now)?;
+        Ok(ca)
     }
 
     /// Issues a certificate for `subject`, valid for `names` (DNS names and IP addresses).
@@ -216,7 +216,7 @@ impl CertificateAuthority {
 /// Issues the certificates of one CA.
 #[derive(Debug, Clone)]
 pub struct Signer {
-    pub authority: CertificateAuthority,
+    pub ca: CertificateAuthority,
     pub policy: Policy,
     pub now: SystemTime,
 }
@@ -232,12 +232,12 @@ impl Signer {
     ) -> Result<(Identity, Option<String>), Error> {
         let mut reason = None;
         if let Some(old) = old {
-            reason = self.authority.reason_to_renew(&old, names, &self.policy, self.now);
+            reason = self.ca.reason_to_renew(&old, names, &self.policy, self.now);
             if reason.is_none() {
                 return Ok((old, None));
             }
         }
-        let new = self.authority.issue(subject, names, usage, &self.policy, self.now)?;
+        let new = self.ca.issue(subject, names, usage, &self.policy, self.now)?;
         Ok((new, reason))
     }
 }
@@ -255,15 +255,15 @@ pub fn common_name_of(certificate: &str, what: &str) -> Result<String, Error> {
     Ok(::tls::common_name(&pem.contents.into()).unwrap_or_default())
 }
 
-/// Whether a PEM certificate names another one as its issuer, or itself, as the authority at the end of a chain does.
-pub fn has_issued(authority: &str, certificate: &str) -> bool {
-    let (Ok(authority), Ok(certificate)) = (parse(authority, "CA"), parse(certificate, "leaf")) else {
+/// Whether a PEM certificate names another one as its issuer, or itself, as the CA at the end of a chain does.
+pub fn has_issued(ca: &str, certificate: &str) -> bool {
+    let (Ok(ca), Ok(certificate)) = (parse(ca, "CA"), parse(certificate, "leaf")) else {
         return false;
     };
-    let (Ok(authority), Ok(certificate)) = (authority.parse_x509(), certificate.parse_x509()) else {
+    let (Ok(ca), Ok(certificate)) = (ca.parse_x509(), certificate.parse_x509()) else {
         return false;
     };
-    certificate.issuer() == authority.subject()
+    certificate.issuer() == ca.subject()
 }
 
 /// Whether a PEM certificate is valid for `name`, which may itself be a wildcard. `what` identifies it in errors.
@@ -401,6 +401,6 @@ mod tests {
         let leaf = old
             .issue("a", &[], Usage::Client, &policy, now)
             .expect("issue a certificate");
-        assert!(matches!(adopt(&leaf.certificate, &leaf.key), Err(Error::NotAuthority)));
+        assert!(matches!(adopt(&leaf.certificate, &leaf.key), Err(Error::NotCa)));
     }
 }

@@ -84,7 +84,7 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
         .await?;
     let status = stage.status()?;
     stage.passed(format!(
-        "cluster {} is running, the leader is {}",
+        "cluster {} is running; the leader is {}",
         or_none(&status.cluster_id),
         or_none(&status.leader)
     ));
@@ -145,7 +145,7 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
     stage.wait("three voters", Duration::from_secs(60), ready(3)).await?;
     writer.wait_for_writes(20, Duration::from_secs(20)).await?;
     stage.passed(format!(
-        "scaled 3 -> 5 -> 3, the longest gap between two writes was {:.1} s",
+        "scaled 3 -> 5 -> 3; the longest gap between two writes was {:.1} s",
         writer.longest_gap().as_secs_f64()
     ));
     writer

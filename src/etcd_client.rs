@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. Every call has a deadline, so that a member that hangs does not delay the observation of others.
-//! 2. A [`Member`] talks to exactly one member, never to "the cluster": its answers are facts about that member.
+//! 2. A [`Member`] talks to exactly one member, never to "the cluster": its responses are facts about that member.
 //! 3. A connection is dropped when the TLS material or the login changes ([`Connections::trust`], [`Connections::log_in`]).
 //! 4. Members that are trusted with TLS get no password or token over plain HTTP, whatever URL they advertise.
 
@@ -18,7 +18,7 @@ pub mod usage;
 use crate::certificates::Identity;
 use crate::clock;
 use crate::planner::state::Rejected;
-use api::{Answer, CallError, Dialer, EtcdApi, TcpDialer};
+use api::{CallError, Dialer, EtcdApi, ResponseFuture, TcpDialer};
 use etcd_client::{AuthClient, Client, SnapshotStreaming};
 use login::Login;
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use token::{Authenticator, Session};
 
-/// Timeout of calls that a healthy member answers from memory.
+/// Timeout of calls that a healthy member responds from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Timeout of writes; etcd's own request timeout is 5 s plus two elections.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -130,8 +130,8 @@ impl Error {
 /// The TLS material of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Access {
-    /// PEM bundle of the trusted authorities.
-    pub authorities: String,
+    /// PEM bundle of the trusted CAs.
+    pub ca_bundle: String,
     /// The client certificate; not presented if it is empty.
     pub identity: Identity,
 }
@@ -145,14 +145,14 @@ impl Access {
                 "has no {name}: it needs ca.crt, and tls.crt and tls.key if the members require a client certificate"
             )
         };
-        let authorities = entry("ca.crt").ok_or_else(|| missing("ca.crt"))?;
+        let ca_bundle = entry("ca.crt").ok_or_else(|| missing("ca.crt"))?;
         let (certificate, key) = match (entry("tls.crt"), entry("tls.key")) {
             (Some(_), None) => return Err(missing("tls.key")),
             (None, Some(_)) => return Err(missing("tls.crt")),
             (certificate, key) => (certificate.unwrap_or_default(), key.unwrap_or_default()),
         };
         Ok(Access {
-            authorities,
+            ca_bundle,
             identity: Identity { certificate, key },
         })
     }
@@ -496,18 +496,18 @@ impl Member {
         F: Future<Output = Result<T, etcd_client::Error>> + Send,
     {
         let client = self.calls.auth();
-        let answer = async move {
+        let response = async move {
             let client = client.ok_or(CallError::Missing("users"))?;
             Ok(call(client).await?)
         };
-        self.call(what, WRITE_TIMEOUT, Box::pin(answer)).await
+        self.call(what, WRITE_TIMEOUT, Box::pin(response)).await
     }
 
-    async fn call<T>(&self, what: &'static str, after: Duration, call: Answer<'_, T>) -> Result<T, Error> {
+    async fn call<T>(&self, what: &'static str, after: Duration, call: ResponseFuture<'_, T>) -> Result<T, Error> {
         let endpoint = || self.endpoint.clone();
         let after = if self.logs_in { after + LOGIN_TIMEOUT } else { after };
         match clock::timeout(after, call).await {
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(CallError::Refused(source))) => Err(Error::Refused {
                 endpoint: endpoint(),
                 what,

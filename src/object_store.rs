@@ -102,7 +102,7 @@ impl ObjectStore {
         });
         Ok(ObjectStore {
             address,
-            ca_pem: identity.authority,
+            ca_pem: identity.ca,
             accept,
         })
     }
@@ -186,13 +186,14 @@ struct Stored {
 /// The TLS certificate of a store, in PEM.
 #[derive(Serialize, Deserialize)]
 struct Identity {
-    authority: String,
+    #[serde(rename = "authority")]
+    ca: String,
     certificate: String,
     key: String,
 }
 
 impl Identity {
-    /// The key of the authority is not kept.
+    /// The key of the CA is not kept.
     fn generate() -> Result<Identity, rcgen::Error> {
         let mut ca = CertificateParams::new(Vec::new())?;
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -200,7 +201,7 @@ impl Identity {
         let key = KeyPair::generate()?;
         let leaf = CertificateParams::new(vec!["localhost".into()])?.signed_by(&key, &issuer)?;
         Ok(Identity {
-            authority: issuer.pem(),
+            ca: issuer.pem(),
             certificate: leaf.pem(),
             key: key.serialize_pem(),
         })
@@ -223,7 +224,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_store_keeps_its_port_and_authority() {
+    async fn a_store_keeps_its_port_and_ca() {
         let root = tempfile::tempdir().unwrap();
         let mut first = ObjectStore::open(root.path()).await.unwrap();
         let documents = first.documents("backups");

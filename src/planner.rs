@@ -30,7 +30,7 @@ mod maintenance;
 mod membership;
 pub mod migration;
 mod placement;
-mod power;
+mod processes;
 mod program;
 pub mod reason;
 mod recovery;
@@ -232,14 +232,14 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal:
         true => rollout::decide(view, journal),
         false => None,
     };
-    None.or_else(|| power::paused(view))
-        .or_else(|| power::delete(view, journal))
+    None.or_else(|| processes::paused(view))
+        .or_else(|| processes::delete(view, journal))
         .or_else(|| denied::decide(view, journal))
         .or_else(|| migration::decide(view, journal))
-        .or_else(|| power::hibernate(view))
+        .or_else(|| processes::hibernate(view))
         .or_else(|| rollout::restart_stuck_member(view))
         .or_else(|| bootstrap::decide(view, journal))
-        .or_else(|| power::start(view, journal))
+        .or_else(|| processes::start(view, journal))
         .or_else(|| rollout::expand_volumes(view, journal))
         .or_else(|| migration::wait_for_quorum(view))
         .or_else(|| recovery::decide(view, journal))
@@ -251,7 +251,7 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal:
         .or_else(|| rollout(journal))
         .or_else(|| migration::maintain(view, journal))
         .or_else(|| maintenance::decide(view, journal))
-        .or_else(|| power::retry_start(view, journal))
+        .or_else(|| processes::retry_start(view, journal))
         .or_else(|| rollout::retry_expansion(view, journal))
         .or_else(|| rollout::wait_for_quota(view))
         .or_else(|| selection.wait(view, journal))

@@ -117,13 +117,13 @@ enum SpaceReport {
 /// lost as well.
 pub async fn observe(observer: &mut impl Observer) -> Result<ClusterState, Error> {
     let mut observed = observer.observe().await?;
-    if observer.wanted().is_external() {
+    if observer.desired().is_external() {
         // Nothing that a previous cluster of this name has left belongs to it.
         observed.members.retain(|member| member.external_url.is_some());
         (observed.retired, observed.fresh_names, observed.predecessor) = Default::default();
         return Ok(observed);
     }
-    if let Some(search) = backup_search(&observer.wanted(), &observed, observer.now()) {
+    if let Some(search) = backup_search(&observer.desired(), &observed, observer.now()) {
         let mut runs: Vec<backup::Run> = Vec::new();
         for FoundBackup { policy, found } in observer.search_backups(&search).await? {
             match found {
@@ -143,10 +143,10 @@ pub async fn observe(observer: &mut impl Observer) -> Result<ClusterState, Error
 pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDeduplicator) -> Result<Outcome, Error> {
     let mut observed = observe(runtime.observer_mut()).await?;
     runtime.record_observation(&mut observed).await?;
-    let (wanted, now) = (runtime.observer().wanted(), runtime.observer().now());
-    let mut plan = plan(&wanted, &observed, now);
+    let (desired, now) = (runtime.observer().desired(), runtime.observer().now());
+    let mut plan = plan(&desired, &observed, now);
     if let Some(migration) = &mut plan.status.migration {
-        forecast::describe_migration(migration, &wanted, &observed, now);
+        forecast::describe_migration(migration, &desired, &observed, now);
     }
     if !runtime.confirm(&plan).await? {
         return Ok(Outcome::idle(false, Duration::ZERO));
@@ -187,7 +187,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
     events.space(runtime, &plan.next).await;
 
     let waiting = |settled, requeue| Outcome {
-        pace: Pace::of(&wanted, &observed, &plan, now),
+        pace: Pace::of(&desired, &observed, &plan, now),
         ..Outcome::idle(settled, requeue)
     };
     match &plan.next {

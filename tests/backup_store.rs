@@ -227,7 +227,7 @@ async fn pod_identity_opens_bucket() {
         ("AWS_ENDPOINT_URL_STS", &url),
     ];
     let store = with_identity(&right, &service);
-    // The second call reuses the credentials: the server answers only once.
+    // The second call reuses the credentials: the server responds only once.
     for _ in 0..2 {
         assert!(store.list("").await.unwrap().is_empty());
     }
@@ -241,10 +241,10 @@ async fn pod_identity_opens_bucket() {
         assert!(request.contains(part), "{part} is not in {request}");
     }
 
-    let answer = format!(
+    let response = format!(
         r#"{{"AccessKeyId":"{id}","SecretAccessKey":"{secret}","Token":"s","Expiration":"2100-01-01T00:00:00Z"}}"#
     );
-    let (url, request) = serve_once("200 OK", answer);
+    let (url, request) = serve_once("200 OK", response);
     let agent = [
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", url.as_str()),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token),

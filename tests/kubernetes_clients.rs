@@ -145,9 +145,9 @@ async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
         }))
         .await;
     cluster.wait_for_entry("own", "tls.crt").await;
-    let authority = tenant.wait_for_entry("prod-etcd", "tls.crt").await;
+    let ca = tenant.wait_for_entry("prod-etcd", "tls.crt").await;
     tenant.wait_for_entry("prod-apiserver-etcd-client", "tls.key").await;
-    assert_eq!(tenant.wait_for_entry("kamaji", "ca.crt").await, authority);
+    assert_eq!(tenant.wait_for_entry("kamaji", "ca.crt").await, ca);
     assert!(tenant.wait_for_entry("kamaji", "ca.key").await.contains("PRIVATE KEY"));
 
     let services: Api<Service> = cluster.api();
@@ -179,14 +179,14 @@ async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
     })
     .await;
 
-    // The Secret of the authority is deleted: the authority stays trusted beside its successor.
+    // The Secret of the CA is deleted: the CA stays trusted beside its successor.
     let all = secrets.list(&ListParams::default()).await.unwrap();
     let mut names = all.iter().map(ResourceExt::name_any);
     let name = names.find(|name| name.ends_with("-client-ca")).unwrap();
     secrets.delete(&name, &DeleteParams::default()).await.unwrap();
     wait_for("a second authority", async || {
         let now = entry(&secrets.get("own").await.unwrap(), "ca.crt")?;
-        (now.len() > authority.len() && now.contains(authority.trim())).then_some(())
+        (now.len() > ca.len() && now.contains(ca.trim())).then_some(())
     })
     .await;
 
@@ -223,8 +223,8 @@ async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
     cluster.close().await;
 }
 
-/// Issues Certificates as cert-manager does with an issuer that does not provide its authority.
-async fn issue(certificates: &Api<DynamicObject>, secrets: &Api<Secret>, authority: &CertificateAuthority) {
+/// Issues Certificates as cert-manager does with an issuer that does not provide its CA.
+async fn issue(certificates: &Api<DynamicObject>, secrets: &Api<Secret>, ca: &CertificateAuthority) {
     for certificate in certificates.list(&ListParams::default()).await.unwrap() {
         let (name, spec) = (certificate.name_any(), &certificate.data["spec"]);
         if secrets.get_opt(&name).await.unwrap().is_some() {
@@ -234,7 +234,7 @@ async fn issue(certificates: &Api<DynamicObject>, secrets: &Api<Secret>, authori
         let names = texts("dnsNames").into_iter().chain(texts("ipAddresses"));
         let names: Vec<String> = names.map(|name| name.as_str().unwrap().to_owned()).collect();
         let subject = spec["commonName"].as_str().unwrap();
-        let issued = authority.issue(subject, &names, Usage::Member, &Policy::default(), SystemTime::now());
+        let issued = ca.issue(subject, &names, Usage::Member, &Policy::default(), SystemTime::now());
         let issued = issued.unwrap();
         let mut secret: Secret = serde_json::from_value(json!({
             "metadata": {"name": name, "annotations": {"cert-manager.io/certificate-name": name}, "labels": spec["secretTemplate"]["labels"]},
@@ -256,10 +256,10 @@ async fn issue(certificates: &Api<DynamicObject>, secrets: &Api<Secret>, authori
 async fn secrets_of_cert_manager_belong_to_the_cluster() {
     let Some(cluster) = Cluster::open().await else { return };
     let _operator = cluster.start_operator(&[]).await;
-    let authority = CertificateAuthority::create("issuer", &Policy::default(), SystemTime::now()).unwrap();
+    let ca = CertificateAuthority::create("issuer", &Policy::default(), SystemTime::now()).unwrap();
     let secrets: Api<Secret> = cluster.api();
     let root: Secret = serde_json::from_value(json!({
-        "metadata": {"name": "root"}, "stringData": {"ca.crt": authority.current.certificate},
+        "metadata": {"name": "root"}, "stringData": {"ca.crt": ca.current.certificate},
     }))
     .unwrap();
     secrets.create(&PostParams::default(), &root).await.unwrap();
@@ -271,11 +271,11 @@ async fn secrets_of_cert_manager_belong_to_the_cluster() {
         .await;
 
     let published = wait_for("the Secret for the client", async || {
-        issue(&certificates, &secrets, &authority).await;
+        issue(&certificates, &secrets, &ca).await;
         secrets.get_opt("own").await.unwrap()
     })
     .await;
-    assert_eq!(entry(&published, "ca.crt"), Some(authority.current.certificate.clone()));
+    assert_eq!(entry(&published, "ca.crt"), Some(ca.current.certificate.clone()));
     let uid = clusters.get("db").await.unwrap().uid().unwrap();
     let is_issued = |secret: &Secret| secret.annotations().contains_key("cert-manager.io/certificate-name");
     let all = secrets.list(&ListParams::default()).await.unwrap();

@@ -73,7 +73,7 @@ impl LocalCluster {
             key: read("client.key"),
         };
         let access = Access {
-            authorities: read("ca.crt"),
+            ca_bundle: read("ca.crt"),
             identity,
         };
         let endpoints = self.endpoints();

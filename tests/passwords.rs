@@ -79,8 +79,8 @@ impl LocalCluster {
     /// A member, as a client without a certificate sees it.
     async fn member(&self, endpoint: &str, login: Option<(&str, &str)>) -> Result<Member, Error> {
         let connections = Connections::new();
-        let authority = std::fs::read_to_string(self.cluster().join("tls/ca.crt")).ok();
-        connections.trust(Access::from_entries(|name| authority.clone().filter(|_| name == "ca.crt")).ok());
+        let ca = std::fs::read_to_string(self.cluster().join("tls/ca.crt")).ok();
+        connections.trust(Access::from_entries(|name| ca.clone().filter(|_| name == "ca.crt")).ok());
         connections.log_in(login.map(|(user, password)| Login::new(user, Password::new(password).expect("valid"))));
         connections.member(endpoint).await
     }

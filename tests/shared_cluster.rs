@@ -21,10 +21,10 @@ const TEAM_A: &str = "{name: team-a, permissions: [{prefix: /team-a/}], secret: 
 const TEAM_B: &str = "{name: team-b, permissions: [{prefix: /team-b/}], secret: {format: HyperShift, name: b}}";
 
 /// The files of a client certificate in a directory.
-fn read_access(directory: &Path, [authority, certificate, key]: [&str; 3]) -> Access {
+fn read_access(directory: &Path, [ca, certificate, key]: [&str; 3]) -> Access {
     let read = |name: &str| std::fs::read_to_string(directory.join(name)).expect("a file of the client");
     Access {
-        authorities: read(authority),
+        ca_bundle: read(ca),
         identity: Identity {
             certificate: read(certificate),
             key: read(key),
@@ -77,8 +77,8 @@ fn has_verified_backup(status: &EtcdClusterStatus) -> bool {
     conditions.any(|condition| condition.kind == "BackupReady" && condition.status == "True")
 }
 
-fn assert_refused<T>(answer: Result<T, etcd_client::Error>) {
-    let error = answer.err().expect("is refused").to_string();
+fn assert_refused<T>(response: Result<T, etcd_client::Error>) {
+    let error = response.err().expect("is refused").to_string();
     assert!(error.contains("permission denied"), "{error}");
 }
 
@@ -109,7 +109,7 @@ async fn use_as_apiserver(client: &mut Client, prefix: &str, others: &str) {
     assert_refused(client.delete(foreign, None).await);
     let denied = client.watch(others, Some(WatchOptions::new().with_prefix())).await;
     let refused = match denied {
-        Ok(mut watch) => !matches!(watch.message().await, Ok(Some(answer)) if !answer.canceled()),
+        Ok(mut watch) => !matches!(watch.message().await, Ok(Some(response)) if !response.canceled()),
         Err(_) => true,
     };
     assert!(refused, "{prefix} can watch {others}");
@@ -122,8 +122,8 @@ async fn wait_for_name(endpoint: &str, access: &Access) {
     connections.set_server_name(endpoint, OUTSIDE);
     let end = Instant::now() + TIMEOUT;
     loop {
-        let asked = async { connections.member(endpoint).await?.status().await };
-        match asked.await {
+        let requested = async { connections.member(endpoint).await?.status().await };
+        match requested.await {
             Ok(_) => return,
             Err(error) => assert!(Instant::now() < end, "{error}"),
         }

@@ -93,7 +93,7 @@ pub struct ClientPassword {
 pub struct ClusterClient {
     /// Name of the client: the common name of its certificate, and its user in etcd.
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && !(self in ['root', 'client', 'kube-apiserver-etcd-client'])")
-        .message("a client name contains only a-z, 0-9 and -, and is not root, client or kube-apiserver-etcd-client, which the operator uses: choose another one"))]
+        .message("a client name may contain only a-z, 0-9 and -, and must not be root, client or kube-apiserver-etcd-client, which the operator uses: choose another one"))]
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
     /// The keys that the client may use. Only with `auth.enabled`.

@@ -96,8 +96,7 @@ pub(super) const PLAIN_HTTP_RULE: &str =
 pub(super) const PLAIN_HTTP_MESSAGE: &str =
     "endpoint uses plain http, which can be read in transit: use https://, or set allowHTTP: true";
 pub(super) const URL_RULE: &str = "self.startsWith('https://') || self.startsWith('http://')";
-pub(super) const URL_MESSAGE: &str = "endpoint is a URL: start it with https:// (or http://)";
-pub(super) const GCS_BUCKET_MESSAGE: &str = "a bucket name has 3 to 222 characters (a-z, 0-9, -, _ and .) and starts and ends with a letter or digit: use only the bucket, without gs:// or a path";
-pub(super) const AZURE_ACCOUNT_MESSAGE: &str =
-    "a storage account name has 3 to 24 characters (a-z and 0-9): use only the name, without .blob.core.windows.net";
-pub(super) const AZURE_CONTAINER_MESSAGE: &str = "a container name has 3 to 63 characters (a-z, 0-9 and -) and starts and ends with a letter or digit: use only the container, without a path";
+pub(super) const URL_MESSAGE: &str = "endpoint must be a URL: start it with https:// (or http://)";
+pub(super) const GCS_BUCKET_MESSAGE: &str = "a bucket name must have 3 to 222 characters (a-z, 0-9, -, _ and .) and start and end with a letter or digit: use only the bucket, without gs:// or a path";
+pub(super) const AZURE_ACCOUNT_MESSAGE: &str = "a storage account name must have 3 to 24 characters (a-z and 0-9): use only the name, without .blob.core.windows.net";
+pub(super) const AZURE_CONTAINER_MESSAGE: &str = "a container name must have 3 to 63 characters (a-z, 0-9 and -) and start and end with a letter or digit: use only the container, without a path";

@@ -63,7 +63,7 @@ use super::status::Condition;
         .message("passwordSecretRef is valid only with endpoints: remove it, because the operator knows the passwords of its clusters"),
     validation = Rule::new(super::external::USER_RULE).message(super::external::USER_MESSAGE),
     validation = Rule::new("!has(self.endpoints) || self.endpoints.all(e, e.startsWith('https://') || (e.startsWith('http://') && !has(self.clientTLSSecretRef)))")
-        .message("endpoints are client URLs: start each with https://, or with http:// and no clientTLSSecretRef"),
+        .message("endpoints must be client URLs: start each with https://, or with http:// and no clientTLSSecretRef"),
 )]
 pub struct EtcdBackupSpec {
     /// The `EtcdCluster` in this namespace to back up.

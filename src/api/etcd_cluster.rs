@@ -99,7 +99,7 @@ pub struct EtcdClusterSpec {
     /// case change both. It can change by one minor version at a time, up or down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self.matches('^[0-9]{1,4}[.][0-9]{1,4}[.][0-9]{1,4}(-[0-9A-Za-z.]+)?$')")
-        .message("version has three numbers: use a value such as 3.7.3"))]
+        .message("version must have three numbers: use a value such as 3.7.3"))]
     #[schemars(length(max = 64))]
     pub version: Option<String>,
     /// Image of the members, by tag or digest. Defaults to the chart's `serverImage`, or with engine `etcd` to its
@@ -148,7 +148,7 @@ pub struct EtcdClusterSpec {
     /// DNS domain of the Kubernetes cluster. Detected by the operator if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')")
-        .message("clusterDomain is a DNS name without a trailing dot: use a value such as cluster.local"))]
+        .message("clusterDomain must be a DNS name without a trailing dot: use a value such as cluster.local"))]
     #[schemars(length(max = 253))]
     pub cluster_domain: Option<String>,
     /// Limits how many voters may be evicted at the same time.
@@ -334,7 +334,7 @@ pub struct CertManager {
 /// Reference to a cert-manager issuer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[x_kube(validation = Rule::new("self.group != 'cert-manager.io' || self.kind in ['Issuer', 'ClusterIssuer']")
-    .message("issuerRef.kind is Issuer or ClusterIssuer: use one of them, or name the group of an external issuer"))]
+    .message("issuerRef.kind must be Issuer or ClusterIssuer: use one of them, or name the group of an external issuer"))]
 pub struct IssuerRef {
     /// Name of the issuer.
     #[schemars(length(min = 1, max = 253))]
@@ -384,7 +384,7 @@ pub struct Rotation {
     validation = Rule::new("duration(self.electionTimeout) <= duration('50s') && duration(self.heartbeatInterval) >= duration('1ms')")
         .message("options.electionTimeout may be at most 50s, and options.heartbeatInterval must be at least 1ms"),
     validation = Rule::new("!has(self.autoCompactionRetention) || (self.autoCompactionMode in ['revision', 'Revision'] ? self.autoCompactionRetention.matches('^[0-9]+$') : self.autoCompactionRetention.matches('^([0-9]+(\\\\.[0-9]+)?(ms|s|m|h))+$'))")
-        .message("options.autoCompactionRetention is a duration (1h) with mode periodic and a number of revisions (\"10000\") with mode revision"),
+        .message("options.autoCompactionRetention must be a duration (1h) with mode periodic and a number of revisions (\"10000\") with mode revision"),
     validation = Rule::new("!has(self.quotaBackendBytes) || quantity(string(self.quotaBackendBytes)).isGreaterThan(quantity('0'))")
         .message("options.quotaBackendBytes must be more than 0: use e.g. 8Gi"),
     validation = Rule::new("quantity(string(self.maxRequestBytes)).isGreaterThan(quantity('0')) && quantity(string(self.maxRequestBytes)).isLessThan(quantity(has(self.quotaBackendBytes) ? string(self.quotaBackendBytes) : '8Gi'))")
@@ -493,7 +493,7 @@ pub struct ServiceSettings {
     /// Route clients to nearby members: `PreferSameZone` or `PreferSameNode` (Kubernetes 1.34), or `PreferClose`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self in ['PreferSameZone', 'PreferSameNode', 'PreferClose']")
-        .message("trafficDistribution is PreferSameZone, PreferSameNode or PreferClose: use one of them, or remove it"))]
+        .message("trafficDistribution must be PreferSameZone, PreferSameNode or PreferClose: use one of them, or remove it"))]
     #[schemars(length(max = 63))]
     pub traffic_distribution: Option<String>,
     /// IP families of the Service: `SingleStack`, `PreferDualStack` or `RequireDualStack`. Defaults to
@@ -505,7 +505,7 @@ pub struct ServiceSettings {
     /// become valid for them without a restart. The address of a load balancer is added automatically.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(validation = Rule::new("self.all(a, a.matches('^([A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?|[0-9A-Fa-f:.]+|[[][0-9A-Fa-f:.]+[]](:[0-9]{1,5})?)$'))")
-        .message("externalAddresses are DNS names or IP addresses, each with an optional port: use values such as etcd.example.org or etcd.example.org:443, without https://"))]
+        .message("externalAddresses must be DNS names or IP addresses, each with an optional port: use values such as etcd.example.org or etcd.example.org:443, without https://"))]
     #[schemars(length(max = 32), inner(length(max = 260)))]
     pub external_addresses: Vec<String>,
     /// For clients that list the pods of a StatefulSet: makes `<cluster>-0.<cluster>-headless` to `<cluster>-8.<cluster>-headless`
@@ -663,7 +663,7 @@ pub struct Recovery {
     /// Hash of the recovery plan to approve, from `status.recovery.hash`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self.matches('^[0-9a-f]{16}$')")
-        .message("acknowledge is the hash of a recovery plan, 16 hexadecimal digits: use the value of status.recovery.hash"))]
+        .message("acknowledge must be the hash of a recovery plan, 16 hexadecimal digits: use the value of status.recovery.hash"))]
     #[schemars(length(max = 64))]
     pub acknowledge: Option<String>,
     /// What to recover from: `Survivor`; `Backup`, which discards the data of surviving members; or `Salvage`, which prefers
@@ -768,7 +768,7 @@ pub struct DefragRule {
     /// Defragment above this share of the quota, e.g. `80%`, if at least `minReclaim` is free.
     #[serde(default = "defaults::quota_usage_above")]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]|[1-9][0-9]|100)%$')")
-        .message("quotaUsageAbove is a percentage from 0% to 100%: use a value such as \"80%\""))]
+        .message("quotaUsageAbove must be a percentage from 0% to 100%: use a value such as \"80%\""))]
     #[schemars(length(max = 8))]
     pub quota_usage_above: String,
     /// Minimum free space for `quotaUsageAbove`.

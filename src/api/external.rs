@@ -20,7 +20,7 @@ pub struct External {
     /// that they advertise.
     #[schemars(length(min = 1, max = 16), inner(length(max = 2048)))]
     pub endpoints: Vec<String>,
-    /// Secret with the CA of the members in `ca.crt`, and a client certificate in `tls.crt` and `tls.key` if they require one. With
+    /// Secret with the members' CA in `ca.crt`, and a client certificate in `tls.crt` and `tls.key` if they require one. With
     /// etcd's authentication enabled and no password, its common name must be `root`.
     #[serde(default, rename = "clientTLSSecretRef", skip_serializing_if = "Option::is_none")]
     pub client_tls_secret_ref: Option<NameRef>,
@@ -51,16 +51,16 @@ pub struct Adopt {
     /// Client URLs of one or more old members. The others are found by the client URLs that they advertise.
     #[schemars(length(min = 1, max = 16), inner(length(max = 2048)))]
     pub endpoints: Vec<String>,
-    /// Secret with the CA of the old members in `ca.crt`, and a client certificate in `tls.crt` and `tls.key` if they require one.
+    /// Secret with the old members' CA in `ca.crt`, and a client certificate in `tls.crt` and `tls.key` if they require one.
     /// With etcd's authentication enabled, its common name must be `root`, or `auth.rootPasswordSecretRef` must be set.
     #[serde(default, rename = "clientTLSSecretRef", skip_serializing_if = "Option::is_none")]
     pub client_tls_secret_ref: Option<NameRef>,
-    /// Secret with the CA of the old cluster: its certificate in `tls.crt` and its key in `tls.key`. The new members get their
+    /// Secret with the old cluster's CA: its certificate in `tls.crt` and its key in `tls.key`. The new members get their
     /// certificates from it, so that old members and clients accept them. Required with TLS, unless `tls.peer.secretRef` names
     /// a certificate that the old members accept.
     #[serde(default, rename = "caSecretRef", skip_serializing_if = "Option::is_none")]
     pub ca_secret_ref: Option<NameRef>,
-    /// Secret with the CA of the old members' peer certificates, if it is not the one in `caSecretRef`.
+    /// Secret with the old members' peer CA, if it is not the one in `caSecretRef`.
     #[serde(default, rename = "peerCASecretRef", skip_serializing_if = "Option::is_none")]
     pub peer_ca_secret_ref: Option<NameRef>,
     /// The adopted CAs that the operator replaces with its own as soon as the last old member is gone. The others are used until
@@ -120,8 +120,8 @@ pub(super) const USER_RULE: &str = "!has(self.user) || has(self.passwordSecretRe
 pub(super) const USER_MESSAGE: &str = "user needs a password: set passwordSecretRef, or remove user";
 const ENDPOINTS_RULE: &str =
     "self.endpoints.all(e, e.startsWith(has(self.clientTLSSecretRef) ? 'https://' : 'http://'))";
-pub(super) const ENDPOINTS_MESSAGE: &str = "external.endpoints are client URLs: start each with https:// and set external.clientTLSSecretRef, or start each with http:// and omit it";
-pub(super) const ADOPT_ENDPOINTS_MESSAGE: &str = "adopt.endpoints are client URLs: start each with https:// and set adopt.clientTLSSecretRef, or start each with http:// and omit it";
+pub(super) const ENDPOINTS_MESSAGE: &str = "external.endpoints must be client URLs: start each with https:// and set external.clientTLSSecretRef, or start each with http:// and omit it";
+pub(super) const ADOPT_ENDPOINTS_MESSAGE: &str = "adopt.endpoints must be client URLs: start each with https:// and set adopt.clientTLSSecretRef, or start each with http:// and omit it";
 pub(super) const RETENTION_MESSAGE: &str =
     "external.compactionRetention must be at least 1m: watchers need time to read the history";
 pub(super) const CHANGED_MESSAGE: &str =

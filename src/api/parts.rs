@@ -113,7 +113,7 @@ pub struct S3 {
     pub endpoint: Option<String>,
     /// Name of the bucket.
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$')")
-        .message("a bucket name has 3 to 63 characters (a-z, 0-9, - and .) and starts and ends with a letter or digit: use only the bucket, without s3:// or a path"))]
+        .message("a bucket name must have 3 to 63 characters (a-z, 0-9, - and .) and start and end with a letter or digit: use only the bucket, without s3:// or a path"))]
     #[schemars(length(max = 2048))]
     pub bucket: String,
     /// Key of a single object to write or read.
@@ -144,7 +144,7 @@ pub struct S3 {
     pub ca_secret_ref: Option<NameRef>,
     /// Server-side encryption: `AES256` or `aws:kms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self in ['AES256', 'aws:kms']").message("sse is AES256 or aws:kms: use one of them, or remove it"))]
+    #[x_kube(validation = Rule::new("self in ['AES256', 'aws:kms']").message("sse must be AES256 or aws:kms: use one of them, or remove it"))]
     #[schemars(length(max = 32))]
     pub sse: Option<String>,
     /// Id or ARN of the key for `sse: aws:kms`. Defaults to the bucket's default key.
@@ -163,7 +163,7 @@ pub struct Pvc {
     /// Directory on the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("!self.startsWith('/') && !self.split('/').exists(p, p == '..')")
-        .message("subPath is a path below the volume's root: use a path without a leading / and without .."))]
+        .message("subPath must be a path below the volume's root: use a path without a leading / and without .."))]
     #[schemars(length(min = 1, max = 1024))]
     pub sub_path: Option<String>,
 }

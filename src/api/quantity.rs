@@ -181,7 +181,7 @@ impl JsonSchema for Quantity {
             "maxLength": 32,
             "x-kubernetes-validations": [{
                 "rule": format!("string(self).matches('{QUANTITY_PATTERN}')"),
-                "message": "a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G",
+                "message": "a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G",
             }],
         })
     }
@@ -202,7 +202,7 @@ impl JsonSchema for Duration {
             "maxLength": 32,
             "x-kubernetes-validations": [{
                 "rule": format!("self.matches('{DURATION_PATTERN}')"),
-                "message": "a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m",
+                "message": "a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m",
             }],
         })
     }

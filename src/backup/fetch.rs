@@ -177,7 +177,7 @@ pub(super) fn must_have_key(keys: &[seal::Key], id: &str, uri: &str) -> Result<(
     };
     Err(Error::Sealed {
         uri: uri.to_owned(),
-        wanted: id.to_owned(),
+        key_id: id.to_owned(),
         found,
     })
 }

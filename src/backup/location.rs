@@ -185,17 +185,17 @@ pub(super) fn text_entry(
     names: &[&str],
 ) -> Result<String, store::Error> {
     let incomplete = |reason| store::Error::Secret { field, reason };
-    let wanted = names.first().copied().unwrap_or_default();
+    let entry_name = names.first().copied().unwrap_or_default();
     let entries = secrets.secret(secret).ok_or_else(|| {
         incomplete(format!(
-            "there is no Secret {secret:?}: create it, with the entry {wanted}"
+            "there is no Secret {secret:?}: create it, with the entry {entry_name}"
         ))
     })?;
     let value = names.iter().find_map(|name| entries.get(*name));
-    let value = value.ok_or_else(|| incomplete(format!("Secret {secret:?} has no entry {wanted}: add it")))?;
+    let value = value.ok_or_else(|| incomplete(format!("Secret {secret:?} has no entry {entry_name}: add it")))?;
     String::from_utf8(value.clone())
         .map(|text| text.trim_end().to_owned())
-        .map_err(|_| incomplete(format!("entry {wanted} of Secret {secret:?} is not text")))
+        .map_err(|_| incomplete(format!("entry {entry_name} of Secret {secret:?} is not text")))
 }
 
 fn s3_location(s3: &parts::S3, secrets: &dyn Secrets) -> Result<Location, store::Error> {

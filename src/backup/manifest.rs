@@ -109,7 +109,7 @@ impl Manifest {
         let manifest: Manifest = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         if manifest.format > FORMAT {
             return Err(format!(
-                "its format is {}, this binary reads up to {FORMAT}: use a newer one",
+                "its format is {}, but this binary reads up to {FORMAT}: use a newer one",
                 manifest.format
             ));
         }

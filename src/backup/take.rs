@@ -303,7 +303,7 @@ impl BackupJob {
                 Err(Error::Stream {
                     endpoint: member.endpoint().into(),
                     what: format!(
-                        "inconsistent with the member: hash {hash} at revision {revision}, the member reports {}",
+                        "inconsistent with the member: hash {hash} at revision {revision}, but the member reports {}",
                         live.hash
                     ),
                 })
@@ -322,14 +322,14 @@ fn compare<T: PartialEq + std::fmt::Display>(
     key: &str,
     what: &str,
     found: &T,
-    wanted: &T,
+    expected: &T,
 ) -> Result<(), Error> {
-    if found == wanted {
+    if found == expected {
         return Ok(());
     }
     Err(Error::Damaged {
         uri: store.uri(key),
-        what: format!("its {what} is {found}, but its manifest has {wanted}"),
+        what: format!("its {what} is {found}, but its manifest has {expected}"),
     })
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The member listens on loopback only, and is stopped when [`Server::inspect`] returns or is cancelled.
-//! - The data may require authentication, so the member is asked as root, with a certificate of an authority that exists for this purpose
+//! - The data may require authentication, so the member is asked as root, with a certificate of a CA that exists for this purpose
 //!   only.
 
 use super::Error;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 /// Start timeout; a large database has to be read first.
 const START: Duration = Duration::from_secs(120);
 
-const AUTHORITY: &str = "trial-ca.crt";
+const CA_FILE: &str = "trial-ca.crt";
 const CERTIFICATE: &str = "trial.crt";
 const KEY: &str = "trial.key";
 
@@ -62,7 +62,7 @@ impl Server {
             .arg("--key-file")
             .arg(data.join(KEY))
             .arg("--trusted-ca-file")
-            .arg(data.join(AUTHORITY))
+            .arg(data.join(CA_FILE))
             .stdin(Stdio::null())
             .stdout(output)
             .stderr(errors)
@@ -80,27 +80,27 @@ impl Server {
 fn issue_certificates(data: &Path) -> Result<Access, Error> {
     let (policy, now) = (Policy::default(), SystemTime::now());
     let issue = || -> Result<_, certificates::Error> {
-        let authority = CertificateAuthority::create("temporary member", &policy, now)?;
-        let server = authority.issue(
+        let ca = CertificateAuthority::create("temporary member", &policy, now)?;
+        let server = ca.issue(
             "temporary member",
             &["127.0.0.1".to_owned()],
             Usage::Member,
             &policy,
             now,
         )?;
-        let client = authority.issue(ROOT, &[], Usage::Client, &policy, now)?;
-        Ok((authority.current.certificate, server, client))
+        let client = ca.issue(ROOT, &[], Usage::Client, &policy, now)?;
+        Ok((ca.current.certificate, server, client))
     };
     let failed = |error: &dyn std::fmt::Display| Error::Tool(format!("temporary member: {error}"));
-    let (authorities, server, identity) = issue().map_err(|error| failed(&error))?;
+    let (ca_bundle, server, identity) = issue().map_err(|error| failed(&error))?;
     for (name, content) in [
-        (AUTHORITY, &authorities),
+        (CA_FILE, &ca_bundle),
         (CERTIFICATE, &server.certificate),
         (KEY, &server.key),
     ] {
         files::write(&data.join(name), content.as_bytes()).map_err(|error| failed(&error))?;
     }
-    Ok(Access { authorities, identity })
+    Ok(Access { ca_bundle, identity })
 }
 
 async fn ask(child: &mut Child, url: &str, access: Access, revision: i64, log: &Path) -> Result<RestoredData, Error> {
@@ -114,12 +114,12 @@ async fn ask(child: &mut Child, url: &str, access: Access, revision: i64, log: &
                 last_line(log)
             )));
         }
-        let answered = async {
+        let responded = async {
             let member = connections.member(url).await?;
             member.linearizable().await?;
             Ok::<_, crate::etcd_client::Error>(member)
         };
-        match answered.await {
+        match responded.await {
             Ok(member) => {
                 return Ok(RestoredData {
                     hash: member.hash_kv(revision).await?.hash,

@@ -88,7 +88,7 @@ pub(super) fn unpack(from: &Path, into: &Path, keys: &[seal::Key], uri: &str) ->
     let found = "and none of the given keys decrypts it".to_owned();
     Err(Error::Sealed {
         uri: uri.to_owned(),
-        wanted: "(of unknown id)".to_owned(),
+        key_id: "(of unknown id)".to_owned(),
         found,
     })
 }

@@ -397,8 +397,8 @@ impl<'a> KubernetesBackups<'a> {
             ))
         })?;
         // Only fields that cannot change are used, so that a rejected spec does not stop backups.
-        let mut wanted = ClusterSpec::new(&name, &cluster.uid().unwrap_or_default(), 0);
-        self.namespace.clone_into(&mut wanted.namespace);
+        let mut desired = ClusterSpec::new(&name, &cluster.uid().unwrap_or_default(), 0);
+        self.namespace.clone_into(&mut desired.namespace);
         let (spec, cluster_uid) = (&cluster.spec, convert::lineage_start(&cluster).and(cluster.uid()));
         let adopted = spec
             .bootstrap
@@ -429,7 +429,7 @@ impl<'a> KubernetesBackups<'a> {
                 "waiting for a healthy member of EtcdCluster {name}"
             )));
         }
-        let login = LoginSource::of_cluster(spec, &Names::new(&wanted, ""));
+        let login = LoginSource::of_cluster(spec, &Names::new(&desired, ""));
         if let (true, Some(source)) = (own.is_empty() && !external.is_empty(), source) {
             return Ok(Origin {
                 login,
@@ -443,7 +443,7 @@ impl<'a> KubernetesBackups<'a> {
             });
         }
         let names = Names::new(
-            &wanted,
+            &desired,
             cluster
                 .spec
                 .cluster_domain

@@ -135,8 +135,8 @@ mod tests {
                         br#"{"kind":"Status","code":404,"reason":"NotFound","message":"none"}"#.to_vec(),
                     ),
                 };
-                let answer = Response::builder().status(code).body(Body::from(text));
-                Ok::<_, tower::BoxError>(answer?)
+                let response = Response::builder().status(code).body(Body::from(text));
+                Ok::<_, tower::BoxError>(response?)
             }
         });
         Client::new(service, "default")

@@ -202,7 +202,7 @@ impl Objects {
             help,
             samples: Vec::new(),
         };
-        let mut wanted = simple("cluster_members_wanted", "Desired voting members");
+        let mut desired = simple("cluster_members_wanted", "Desired voting members");
         let mut ready = simple("cluster_members_ready", "Healthy voting members");
         let mut quota = simple(
             "cluster_quota_used_ratio",
@@ -211,16 +211,16 @@ impl Objects {
         let mut revision = simple("cluster_revision", "Revision of the key space");
         let mut ends = simple(
             "cluster_certificate_expiry_timestamp_seconds",
-            "When the first certificate of a member expires",
+            "Earliest expiry of a member certificate",
         );
         let mut clients = Samples::<3> {
             name: "client_certificate_expiry_timestamp_seconds",
-            help: "When the certificate in the Secret of a client expires",
+            help: "Expiry of the certificate in a client's Secret",
             samples: Vec::new(),
         };
         let mut copies = Samples::<3> {
             name: "client_copy_expiry_timestamp_seconds",
-            help: "When the oldest copy of a client's Secret that may be in use stops working",
+            help: "Expiry of the oldest client Secret copy that may still be in use",
             samples: Vec::new(),
         };
         for cluster in all {
@@ -230,7 +230,7 @@ impl Objects {
                 Some(_) => voters.max(1),
                 None => cluster.spec.replicas,
             };
-            wanted.samples.push((labels(cluster.as_ref()), f64::from(replicas)));
+            desired.samples.push((labels(cluster.as_ref()), f64::from(replicas)));
             let Some(status) = &cluster.status else { continue };
             let named = |kind: &'static str, value: &str| {
                 let [namespace, name] = labels(cluster.as_ref());
@@ -274,7 +274,7 @@ impl Objects {
         for gauge in [&conditions, &blocked, &clients, &copies] {
             gauge.encode(encoder)?;
         }
-        for gauge in [&wanted, &ready, &quota, &revision, &ends] {
+        for gauge in [&desired, &ready, &quota, &revision, &ends] {
             gauge.encode(encoder)?;
         }
         Ok(())

@@ -406,7 +406,7 @@ pub fn access(layout: &Layout) -> anyhow::Result<Access> {
         std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
     };
     Ok(Access {
-        authorities: read("ca.crt")?,
+        ca_bundle: read("ca.crt")?,
         identity: crate::certificates::Identity {
             certificate: read("client.crt")?,
             key: read("client.key")?,

@@ -200,7 +200,7 @@ async fn write(layout: Layout, history: Arc<Mutex<History>>, paused: Arc<AtomicB
         };
         let put = tokio::time::timeout(TIMEOUT, client.put(key(number), value(number), None)).await;
         let revision = match &put {
-            Ok(Ok(answer)) => answer.header().map(|header| header.revision()),
+            Ok(Ok(response)) => response.header().map(|header| header.revision()),
             _ => None,
         };
         match revision {
@@ -235,18 +235,18 @@ fn acknowledge(history: &mut History, number: u64, revision: i64) {
 /// Reads all keys and checks their values. Returns their revisions and the current revision.
 async fn read_all(layout: &Layout) -> anyhow::Result<(BTreeMap<u64, i64>, i64)> {
     let end = Instant::now() + Duration::from_secs(15);
-    let answer = loop {
+    let response = loop {
         let (mut client, _) = client(layout).await?;
         let options = GetOptions::new().with_prefix();
         match tokio::time::timeout(Duration::from_secs(5), client.get(PREFIX, Some(options))).await {
-            Ok(Ok(answer)) => break answer,
+            Ok(Ok(response)) => break response,
             Ok(Err(error)) if Instant::now() > end => return Err(error).context("cannot read all keys"),
             Err(_) if Instant::now() > end => bail!("timed out reading all keys"),
             _ => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     };
     let mut found = BTreeMap::new();
-    for pair in answer.kvs() {
+    for pair in response.kvs() {
         let number: u64 = pair
             .key_str()?
             .trim_start_matches(PREFIX)
@@ -258,7 +258,7 @@ async fn read_all(layout: &Layout) -> anyhow::Result<(BTreeMap<u64, i64>, i64)> 
         );
         found.insert(number, pair.mod_revision());
     }
-    Ok((found, answer.header().map_or(0, |header| header.revision())))
+    Ok((found, response.header().map_or(0, |header| header.revision())))
 }
 
 fn key(number: u64) -> String {

@@ -34,7 +34,7 @@ impl From<etcd_client::Error> for CallError {
 }
 
 /// The future of a response.
-pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, CallError>> + Send + 'a>>;
+pub type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, CallError>> + Send + 'a>>;
 pub type Dialing<'a> = Pin<Box<dyn Future<Output = Result<Arc<dyn EtcdApi>, Error>> + Send + 'a>>;
 pub type Opening<'a> = Pin<Box<dyn Future<Output = std::io::Result<Box<dyn Stream>>> + Send + 'a>>;
 
@@ -81,22 +81,22 @@ impl Dialer for TcpDialer {
 
 /// The calls of one member; [`super::Member`] documents them.
 pub trait EtcdApi: Send + Sync {
-    fn status(&self) -> Answer<'_, Status>;
-    fn members(&self) -> Answer<'_, Vec<Listed>>;
-    fn linearizable(&self) -> Answer<'_, ()>;
-    fn add(&self, peer_urls: Vec<String>, learner: bool) -> Answer<'_, Listed>;
-    fn promote(&self, id: u64) -> Answer<'_, ()>;
-    fn remove(&self, id: u64) -> Answer<'_, ()>;
-    fn update(&self, id: u64, peer_urls: Vec<String>) -> Answer<'_, ()>;
-    fn move_leader(&self, target: u64) -> Answer<'_, ()>;
-    fn defragment(&self) -> Answer<'_, ()>;
-    fn compact(&self, revision: i64, physical: bool) -> Answer<'_, ()>;
-    fn alarms(&self) -> Answer<'_, Vec<(u64, Alarm)>>;
-    fn disarm(&self, id: u64, alarm: Alarm) -> Answer<'_, ()>;
-    fn downgrade(&self, to: Option<String>) -> Answer<'_, ()>;
-    fn hash_kv(&self, revision: i64) -> Answer<'_, HashKv>;
-    fn count_keys(&self, revision: i64) -> Answer<'_, u64>;
-    fn snapshot(&self) -> Answer<'_, SnapshotStreaming>;
+    fn status(&self) -> ResponseFuture<'_, Status>;
+    fn members(&self) -> ResponseFuture<'_, Vec<Listed>>;
+    fn linearizable(&self) -> ResponseFuture<'_, ()>;
+    fn add(&self, peer_urls: Vec<String>, learner: bool) -> ResponseFuture<'_, Listed>;
+    fn promote(&self, id: u64) -> ResponseFuture<'_, ()>;
+    fn remove(&self, id: u64) -> ResponseFuture<'_, ()>;
+    fn update(&self, id: u64, peer_urls: Vec<String>) -> ResponseFuture<'_, ()>;
+    fn move_leader(&self, target: u64) -> ResponseFuture<'_, ()>;
+    fn defragment(&self) -> ResponseFuture<'_, ()>;
+    fn compact(&self, revision: i64, physical: bool) -> ResponseFuture<'_, ()>;
+    fn alarms(&self) -> ResponseFuture<'_, Vec<(u64, Alarm)>>;
+    fn disarm(&self, id: u64, alarm: Alarm) -> ResponseFuture<'_, ()>;
+    fn downgrade(&self, to: Option<String>) -> ResponseFuture<'_, ()>;
+    fn hash_kv(&self, revision: i64) -> ResponseFuture<'_, HashKv>;
+    fn count_keys(&self, revision: i64) -> ResponseFuture<'_, u64>;
+    fn snapshot(&self) -> ResponseFuture<'_, SnapshotStreaming>;
     /// The service for users and roles. Simulated members have none.
     fn auth(&self) -> Option<AuthClient> {
         None
@@ -106,7 +106,7 @@ pub trait EtcdApi: Send + Sync {
         None
     }
     /// Keys of `[from, end)` at a revision (0: the latest) from the member's own store. Simulated members have no keys.
-    fn range(&self, _from: Vec<u8>, _end: Vec<u8>, _limit: i64, _revision: i64) -> Answer<'_, Page> {
+    fn range(&self, _from: Vec<u8>, _end: Vec<u8>, _limit: i64, _revision: i64) -> ResponseFuture<'_, Page> {
         Box::pin(async { Err(CallError::Missing("keys")) })
     }
 }
@@ -118,90 +118,90 @@ struct Connection {
 }
 
 impl EtcdApi for Connection {
-    fn status(&self) -> Answer<'_, Status> {
+    fn status(&self) -> ResponseFuture<'_, Status> {
         let mut client = self.client.maintenance_client();
         Box::pin(async move {
-            let answer = client.status().await?;
-            let header = answer.header().ok_or(CallError::Missing("header"))?;
+            let response = client.status().await?;
+            let header = response.header().ok_or(CallError::Missing("header"))?;
             Ok(Status {
                 member_id: header.member_id(),
                 cluster_id: header.cluster_id(),
                 revision: header.revision(),
-                term: answer.raft_term(),
-                leader: answer.leader(),
-                raft_index: answer.raft_index(),
-                applied_index: answer.raft_applied_index(),
-                is_learner: answer.is_learner(),
-                version: answer.version().to_owned(),
-                db_size: unsigned(answer.db_size()),
-                db_size_in_use: unsigned(answer.raft_used_db_size()),
-                db_size_quota: unsigned(answer.db_size_quota()),
-                storage_version: answer.storage_version().to_owned(),
-                downgrade: answer
+                term: response.raft_term(),
+                leader: response.leader(),
+                raft_index: response.raft_index(),
+                applied_index: response.raft_applied_index(),
+                is_learner: response.is_learner(),
+                version: response.version().to_owned(),
+                db_size: unsigned(response.db_size()),
+                db_size_in_use: unsigned(response.raft_used_db_size()),
+                db_size_quota: unsigned(response.db_size_quota()),
+                storage_version: response.storage_version().to_owned(),
+                downgrade: response
                     .downgrade_info()
                     .filter(|info| info.enabled())
                     .map(|info| info.target_version().to_owned()),
-                errors: answer.errors().to_vec(),
+                errors: response.errors().to_vec(),
             })
         })
     }
 
-    fn members(&self) -> Answer<'_, Vec<Listed>> {
+    fn members(&self) -> ResponseFuture<'_, Vec<Listed>> {
         let mut client = self.client.cluster_client();
         Box::pin(async move { Ok(client.member_list().await?.members().iter().map(listed).collect()) })
     }
 
-    fn linearizable(&self) -> Answer<'_, ()> {
+    fn linearizable(&self) -> ResponseFuture<'_, ()> {
         let mut client = self.client.kv_client();
         let options = GetOptions::new().with_count_only().with_limit(1);
         Box::pin(async move { Ok(client.get("health", Some(options)).await.map(drop)?) })
     }
 
-    fn add(&self, peer_urls: Vec<String>, learner: bool) -> Answer<'_, Listed> {
+    fn add(&self, peer_urls: Vec<String>, learner: bool) -> ResponseFuture<'_, Listed> {
         let mut client = self.client.cluster_client();
         let options = learner.then(|| MemberAddOptions::new().with_is_learner());
         Box::pin(async move {
-            let answer = client.member_add(peer_urls, options).await?;
-            Ok(listed(answer.member().ok_or(CallError::Missing("member"))?))
+            let response = client.member_add(peer_urls, options).await?;
+            Ok(listed(response.member().ok_or(CallError::Missing("member"))?))
         })
     }
 
-    fn promote(&self, id: u64) -> Answer<'_, ()> {
+    fn promote(&self, id: u64) -> ResponseFuture<'_, ()> {
         let mut client = self.client.cluster_client();
         Box::pin(async move { Ok(client.member_promote(id).await.map(drop)?) })
     }
 
-    fn remove(&self, id: u64) -> Answer<'_, ()> {
+    fn remove(&self, id: u64) -> ResponseFuture<'_, ()> {
         let mut client = self.client.cluster_client();
         Box::pin(async move { Ok(client.member_remove(id).await.map(drop)?) })
     }
 
-    fn update(&self, id: u64, peer_urls: Vec<String>) -> Answer<'_, ()> {
+    fn update(&self, id: u64, peer_urls: Vec<String>) -> ResponseFuture<'_, ()> {
         let mut client = self.client.cluster_client();
         Box::pin(async move { Ok(client.member_update(id, peer_urls).await.map(drop)?) })
     }
 
-    fn move_leader(&self, target: u64) -> Answer<'_, ()> {
+    fn move_leader(&self, target: u64) -> ResponseFuture<'_, ()> {
         let mut client = self.client.maintenance_client();
         Box::pin(async move { Ok(client.move_leader(target).await.map(drop)?) })
     }
 
-    fn defragment(&self) -> Answer<'_, ()> {
+    fn defragment(&self) -> ResponseFuture<'_, ()> {
         let mut client = self.client.maintenance_client();
         Box::pin(async move { Ok(client.defragment().await.map(drop)?) })
     }
 
-    fn compact(&self, revision: i64, physical: bool) -> Answer<'_, ()> {
+    fn compact(&self, revision: i64, physical: bool) -> ResponseFuture<'_, ()> {
         let mut client = self.client.kv_client();
         let options = physical.then(|| CompactionOptions::new().with_physical());
         Box::pin(async move { Ok(client.compact(revision, options).await.map(drop)?) })
     }
 
-    fn alarms(&self) -> Answer<'_, Vec<(u64, Alarm)>> {
+    fn alarms(&self) -> ResponseFuture<'_, Vec<(u64, Alarm)>> {
         let mut client = self.client.maintenance_client();
         Box::pin(async move {
-            let answer = client.alarm(AlarmAction::Get, AlarmType::None, None).await?;
-            Ok(answer
+            let response = client.alarm(AlarmAction::Get, AlarmType::None, None).await?;
+            Ok(response
                 .alarms()
                 .iter()
                 .filter_map(|alarm| match alarm.alarm() {
@@ -213,7 +213,7 @@ impl EtcdApi for Connection {
         })
     }
 
-    fn disarm(&self, id: u64, alarm: Alarm) -> Answer<'_, ()> {
+    fn disarm(&self, id: u64, alarm: Alarm) -> ResponseFuture<'_, ()> {
         let mut client = self.client.maintenance_client();
         let kind = match alarm {
             Alarm::NoSpace => AlarmType::Nospace,
@@ -229,32 +229,32 @@ impl EtcdApi for Connection {
         })
     }
 
-    fn downgrade(&self, to: Option<String>) -> Answer<'_, ()> {
+    fn downgrade(&self, to: Option<String>) -> ResponseFuture<'_, ()> {
         let mut client = self.client.maintenance_client();
         let options = to.map_or(DowngradeOptions::Cancel, DowngradeOptions::Enable);
         Box::pin(async move { Ok(client.downgrade(options).await.map(drop)?) })
     }
 
-    fn hash_kv(&self, revision: i64) -> Answer<'_, HashKv> {
+    fn hash_kv(&self, revision: i64) -> ResponseFuture<'_, HashKv> {
         let mut client = self.client.maintenance_client();
         Box::pin(async move {
-            let answer = client.hash_kv(revision).await?;
-            let header = answer.header().ok_or(CallError::Missing("header"))?;
+            let response = client.hash_kv(revision).await?;
+            let header = response.header().ok_or(CallError::Missing("header"))?;
             // Before etcd 3.6 there is no hash_revision. Then the latest revision in the header was hashed if none was requested.
-            let hashed = match answer.hash_revision() {
+            let hashed = match response.hash_revision() {
                 0 if revision == 0 => header.revision(),
                 0 => revision,
                 hashed => hashed,
             };
             Ok(HashKv {
-                hash: answer.hash(),
+                hash: response.hash(),
                 revision: hashed,
-                compact_revision: answer.compact_version(),
+                compact_revision: response.compact_version(),
             })
         })
     }
 
-    fn count_keys(&self, revision: i64) -> Answer<'_, u64> {
+    fn count_keys(&self, revision: i64) -> ResponseFuture<'_, u64> {
         let mut client = self.client.kv_client();
         let options = GetOptions::new()
             .with_all_keys()
@@ -264,7 +264,7 @@ impl EtcdApi for Connection {
         Box::pin(async move { Ok(unsigned(client.get("", Some(options)).await?.count())) })
     }
 
-    fn snapshot(&self) -> Answer<'_, SnapshotStreaming> {
+    fn snapshot(&self) -> ResponseFuture<'_, SnapshotStreaming> {
         let mut client = self.client.maintenance_client();
         Box::pin(async move { Ok(client.snapshot().await?) })
     }
@@ -277,7 +277,7 @@ impl EtcdApi for Connection {
         Some(self.channel.clone())
     }
 
-    fn range(&self, from: Vec<u8>, end: Vec<u8>, limit: i64, revision: i64) -> Answer<'_, Page> {
+    fn range(&self, from: Vec<u8>, end: Vec<u8>, limit: i64, revision: i64) -> ResponseFuture<'_, Page> {
         let mut client = self.client.kv_client();
         let options = GetOptions::new()
             .with_range(end)
@@ -285,10 +285,10 @@ impl EtcdApi for Connection {
             .with_revision(revision)
             .with_serializable();
         Box::pin(async move {
-            let mut answer = client.get(from, Some(options)).await?;
-            let header = answer.header().ok_or(CallError::Missing("header"))?;
-            let (revision, more) = (header.revision(), answer.more());
-            let pairs = answer.take_kvs().into_iter().map(|pair| {
+            let mut response = client.get(from, Some(options)).await?;
+            let header = response.header().ok_or(CallError::Missing("header"))?;
+            let (revision, more) = (header.revision(), response.more());
+            let pairs = response.take_kvs().into_iter().map(|pair| {
                 let (version, created, modified) = (pair.version(), pair.create_revision(), pair.mod_revision());
                 let (key, value) = pair.into_key_value();
                 Entry {
@@ -352,7 +352,7 @@ pub(super) async fn dial(endpoints: &[&str], access: Option<&Access>) -> Result<
         .with_keep_alive(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)
         .with_keep_alive_while_idle(false);
     if let Some(access) = access.filter(|_| endpoints.iter().any(|url| url.starts_with("https://"))) {
-        let mut tls = TlsOptions::new().ca_certificate(Certificate::from_pem(&access.authorities));
+        let mut tls = TlsOptions::new().ca_certificate(Certificate::from_pem(&access.ca_bundle));
         if !access.identity.certificate.is_empty() {
             tls = tls.identity(Identity::from_pem(&access.identity.certificate, &access.identity.key));
         }

@@ -1,4 +1,4 @@
-//! TLS handshakes with members that show which authorities they trust and which certificate they present.
+//! TLS handshakes with members that show which CAs they trust and which certificate they present.
 //!
 //! Invariant: a handshake succeeds only if the member answers a request after it. With TLS 1.3 the server verifies the client's
 //! certificate after the client has finished, and may still reject it.
@@ -20,16 +20,15 @@ pub struct Presented {
 }
 
 impl Presented {
-    /// Whether it was issued by the authority with this PEM certificate.
-    pub fn issued_by(&self, authority: &str) -> bool {
-        let Some(Ok(pem)) = x509_parser::pem::Pem::iter_from_buffer(authority.as_bytes()).next() else {
+    /// Whether it was issued by the CA with this PEM certificate.
+    pub fn issued_by(&self, ca: &str) -> bool {
+        let Some(Ok(pem)) = x509_parser::pem::Pem::iter_from_buffer(ca.as_bytes()).next() else {
             return false;
         };
-        let (Ok(authority), Ok((_, leaf))) = (pem.parse_x509(), x509_parser::parse_x509_certificate(&self.certificate))
-        else {
+        let (Ok(ca), Ok((_, leaf))) = (pem.parse_x509(), x509_parser::parse_x509_certificate(&self.certificate)) else {
             return false;
         };
-        leaf.issuer() == authority.subject()
+        leaf.issuer() == ca.subject()
     }
 }
 
@@ -50,13 +49,13 @@ pub async fn handshake(
     address: &str,
     port: i32,
     name: &str,
-    authorities: &str,
+    ca_bundle: &str,
     identity: &Identity,
 ) -> Result<Presented, String> {
     let shaken = async {
         let builder = rustls::ClientConfig::builder_with_details(Arc::new(::tls::provider()), Arc::new(FixedTime(now)))
             .with_safe_default_protocol_versions()?;
-        let config = tls::with_identity(tls::with_authorities(builder, authorities)?, Some(identity))?;
+        let config = tls::with_identity(tls::with_cas(builder, ca_bundle)?, Some(identity))?;
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
         let tcp = dialer.open(address, port).await?;
         let mut stream = connector.connect(ServerName::try_from(name.to_owned())?, tcp).await?;

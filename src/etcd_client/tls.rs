@@ -16,20 +16,20 @@ use tower::Service;
 
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// A configuration that trusts `authorities` (PEM), and presents `identity` if there is one.
-pub fn client_config(authorities: &str, identity: Option<&Identity>) -> Result<ClientConfig, Error> {
+/// A configuration that trusts `CAs` (PEM), and presents `identity` if there is one.
+pub fn client_config(ca_bundle: &str, identity: Option<&Identity>) -> Result<ClientConfig, Error> {
     let builder =
         ClientConfig::builder_with_provider(Arc::new(tls::provider())).with_safe_default_protocol_versions()?;
-    with_identity(with_authorities(builder, authorities)?, identity)
+    with_identity(with_cas(builder, ca_bundle)?, identity)
 }
 
-pub fn with_authorities(
+pub fn with_cas(
     builder: ConfigBuilder<ClientConfig, WantsVerifier>,
-    authorities: &str,
+    ca_bundle: &str,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
     let mut roots = Roots::default();
-    for authority in CertificateDer::pem_slice_iter(authorities.as_bytes()) {
-        roots.add(authority?)?;
+    for ca in CertificateDer::pem_slice_iter(ca_bundle.as_bytes()) {
+        roots.add(ca?)?;
     }
     let verifier = Verifier::new(roots, AllowedNames::default());
     Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)))
@@ -49,7 +49,7 @@ pub fn with_identity(
 
 /// A channel to the member at `endpoint`, whose certificate must be valid for `name` or else for the endpoint's host.
 pub(super) fn channel(endpoint: &str, name: Option<&str>, access: &Access) -> Result<Channel, Error> {
-    let mut config = client_config(&access.authorities, Some(&access.identity))?;
+    let mut config = client_config(&access.ca_bundle, Some(&access.identity))?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     let connector = TlsConnector::from(Arc::new(config));
     let uri: Uri = endpoint.parse()?;

@@ -236,7 +236,7 @@ pub fn changes(clients: &[Client], with_certificates: bool, state: &AccessState)
             changes.push(AccessChange::AddRole(role.clone()));
         }
         let existing = existing.map(Vec::as_slice).unwrap_or_default();
-        for permission in client.permissions.iter().filter(|wanted| !existing.contains(wanted)) {
+        for permission in client.permissions.iter().filter(|desired| !existing.contains(desired)) {
             changes.push(AccessChange::Grant {
                 role: role.clone(),
                 permission: permission.clone(),
@@ -245,7 +245,7 @@ pub fn changes(clients: &[Client], with_certificates: bool, state: &AccessState)
         // Another access to the same keys was replaced by the grant.
         let same_keys = |a: &Permission, b: &Permission| a.key == b.key && a.range_end == b.range_end;
         for permission in existing {
-            if !client.permissions.iter().any(|wanted| same_keys(wanted, permission)) {
+            if !client.permissions.iter().any(|desired| same_keys(desired, permission)) {
                 changes.push(AccessChange::Revoke {
                     role: role.clone(),
                     permission: permission.clone(),

@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use super::journal::{BootstrapDecision, Journal};
-use super::power;
+use super::processes;
 use super::reason::Reason;
 use super::spec::{Bootstrap, RestoreSource};
 use super::state::{Data, Member, Origin, Process};
@@ -60,7 +60,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     let startable = |m: &&Member| {
         m.data == Data::Fresh
             && matches!(m.volume.origin, Origin::Initial { .. })
-            && power::start_backoff(m, view).is_some_and(|p| p.is_zero())
+            && processes::start_backoff(m, view).is_some_and(|p| p.is_zero())
     };
     if urls.len() == decision.members.len()
         && let Some(member) = initial().find(startable)
@@ -77,7 +77,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
             reason,
         });
     }
-    if initial().any(|m| m.data == Data::Present && power::start_backoff(m, view).is_some()) {
+    if initial().any(|m| m.data == Data::Present && processes::start_backoff(m, view).is_some()) {
         return None;
     }
     let alive = initial()

@@ -138,13 +138,13 @@ fn needs_action(next: &Next) -> bool {
     matches!(next, Next::Blocked { reason } if !matches!(reason, Reason::Paused | Reason::Hibernating))
 }
 
-/// All wanted members serve. Maintenance of a healthy cluster does not change that.
+/// All desired members serve. Maintenance of a healthy cluster does not change that.
 fn is_ready(view: &ClusterView<'_>) -> bool {
-    let wanted = view.wanted_voters();
+    let desired = view.desired_voters();
     let serving = view.quorate && view.state.members.iter().any(|m| m.in_service);
-    match wanted {
+    match desired {
         0 => view.state.members.iter().all(|m| !m.may_run()),
-        _ => serving && view.healthy_voters() == wanted && view.voters().count() == wanted,
+        _ => serving && view.healthy_voters() == desired && view.voters().count() == desired,
     }
 }
 

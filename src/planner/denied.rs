@@ -6,7 +6,7 @@ use super::journal::Journal;
 use super::reason::Reason;
 use super::state::Rejected;
 use super::view::ClusterView;
-use super::{Next, bootstrap, cause, power, recovery, rollout};
+use super::{Next, bootstrap, cause, processes, recovery, rollout};
 
 /// Starts members that should run, and otherwise reports the rejection. `None` if access is not denied.
 pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
@@ -23,7 +23,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         (true, false) => None
             .or_else(|| rollout::restart_stuck_member(view))
             .or_else(|| bootstrap::decide(view, journal).filter(is_step))
-            .or_else(|| power::start(view, journal)),
+            .or_else(|| processes::start(view, journal)),
     };
     step.or(Some(Next::Blocked { reason }))
 }

@@ -77,7 +77,7 @@ pub fn effects<'a>(steps: impl Iterator<Item = &'a ExpectedStep>) -> Vec<String>
             _ => {}
         }
     }
-    let moved = moves.then_some("writes pause for about a second at most when the leadership moves");
+    let moved = moves.then_some("writes pause for up to about a second during a leadership transfer");
     let disconnected = disconnects.then_some(
         "clients of a member that restarts or leaves connect to another one: a call in progress may fail once, and a watch that \
          resumes after its last revision misses nothing",

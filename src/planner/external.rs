@@ -9,7 +9,7 @@ use super::reason::Reason;
 use super::state::Member;
 use super::step::Step;
 use super::view::ClusterView;
-use super::{Next, denied, maintenance, power};
+use super::{Next, denied, maintenance, processes};
 
 const REQUEUE: Duration = Duration::from_secs(5);
 
@@ -21,7 +21,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
             reason: Reason::Deleting,
         };
     }
-    None.or_else(|| power::paused(view))
+    None.or_else(|| processes::paused(view))
         .or_else(|| denied::decide(view, journal))
         .or_else(|| unreachable(view, journal))
         .or_else(|| match maintenance::decide(view, journal) {

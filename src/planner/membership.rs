@@ -24,7 +24,7 @@ use super::spec::Reclaim;
 use super::state::{AlarmKind, Data, ListedMember, Member, NodeState, Origin, Process};
 use super::step::{CreateMode, Placement, StartMode, Step};
 use super::view::ClusterView;
-use super::{BackgroundTask, Next, bootstrap, migration, placement, power, rollout, safety};
+use super::{BackgroundTask, Next, bootstrap, migration, placement, processes, rollout, safety};
 
 /// Maximum requeue interval while waiting for members.
 const REQUEUE: Duration = Duration::from_secs(5);
@@ -108,7 +108,7 @@ impl<'a> VoterSet<'a> {
 /// before the cluster had formed. Its volume is empty, so it has never voted.
 fn start_listed(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
     let member = view.list.iter().filter_map(|l| view.member_for(l)).find(|m| {
-        m.data == Data::Fresh && !m.volume.deleted && power::start_backoff(m, view).is_some_and(|p| p.is_zero())
+        m.data == Data::Fresh && !m.volume.deleted && processes::start_backoff(m, view).is_some_and(|p| p.is_zero())
     })?;
     let mut initial_cluster: Vec<(String, String)> = Vec::new();
     for listed in &view.list {
@@ -519,7 +519,7 @@ pub(super) fn wait(view: &ClusterView<'_>) -> Option<Next> {
                 restarts: *restarts,
                 message: message.clone(),
             };
-            let pause = power::start_backoff(member, view).unwrap_or(REQUEUE);
+            let pause = processes::start_backoff(member, view).unwrap_or(REQUEUE);
             return Some(Next::Wait {
                 reason,
                 requeue_after: pause.clamp(Duration::from_millis(100), REQUEUE),

@@ -340,7 +340,7 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<Migrat
             "Leaving",
             format!("{} of the operator's members are still voters", own.len()),
         ),
-        Goal::Join | Goal::Replace if !has_members && adopts => ("Checking", "nothing was changed yet".to_owned()),
+        Goal::Join | Goal::Replace if !has_members && adopts => ("Checking", "nothing has been changed yet".to_owned()),
         Goal::Join | Goal::Replace if own.len() < replicas => (
             "Joining",
             format!("{} of {replicas} new members are voters; {leave}", own.len()),

@@ -51,14 +51,14 @@ enum Pending {
 pub(super) fn select(view: &ClusterView<'_>) -> Selection {
     let data_version = data_version(view);
     let intermediate = data_version.and_then(|data| intermediate(view, data));
-    let wanted = intermediate.cloned().unwrap_or_else(|| view.spec.program());
+    let desired = intermediate.cloned().unwrap_or_else(|| view.spec.program());
     let journal = &view.state.journal;
     let (pending, program) = match (&journal.program, data_version) {
-        (Some(current), Some(data)) => match obstacle(view, current, &wanted, data) {
-            None => (None, wanted),
+        (Some(current), Some(data)) => match obstacle(view, current, &desired, data) {
+            None => (None, desired),
             pending => (pending, current.clone()),
         },
-        _ => (None, wanted),
+        _ => (None, desired),
     };
     Selection {
         program,
@@ -94,12 +94,12 @@ fn intermediate<'a>(view: &'a ClusterView<'_>, data: MinorVersion) -> Option<&'a
     current.or_else(|| stage(next(data)?))
 }
 
-fn obstacle(view: &ClusterView<'_>, current: &Program, wanted: &Program, data: MinorVersion) -> Option<Pending> {
+fn obstacle(view: &ClusterView<'_>, current: &Program, desired: &Program, data: MinorVersion) -> Option<Pending> {
     // Images of this project's server have no version in the spec: its releases read each other's data.
-    if current == wanted || (current.engine, wanted.engine) == (Engine::Quorate, Engine::Quorate) {
+    if current == desired || (current.engine, desired.engine) == (Engine::Quorate, Engine::Quorate) {
         return None;
     }
-    let (from, to) = (current.minor_version(), wanted.minor_version());
+    let (from, to) = (current.minor_version(), desired.minor_version());
     if to == data || Some(to) == next(data) {
         return None;
     }

@@ -633,7 +633,7 @@ impl fmt::Display for Reason {
                     Rejected::Certificate => "the TLS handshake fails with",
 Rejected::Connection => "the operator cannot connect to the ready pods of",
                 };
-                write!(f, "{what} {} ({detail}), so the state of the cluster is unknown: {remedy}", members.join(", "))
+                write!(f, "{what} {} ({detail}), so the cluster's state is unknown: {remedy}", members.join(", "))
             }
             Reason::ClusterUnreachable => f.write_str("no member responds, and no member list was ever confirmed"),
             Reason::RecoveryRequired {

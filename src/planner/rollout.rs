@@ -101,7 +101,7 @@ fn is_small(view: &ClusterView<'_>, member: &Member) -> bool {
     size > 0 && size < view.spec.storage.size_bytes
 }
 
-/// Why the quota does not suit a healthy member: its volume has not grown, and the quota that comes with the wanted size
+/// Why the quota does not suit a healthy member: its volume has not grown, and the quota that comes with the desired size
 /// could fill it; or its database is larger. The default quota is smaller with upstream etcd.
 fn reason_to_keep_quota(view: &ClusterView<'_>, member: &Member) -> Option<Reason> {
     let quota = view.spec.options.quota_bytes;

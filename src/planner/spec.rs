@@ -250,8 +250,8 @@ pub enum Issuer {
         kind: String,
         /// API group of the kind.
         group: String,
-        /// A Secret with the authority, if the issuer does not provide it.
-        authority: Option<String>,
+        /// A Secret with the CA, if the issuer does not provide it.
+        ca: Option<String>,
     },
     /// An externally managed Secret; on the local runtime a directory with `ca.crt`, `tls.crt` and `tls.key`.
     Secret {

@@ -103,7 +103,7 @@ impl<'a> ClusterView<'a> {
     }
 
     /// The number of voters that should exist. An external cluster has as many as its owner runs.
-    pub fn wanted_voters(&self) -> usize {
+    pub fn desired_voters(&self) -> usize {
         match self.spec.is_external() {
             true => self.voters().count().max(1),
             false => migration::desired_voters(self).unwrap_or(self.spec.replicas as usize),

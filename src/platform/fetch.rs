@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const BODY_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     pub body: Vec<u8>,
     /// The server certificate; `None` without TLS.
@@ -28,7 +28,7 @@ pub struct Answer {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RequestTls<'a> {
     /// PEM bundle of trusted authorities.
-    pub authorities: Option<&'a str>,
+    pub ca_bundle: Option<&'a str>,
     /// The client certificate, if one is presented.
     pub identity: Option<&'a Identity>,
     /// Expected name in the server certificate, if it is not the host of the URL.
@@ -36,14 +36,14 @@ pub struct RequestTls<'a> {
 }
 
 /// `url` has scheme, host and port only.
-pub async fn get(url: &str, path: &str, tls: RequestTls<'_>) -> anyhow::Result<Answer> {
+pub async fn get(url: &str, path: &str, tls: RequestTls<'_>) -> anyhow::Result<HttpResponse> {
     tokio::time::timeout(TIMEOUT, request(url, path, tls))
         .await
         .map_err(|_| anyhow!("{url}{path} timed out after {TIMEOUT:?}"))?
         .with_context(|| format!("requesting {url}{path}"))
 }
 
-async fn request(url: &str, path: &str, tls: RequestTls<'_>) -> anyhow::Result<Answer> {
+async fn request(url: &str, path: &str, tls: RequestTls<'_>) -> anyhow::Result<HttpResponse> {
     let uri: http::Uri = url.parse().context("not a URL")?;
     let (Some(scheme), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
         bail!("use http://HOST:PORT or https://HOST:PORT");
@@ -70,36 +70,36 @@ async fn request(url: &str, path: &str, tls: RequestTls<'_>) -> anyhow::Result<A
 }
 
 fn config(tls: RequestTls<'_>) -> anyhow::Result<rustls::ClientConfig> {
-    let Some(authorities) = tls.authorities.filter(|authorities| !authorities.is_empty()) else {
+    let Some(ca_bundle) = tls.ca_bundle.filter(|ca_bundle| !ca_bundle.is_empty()) else {
         bail!("https endpoints need a CA bundle: set --cacert");
     };
-    client_config(authorities, tls.identity).map_err(|error| anyhow!("{error}"))
+    client_config(ca_bundle, tls.identity).map_err(|error| anyhow!("{error}"))
 }
 
 async fn exchange<S>(
     stream: S,
     request: Request<Empty<bytes::Bytes>>,
     presented: Option<CertificateDer<'static>>,
-) -> anyhow::Result<Answer>
+) -> anyhow::Result<HttpResponse>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let driver = tokio::spawn(connection);
-    let answered = async {
-        let answer = sender.send_request(request).await?;
-        let status = answer.status().as_u16();
-        let body = Limited::new(answer.into_body(), BODY_BYTES_MAX)
+    let responded = async {
+        let response = sender.send_request(request).await?;
+        let status = response.status().as_u16();
+        let body = Limited::new(response.into_body(), BODY_BYTES_MAX)
             .collect()
             .await
             .map_err(|error| anyhow!("{error}"))?;
-        Ok(Answer {
+        Ok(HttpResponse {
             status,
             body: body.to_bytes().to_vec(),
             presented,
         })
     };
-    let answered = answered.await;
+    let responded = responded.await;
     driver.abort();
-    answered
+    responded
 }

@@ -257,7 +257,7 @@ impl Platform for Kubernetes {
     }
 
     async fn ca(&self, cluster: &KnownCluster, side: Side) -> anyhow::Result<Option<CertificateAuthority>> {
-        let name = connect::names(self.namespace(cluster), cluster)?.authority(side.name);
+        let name = connect::names(self.namespace(cluster), cluster)?.ca(side.name);
         let secret = self.api::<Secret>(cluster).get_opt(&name).await;
         let secret = secret.with_context(|| format!("reading Secret {name}"))?;
         let stored = secret.and_then(|secret| secret.data?.remove(TRUST));

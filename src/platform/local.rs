@@ -214,7 +214,7 @@ impl Platform for Local {
     }
 
     async fn ca(&self, cluster: &KnownCluster, side: Side) -> anyhow::Result<Option<CertificateAuthority>> {
-        Ok(files::read_json(&secure::authority_file(&self.layout(cluster), side))?)
+        Ok(files::read_json(&secure::ca_file(&self.layout(cluster), side))?)
     }
 
     fn store(&self, _: &KnownCluster, backup: &EtcdBackup, _image: Option<&str>) -> anyhow::Result<Box<dyn Store>> {
@@ -316,7 +316,7 @@ fn connect(directory: &Path, known: &KnownCluster) -> anyhow::Result<MemberConne
     };
     let access = match tls.join("ca.crt").exists() {
         true => Some(Access {
-            authorities: read("ca.crt")?,
+            ca_bundle: read("ca.crt")?,
             identity: Identity {
                 // An external cluster may need none.
                 certificate: read("client.crt").unwrap_or_default(),

@@ -1,6 +1,6 @@
 //! Connections to the running members of one cluster.
 
-use super::fetch::{self, Answer, RequestTls};
+use super::fetch::{self, HttpResponse, RequestTls};
 use super::kubernetes::Forward;
 use crate::certificates::Identity;
 use crate::etcd_client::login::Login;
@@ -90,13 +90,18 @@ impl MemberConnections {
     }
 
     /// Sends a GET request, with or without the client certificate.
-    pub async fn get(&self, endpoint: &MemberEndpoint, path: &str, with_identity: bool) -> anyhow::Result<Answer> {
+    pub async fn get(
+        &self,
+        endpoint: &MemberEndpoint,
+        path: &str,
+        with_identity: bool,
+    ) -> anyhow::Result<HttpResponse> {
         let access = self.access.as_ref();
         let identity = access
             .map(|access| &access.identity)
             .filter(|pair| with_identity && !pair.certificate.is_empty());
         let tls = RequestTls {
-            authorities: access.map(|access| access.authorities.as_str()),
+            ca_bundle: access.map(|access| access.ca_bundle.as_str()),
             identity,
             name: endpoint.host.as_deref(),
         };

@@ -147,14 +147,14 @@ async fn read(member: &Member, desired: &Users) -> Result<AccessState, etcd_clie
     let names = member
         .auth("user list", |mut auth| async move { auth.user_list().await })
         .await?;
-    let wanted = access::users(clients, desired.with_certificates);
+    let desired_users = access::users(clients, desired.with_certificates);
     let mut users = BTreeMap::new();
     for name in names.users() {
         let mut roles = Vec::new();
-        if wanted.contains_key(name) {
-            let asked = name.clone();
+        if desired_users.contains_key(name) {
+            let requested = name.clone();
             let user = member
-                .auth("user get", |mut auth| async move { auth.user_get(asked).await })
+                .auth("user get", |mut auth| async move { auth.user_get(requested).await })
                 .await?;
             roles = user.roles().to_vec();
         }
@@ -167,9 +167,9 @@ async fn read(member: &Member, desired: &Users) -> Result<AccessState, etcd_clie
     for name in names.roles() {
         let mut permissions = Vec::new();
         if clients.iter().any(|client| access::role_of(&client.name) == *name) {
-            let asked = name.clone();
+            let requested = name.clone();
             let role = member
-                .auth("role get", |mut auth| async move { auth.role_get(asked).await })
+                .auth("role get", |mut auth| async move { auth.role_get(requested).await })
                 .await?;
             permissions = role.permissions().iter().map(permission).collect();
         }

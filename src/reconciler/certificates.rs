@@ -5,13 +5,13 @@ use crate::planner::resources::short_hash;
 use crate::planner::spec::TlsSide;
 use crate::planner::state::Certificate;
 
-/// Who connects to a port of the members. Each side has an authority of its own.
+/// Who connects to a port of the members. Each side has a CA of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Side {
     pub name: &'static str,
     /// File name of a member's certificate, without its extension.
     pub leaf: &'static str,
-    /// File name of the authorities that a member trusts.
+    /// File name of the CAs that a member trusts.
     pub bundle: &'static str,
 }
 
@@ -51,7 +51,7 @@ pub fn policy(side: &TlsSide) -> Policy {
     }
 }
 
-/// The first expiry of a member's certificates, and a hash of its trusted authorities. `file` reads one of its files.
+/// The first expiry of a member's certificates, and a hash of its trusted CAs. `file` reads one of its files.
 pub fn summary(file: impl Fn(&str) -> Option<String>) -> Option<Certificate> {
     let ends = [CLIENT, PEER].into_iter().filter_map(|side| {
         let name = format!("{}.crt", side.leaf);

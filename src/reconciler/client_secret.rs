@@ -18,10 +18,10 @@ const CLUSTER_API_LABEL: &str = "cluster.x-k8s.io/cluster-name";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credentials {
     pub identity: Identity,
-    /// PEM bundle of the trusted authorities. The first one signs.
-    pub authorities: String,
-    /// Key of the first authority. Only Kamaji gets it.
-    pub authority_key: Option<String>,
+    /// PEM bundle of the trusted CAs. The first one signs.
+    pub ca_bundle: String,
+    /// Key of the first CA. Only Kamaji gets it.
+    pub ca_key: Option<String>,
     /// Client URLs inside the Kubernetes cluster.
     pub endpoints: Vec<String>,
     /// Client URLs for clients outside.
@@ -65,7 +65,7 @@ pub fn identity_keys(format: SecretFormat, name: &str) -> (String, &'static str,
 pub fn secrets(format: SecretFormat, name: &str, credentials: &Credentials) -> Vec<SecretContent> {
     let Credentials {
         identity,
-        authorities,
+        ca_bundle,
         endpoints,
         external_endpoints,
         ..
@@ -86,14 +86,14 @@ pub fn secrets(format: SecretFormat, name: &str, credentials: &Credentials) -> V
     let mut others = Vec::new();
     match format {
         SecretFormat::Plain => {
-            add(&[("ca.crt", authorities.clone())]);
+            add(&[("ca.crt", ca_bundle.clone())]);
             add(&urls);
         }
         SecretFormat::KubeApiServer => {
             // As kubeadm calls them, below /etc/kubernetes/pki.
             add(&[
-                ("ca.crt", authorities.clone()),
-                ("etcd-ca.crt", authorities.clone()),
+                ("ca.crt", ca_bundle.clone()),
+                ("etcd-ca.crt", ca_bundle.clone()),
                 ("apiserver-etcd-client.crt", identity.certificate.clone()),
                 ("apiserver-etcd-client.key", identity.key.clone()),
             ]);
@@ -105,18 +105,18 @@ pub fn secrets(format: SecretFormat, name: &str, credentials: &Credentials) -> V
                 name: format!("{name}-etcd"),
                 kind: OPAQUE,
                 labels: labels.clone(),
-                data: BTreeMap::from([("tls.crt".to_owned(), authorities.clone())]),
+                data: BTreeMap::from([("tls.crt".to_owned(), ca_bundle.clone())]),
             });
         }
         SecretFormat::HyperShift => {
             kind = OPAQUE;
-            add(&[("etcd-client-ca.crt", authorities.clone())]);
+            add(&[("etcd-client-ca.crt", ca_bundle.clone())]);
             add(&urls);
         }
         SecretFormat::Kamaji => {
             add(&[
-                ("ca.crt", authorities.clone()),
-                ("ca.key", credentials.authority_key.clone().unwrap_or_default()),
+                ("ca.crt", ca_bundle.clone()),
+                ("ca.key", credentials.ca_key.clone().unwrap_or_default()),
             ]);
             // A DataStore has hosts and ports, not URLs.
             let hosts = |(key, urls): &(&'static str, String)| (*key, urls.replace("https://", ""));
@@ -157,8 +157,8 @@ mod tests {
                 certificate: "CERT".into(),
                 key: "KEY".into(),
             },
-            authorities: "CA".into(),
-            authority_key: Some("CAKEY".into()),
+            ca_bundle: "CA".into(),
+            ca_key: Some("CAKEY".into()),
             endpoints: vec!["https://db.etcd.svc:2379".into()],
             external_endpoints: vec!["https://etcd.example.org:443".into()],
         };
@@ -212,10 +212,10 @@ mod tests {
         let object = EtcdCluster::new("c", serde_yaml::from_str(spec).unwrap());
         let clients = convert::cluster_spec(&object, &[], Default::default()).unwrap().clients;
         let day = |number: u64| UNIX_EPOCH + Duration::from_secs((20_000 + number) * 86_400);
-        let authority = CertificateAuthority::create("ca", &Policy::default(), day(0)).unwrap();
+        let ca = CertificateAuthority::create("ca", &Policy::default(), day(0)).unwrap();
         let issue = |client: &Client, old: Option<&Identity>, at: u64| {
             let signer = Signer {
-                authority: authority.clone(),
+                ca: ca.clone(),
                 policy: Policy::default(),
                 now: day(at),
             };

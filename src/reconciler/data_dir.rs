@@ -303,11 +303,11 @@ async fn serves(process: &process::Process, client: &str) -> Result<(), String> 
     let connections = Connections::new();
     let end = tokio::time::Instant::now() + SERVES_ALONE;
     loop {
-        let answer = match connections.member(client).await {
+        let response = match connections.member(client).await {
             Ok(member) => member.linearizable().await,
             Err(error) => Err(error),
         };
-        match answer {
+        match response {
             Ok(()) => return Ok(()),
             // With etcd's auth enabled, the permission check comes after the confirmed read.
             Err(error)

@@ -1,6 +1,6 @@
 //! Calls to running members: one observation for the planner, and the leader.
 //!
-//! Invariant: an answer is never reused. A member that does not answer now has no answer.
+//! Invariant: a response is never reused. A member that does not respond now has no response.
 
 use super::exit_log;
 use super::runtime::Error;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// How a member reports that its disk is full (server's grpc/maintenance.rs).
 const DISK_FULL: &str = "the disk is full";
 
-/// Whether a member answers, but writes nothing.
+/// Whether a member responds, but writes nothing.
 fn is_disk_full(status: &Status) -> bool {
     status.errors.iter().any(|error| error.starts_with(DISK_FULL))
 }
@@ -40,7 +40,7 @@ async fn observe(
         }
     };
     seen.disk_full = is_disk_full(&status);
-    let mut answer = MemberReport {
+    let mut report = MemberReport {
         at,
         member_id: MemberId(status.member_id),
         cluster_id: ClusterId(status.cluster_id),
@@ -61,39 +61,39 @@ async fn observe(
         members: Vec::new(),
     };
     if status.leader == 0 {
-        return (Some(answer), HealthStatus::Unhealthy, "it has no leader".to_owned());
+        return (Some(report), HealthStatus::Unhealthy, "it has no leader".to_owned());
     }
     // A learner serves neither reads nor lists (etcd server/etcdserver/api/v3rpc/interceptor.go).
     if status.is_learner {
-        return (Some(answer), HealthStatus::Healthy, String::new());
+        return (Some(report), HealthStatus::Healthy, String::new());
     }
     // This member has applied everything up to the confirmed read, so its member list is at least as new.
     let confirmed = member.linearizable().await;
     // Older versions report their status to everybody.
     if let Some(error) = confirmed.as_ref().err().filter(|error| error.is_access_denied()) {
         seen.access_denied = error.rejected();
-        return (Some(answer), HealthStatus::Unknown, error.to_string());
+        return (Some(report), HealthStatus::Unknown, error.to_string());
     }
     match member.members().await {
-        Ok(members) => answer.members = members.into_iter().map(listed).collect(),
-        Err(error) => return (Some(answer), HealthStatus::Unhealthy, error.to_string()),
+        Ok(members) => report.members = members.into_iter().map(listed).collect(),
+        Err(error) => return (Some(report), HealthStatus::Unhealthy, error.to_string()),
     }
     // Listing alarms writes a log entry, so do it only when the status mentions one.
     if status.errors.iter().any(|error| error.contains("alarm")) {
         match member.alarms().await {
-            Ok(alarms) => answer.alarms = alarms.into_iter().map(alarm).collect(),
-            Err(error) => return (Some(answer), HealthStatus::Unhealthy, error.to_string()),
+            Ok(alarms) => report.alarms = alarms.into_iter().map(alarm).collect(),
+            Err(error) => return (Some(report), HealthStatus::Unhealthy, error.to_string()),
         }
     }
     match confirmed {
         Ok(()) => {
-            answer.linearizable = true;
+            report.linearizable = true;
             match seen.disk_full {
-                true => (Some(answer), HealthStatus::Unhealthy, "its disk is full".to_owned()),
-                false => (Some(answer), HealthStatus::Healthy, String::new()),
+                true => (Some(report), HealthStatus::Unhealthy, "its disk is full".to_owned()),
+                false => (Some(report), HealthStatus::Healthy, String::new()),
             }
         }
-        Err(error) => (Some(answer), HealthStatus::Unhealthy, error.to_string()),
+        Err(error) => (Some(report), HealthStatus::Unhealthy, error.to_string()),
     }
 }
 
@@ -148,7 +148,7 @@ pub async fn count_followers<'a>(
         .count()
 }
 
-/// The status of every member that answers, queried concurrently.
+/// The status of every member that responds, queried concurrently.
 async fn statuses<'a>(
     connections: &Arc<Connections>,
     endpoints: impl Iterator<Item = &'a String>,

@@ -92,7 +92,7 @@ struct Known {
 }
 
 /// What the member at a URL returned, or its error.
-type Answers = BTreeMap<String, Result<(Status, Vec<Listed>), etcd_client::Error>>;
+type Responses = BTreeMap<String, Result<(Status, Vec<Listed>), etcd_client::Error>>;
 
 impl ExternalMembers {
     /// Continues from the health that the previous operator published.
@@ -115,11 +115,12 @@ impl ExternalMembers {
         let mut members = self.query(connections, source, at).await;
         if !self.is_current(&members, source) {
             let before = self.known.clone();
-            let answers = self.discover(connections, source).await;
-            let is_unknown = self.known.is_empty() && newest_list(&answers).is_none();
+            let responses = self.discover(connections, source).await;
+            let is_unknown = self.known.is_empty() && newest_list(&responses).is_none();
             if is_unknown {
-                let unidentified = |(url, answer): (String, Result<_, _>)| unidentified(&url, answer.err(), source, at);
-                members = answers.into_iter().map(unidentified).collect();
+                let unidentified =
+                    |(url, response): (String, Result<_, _>)| unidentified(&url, response.err(), source, at);
+                members = responses.into_iter().map(unidentified).collect();
             } else if self.known != before {
                 members = self.query(connections, source, at).await;
             }
@@ -181,8 +182,8 @@ impl ExternalMembers {
             };
         }
         for member in &mut members {
-            let answered = member.report.as_ref().map(|report| report.member_id);
-            if answered.is_some() && answered != member.volume.member_id {
+            let responded = member.report.as_ref().map(|report| report.member_id);
+            if responded.is_some() && responded != member.volume.member_id {
                 member.report = None;
                 member.health = Health {
                     status: HealthStatus::Unknown,
@@ -216,35 +217,35 @@ impl ExternalMembers {
     }
 
     /// Finds all members, and a URL for each. Keeps those that were known if none responds.
-    async fn discover(&mut self, connections: &Arc<Connections>, source: &Source<'_>) -> Answers {
+    async fn discover(&mut self, connections: &Arc<Connections>, source: &Source<'_>) -> Responses {
         let urls = source.endpoints.iter().chain(self.urls()).chain(&source.own_endpoints);
-        let mut answers = ask_all(connections, urls.cloned().collect()).await;
-        if newest_list(&answers).is_none() {
+        let mut responses = query_all(connections, urls.cloned().collect()).await;
+        if newest_list(&responses).is_none() {
             let urls = source.known_endpoints.iter().filter(|url| (source.permits)(url));
-            answers.extend(ask_all(connections, urls.cloned().collect()).await);
+            responses.extend(query_all(connections, urls.cloned().collect()).await);
         }
-        let Some((cluster, mut list)) = newest_list(&answers) else {
-            answers.retain(|url, _| source.endpoints.contains(url));
-            return answers;
+        let Some((cluster, mut list)) = newest_list(&responses) else {
+            responses.retain(|url, _| source.endpoints.contains(url));
+            return responses;
         };
         list.retain(|listed| !source.is_own(MemberId(listed.id), &listed.peer_urls));
         let advertised = list.iter().flat_map(|listed| &listed.client_urls);
-        let more = advertised.filter(|url| !answers.contains_key(*url) && (source.permits)(url));
+        let more = advertised.filter(|url| !responses.contains_key(*url) && (source.permits)(url));
         let more: BTreeSet<String> = more.cloned().collect();
         for url in &more {
             source.trust(connections, url);
         }
-        answers.extend(ask_all(connections, more).await);
-        let answers_as =
-            |url: &String, id: u64| matches!(answers.get(url), Some(Ok((status, _))) if status.member_id == id);
+        responses.extend(query_all(connections, more).await);
+        let responds_as =
+            |url: &String, id: u64| matches!(responses.get(url), Some(Ok((status, _))) if status.member_id == id);
         let names: Vec<String> = unique_names(&list, source.own);
         self.known = names
             .into_iter()
             .zip(list)
             .map(|(name, listed)| {
                 // Its own URL is better than one that may be shared.
-                let own = listed.client_urls.iter().find(|url| answers_as(url, listed.id));
-                let url = own.or_else(|| answers.keys().find(|url| answers_as(url, listed.id)));
+                let own = listed.client_urls.iter().find(|url| responds_as(url, listed.id));
+                let url = own.or_else(|| responses.keys().find(|url| responds_as(url, listed.id)));
                 let before = self.known.iter().find(|known| known.listed.id == listed.id);
                 let url = url.cloned().or_else(|| before?.url.clone());
                 Known {
@@ -255,7 +256,7 @@ impl ExternalMembers {
                 }
             })
             .collect();
-        answers
+        responses
     }
 }
 
@@ -271,7 +272,7 @@ async fn peer_problem(connections: &Connections, url: &str, peer: &PeerProbe, at
         host,
         i32::from(port),
         host,
-        &peer.access.authorities,
+        &peer.access.ca_bundle,
         &peer.access.identity,
     );
     let error = shaken.await.err()?;
@@ -309,28 +310,28 @@ fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
     items
 }
 
-async fn ask_all(connections: &Arc<Connections>, urls: BTreeSet<String>) -> Answers {
+async fn query_all(connections: &Arc<Connections>, urls: BTreeSet<String>) -> Responses {
     let mut queries = tokio::task::JoinSet::new();
     for url in urls {
         let connections = Arc::clone(connections);
         queries.spawn(async move {
-            let answer = async {
+            let response = async {
                 let member = connections.member(&url).await?;
                 Ok::<_, etcd_client::Error>((member.status().await?, member.members().await?))
             };
-            let answer = answer.await.inspect_err(|_| {
+            let response = response.await.inspect_err(|_| {
                 // Dial again next time instead of waiting out the back-off of a failed connection.
                 connections.forget(&url);
             });
-            (url, answer)
+            (url, response)
         });
     }
     queries.join_all().await.into_iter().collect()
 }
 
 /// The member list of the member that has applied most, and the id of its cluster.
-fn newest_list(answers: &Answers) -> Option<(ClusterId, Vec<Listed>)> {
-    let (status, list) = answers
+fn newest_list(responses: &Responses) -> Option<(ClusterId, Vec<Listed>)> {
+    let (status, list) = responses
         .values()
         .flatten()
         .filter(|(status, list)| list.iter().any(|listed| listed.id == status.member_id))

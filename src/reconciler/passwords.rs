@@ -150,7 +150,10 @@ impl ClientPasswords {
             let root = stored(secrets)
                 .await?
                 .and_then(|login| login.passwords.into_iter().next());
-            all.insert(ROOT.to_owned(), root.ok_or("the root password is not stored yet")?);
+            all.insert(
+                ROOT.to_owned(),
+                root.ok_or("the root password has not been stored yet")?,
+            );
         }
         for client in &spec.clients {
             if let Ok(Some(password)) = self.of(secrets, client).await {

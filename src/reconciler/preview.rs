@@ -60,7 +60,7 @@ pub struct PlannedStep {
 pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error> {
     // Boxed, because the commands that call this are deeply nested futures.
     let state = Box::pin(observe(observer)).await?;
-    let (spec, now) = (observer.wanted(), observer.now());
+    let (spec, now) = (observer.desired(), observer.now());
     let current = plan(&spec, &state, now);
     let forecast = forecast(&spec, &state, now);
     let mut restarts = Vec::new();

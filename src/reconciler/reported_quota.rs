@@ -53,7 +53,7 @@ async fn read(dialer: &dyn Dialer, url: &str, access: Option<&Access>) -> Option
     let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
     let mut stream: Box<dyn Stream> = dialer.open(host, i32::from(port)).await.ok()?;
     if is_tls {
-        let config = tls::client_config(&access?.authorities, Some(&access?.identity)).ok()?;
+        let config = tls::client_config(&access?.ca_bundle, Some(&access?.identity)).ok()?;
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).ok()?;
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
         stream = Box::new(connector.connect(name, stream).await.ok()?);

@@ -113,7 +113,7 @@ pub trait Observer: Send + Sync {
     fn now(&self) -> Timestamp;
 
     /// What the cluster is reconciled to.
-    fn wanted(&self) -> Arc<ClusterSpec>;
+    fn desired(&self) -> Arc<ClusterSpec>;
 
     /// Observes volumes, processes and members once.
     fn observe(&mut self) -> impl Future<Output = Result<ClusterState, Error>> + Send;

@@ -22,7 +22,7 @@ use std::time::Duration;
 /// Executes `step`, or refuses it when a precondition does not hold any more.
 pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(), Error> {
     runtime.check_record().await?;
-    if runtime.observer().wanted().is_external() {
+    if runtime.observer().desired().is_external() {
         return execute_on_any_cluster(runtime, step).await;
     }
     match step {
@@ -42,7 +42,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
             template: planned,
         } => {
             volume(runtime, member)?;
-            if *planned != template(&runtime.observer().wanted()) {
+            if *planned != template(&runtime.observer().desired()) {
                 return Err(Error::refused("the spec changed after planning"));
             }
             runtime.check_program().await?;
@@ -157,7 +157,7 @@ async fn execute_on_any_cluster<R: Runtime>(runtime: &mut R, step: &Step) -> Res
             }
         }
         Step::Release { delete_data } => {
-            let is_external = runtime.observer().wanted().is_external();
+            let is_external = runtime.observer().desired().is_external();
             runtime.release(*delete_data && !is_external).await
         }
         _ => Err(Error::refused("the operator does not run the members of this cluster")),
@@ -295,15 +295,15 @@ async fn remove_member<R: MemberRuntime>(
             .filter(|listed| !listed.is_learner && listed.id != id.0)
             .map(|listed| listed.id)
             .collect();
-        let answering = etcd::count_followers(
+        let responding = etcd::count_followers(
             &runtime.observer().connections(),
             runtime.observer().endpoints().values(),
             &remaining,
         )
         .await;
-        if answering < remaining.len() / 2 + 1 {
+        if responding < remaining.len() / 2 + 1 {
             return Err(Error::refused(format!(
-                "only {answering} of the {} remaining voters respond",
+                "only {responding} of the {} remaining voters respond",
                 remaining.len()
             )));
         }
@@ -336,7 +336,7 @@ async fn recover_quorum<R: MemberRuntime>(
     state.recovering = Some(hash.to_owned());
     runtime.save_volume(survivor, state.clone()).await?;
     runtime.recover_data(survivor, above_revision, hash).await?;
-    // The member has a new identity, which its next answer reports.
+    // The member has a new identity, which its next response reports.
     (state.member_id, state.cluster_id) = (None, None);
     state.invalidate_content();
     state.recovered = Some(hash.to_owned());

@@ -44,7 +44,7 @@ pub struct VolumeState {
     /// Hash of the recovery that made it the only member of its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered: Option<String>,
-    /// Hash of the recovery that has started to change its data; cleared once a member answers on it.
+    /// Hash of the recovery that has started to change its data; cleared once a member responds on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovering: Option<String>,
     /// Why the server refuses its data.

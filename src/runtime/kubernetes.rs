@@ -14,7 +14,7 @@
 //! releases  other releases of the operator           resources      requests and limits as admitted
 //! observer  everything that only reads               chores         writes that follow from an observation
 //! reader    a client that cannot write               settings       options of the operator
-//! clients   Secrets for clients in the spec        reach          addresses for clients outside
+//! clients   Secrets for clients in the spec        external_addresses  addresses for external clients
 //! network_policy  who may connect (pure)           copies         copied client credentials (pure)
 //! containers  our container among others (pure)    pod_security   the user of pods; creates pods
 //! eviction  marks for cluster-autoscaler (pure)    passwords      the root password and the token key
@@ -47,6 +47,7 @@ mod data_jobs;
 pub mod events;
 mod eviction;
 mod external;
+mod external_addresses;
 mod members;
 pub mod names;
 mod network_policy;
@@ -58,7 +59,6 @@ mod passwords;
 pub mod pod_security;
 mod pods;
 mod predecessor;
-mod reach;
 mod reader;
 mod record;
 mod releases;
@@ -238,27 +238,27 @@ impl KubernetesRuntime {
     where
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
     {
-        Api::namespaced(self.client.clone(), &self.observer.render.wanted.namespace)
+        Api::namespaced(self.client.clone(), &self.observer.render.desired.namespace)
     }
 
     /// Creates or updates an object that this cluster owns.
     async fn apply<K: apply::Object>(&mut self, object: &K) -> Result<(), Failure> {
-        let (api, owner) = (self.api(), &self.observer.render.wanted.uid);
+        let (api, owner) = (self.api(), &self.observer.render.desired.uid);
         self.applied.apply(&api, object, owner, Creation::Apply).await.map(drop)
     }
 
     /// Deletes the object with this name if this cluster owns it.
     async fn remove<K: apply::Object>(&mut self, name: &str) -> Result<(), Failure> {
         let api: Api<K> = self.api();
-        self.applied.absent(&api, name, &self.observer.render.wanted.uid).await
+        self.applied.absent(&api, name, &self.observer.render.desired.uid).await
     }
 
     /// Adds or removes the finalizer, which keeps the object until its deletion policy was carried out. Not by server-side apply,
     /// which would keep a finalizer that came with an exported manifest.
     async fn set_finalizer(&self, keep: bool) -> Result<(), Failure> {
-        let (api, wanted) = (self.api::<EtcdCluster>(), &self.observer.render.wanted);
-        let live = api.get_metadata_opt(&wanted.name).await?;
-        let Some(live) = live.filter(|live| live.uid().as_ref() == Some(&wanted.uid)) else {
+        let (api, desired) = (self.api::<EtcdCluster>(), &self.observer.render.desired);
+        let live = api.get_metadata_opt(&desired.name).await?;
+        let Some(live) = live.filter(|live| live.uid().as_ref() == Some(&desired.uid)) else {
             return Ok(());
         };
         let mut finalizers = live.finalizers().to_vec();
@@ -269,7 +269,7 @@ impl KubernetesRuntime {
         // With the resource version, so that no other finalizer that was changed meanwhile is overwritten.
         let version = live.resource_version();
         let body = json!({ "metadata": { "resourceVersion": version, "finalizers": finalizers } });
-        match api.patch(&wanted.name, &apply::merge(), &Patch::Merge(&body)).await {
+        match api.patch(&desired.name, &apply::merge(), &Patch::Merge(&body)).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 404 && !keep => Ok(()),
             Err(error) => Err(error.into()),
@@ -284,10 +284,10 @@ impl KubernetesRuntime {
     /// Reserves one of the concurrent restarts if a member is out of date. Returns whether the limit is reached.
     fn reserve_restart(&mut self, state: &ClusterState) -> bool {
         self.restart_permit = None;
-        let template = template(&restrained(&self.observer.render.wanted, &state.journal));
+        let template = template(&restrained(&self.observer.render.desired, &state.journal));
         let is_outdated =
             |member: &Member| member.healthy() && member.template.as_ref().is_some_and(|used| *used != template);
-        if !self.observer.render.wanted.update.rolling || !state.members.iter().any(is_outdated) {
+        if !self.observer.render.desired.update.rolling || !state.members.iter().any(is_outdated) {
             return false;
         }
         self.restart_permit = Arc::clone(&self.shared.restarts).try_acquire_owned().ok();
@@ -313,7 +313,7 @@ impl KubernetesRuntime {
                 // A budget that is too low even for a moment lets a drain evict the quorum.
                 let (api, budget) = (self.api(), render.disruption_budget(*min_available));
                 self.applied
-                    .apply(&api, &budget, &render.wanted.uid, Creation::Exclusive)
+                    .apply(&api, &budget, &render.desired.uid, Creation::Exclusive)
                     .await
                     .map(drop)
             }
@@ -366,7 +366,7 @@ impl Runtime for KubernetesRuntime {
         let api = self.api();
         let Some(record) = &mut self.observer.record else {
             return Err(Error::runtime(format!(
-                "ConfigMap {} with the state of the cluster must be read again first; the operator retries automatically",
+                "the cluster record (ConfigMap {}) must be read again first; the operator retries automatically",
                 render.names.record()
             )));
         };
@@ -396,7 +396,7 @@ impl Runtime for KubernetesRuntime {
             .publish(
                 &self.client,
                 &self.observer.render,
-                &self.observer.reach(),
+                &self.observer.external_addresses(),
                 &self.clients,
                 plan,
             )
@@ -421,7 +421,7 @@ impl Runtime for KubernetesRuntime {
         let (Some(policy), None) = (find(&request.policy), find(&request.name)) else {
             return Ok(());
         };
-        let is_last = self.observer.render.wanted.deleting.is_some();
+        let is_last = self.observer.render.desired.deleting.is_some();
         Ok(backups::create(&self.api(), &self.shared.events, policy, request, is_last).await?)
     }
 
@@ -432,7 +432,7 @@ impl Runtime for KubernetesRuntime {
 
 impl MemberRuntime for KubernetesRuntime {
     fn use_spec(&mut self, spec: Arc<ClusterSpec>) {
-        Arc::make_mut(&mut self.observer.render).wanted = spec;
+        Arc::make_mut(&mut self.observer.render).desired = spec;
     }
 
     async fn route_clients(&mut self, service: &str, to_new_members: bool) -> Result<(), Error> {

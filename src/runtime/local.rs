@@ -142,17 +142,17 @@ impl Runtime for LocalRuntime {
         let voters = state.members.iter().filter(|member| member.healthy());
         let voters = voters.filter(|member| member.report.as_ref().is_some_and(|report| !report.learner));
         let source = Source {
-            cluster: self.observer.wanted.name.clone(),
+            cluster: self.observer.desired.name.clone(),
             cluster_id: voters
                 .clone()
                 .find_map(|member| Some(member.report.as_ref()?.cluster_id.0)),
-            cluster_uid: self.observer.wanted.created.map(|_| self.observer.record.uid.clone()),
+            cluster_uid: self.observer.desired.created.map(|_| self.observer.record.uid.clone()),
             endpoints: voters
                 .filter_map(|member| self.observer.endpoints.get(&member.name).cloned())
                 .collect(),
             connections: Arc::clone(&self.observer.connections),
         };
-        backups::lock(&self.sources).insert(source.cluster.clone(), (source, self.observer.wanted.created));
+        backups::lock(&self.sources).insert(source.cluster.clone(), (source, self.observer.desired.created));
         for (name, record) in std::mem::take(&mut self.observer.exits) {
             self.put_process_record(&name, &record)?;
         }
@@ -186,7 +186,7 @@ impl Runtime for LocalRuntime {
     }
 
     async fn release(&mut self, delete_data: bool) -> Result<(), Error> {
-        backups::lock(&self.sources).remove(&self.observer.wanted.name);
+        backups::lock(&self.sources).remove(&self.observer.desired.name);
         self.stop_all().await;
         if delete_data {
             files::remove(self.observer.layout.root())?;
@@ -198,7 +198,7 @@ impl Runtime for LocalRuntime {
 
 impl MemberRuntime for LocalRuntime {
     fn use_spec(&mut self, spec: Arc<ClusterSpec>) {
-        self.observer.wanted = spec;
+        self.observer.desired = spec;
     }
 
     async fn route_clients(&mut self, _service: &str, _to_new_members: bool) -> Result<(), Error> {
@@ -212,13 +212,12 @@ impl MemberRuntime for LocalRuntime {
     async fn ensure(&mut self, ensure: &Ensure) -> Result<(), Error> {
         match ensure {
             Ensure::Certificates { tls, members } => {
-                self.store_first_authorities(tls, !members.is_empty())
-                    .map_err(Error::runtime)?;
+                self.store_first_cas(tls, !members.is_empty()).map_err(Error::runtime)?;
                 let running: Vec<Timestamp> = self.observer.start_times();
-                let mut wanted = ClusterSpec::clone(&self.observer.wanted);
+                let mut desired = ClusterSpec::clone(&self.observer.desired);
                 // While the engine changes, some members may still run upstream etcd.
-                if !self.all_run(&template(&wanted)) {
-                    wanted.engine = Engine::Etcd;
+                if !self.all_run(&template(&desired)) {
+                    desired.engine = Engine::Etcd;
                 }
                 // A missing volume gets no certificates: creating its directory again would hide the loss.
                 let members: Vec<String> = members
@@ -227,7 +226,7 @@ impl MemberRuntime for LocalRuntime {
                     .cloned()
                     .collect();
                 let rotated =
-                    secure::ensure(&self.observer.layout, &wanted, tls, &members, &running).map_err(Error::runtime)?;
+                    secure::ensure(&self.observer.layout, &desired, tls, &members, &running).map_err(Error::runtime)?;
                 self.observer
                     .connections
                     .trust(secure::access(&self.observer.layout, tls).map_err(Error::runtime)?);
@@ -353,7 +352,7 @@ impl LocalRuntime {
             .filter(|(name, volume)| {
                 volume.state.started && self.observer.layout.member(name).is_dir() && leaving != Some(name)
             })
-            .map(|(_, volume)| arguments::client_url(&self.observer.wanted, &volume.ports));
+            .map(|(_, volume)| arguments::client_url(&self.observer.desired, &volume.ports));
         let external = plan
             .status
             .members
@@ -368,18 +367,18 @@ impl LocalRuntime {
         let mut text = format!("export ETCDCTL_ENDPOINTS={}\n", endpoints.join(","));
         let external = self
             .observer
-            .wanted
+            .desired
             .external_source()
-            .filter(|_| self.observer.wanted.is_external());
-        if self.observer.wanted.tls.client.is_some() || external.is_some_and(|external| external.secret.is_some()) {
+            .filter(|_| self.observer.desired.is_external());
+        if self.observer.desired.tls.client.is_some() || external.is_some_and(|external| external.secret.is_some()) {
             let tls = self.observer.layout.file("tls");
-            let has_certificate = self.observer.wanted.tls.client.is_some() || tls.join("client.crt").exists();
+            let has_certificate = self.observer.desired.tls.client.is_some() || tls.join("client.crt").exists();
             let files = [("CACERT", "ca.crt"), ("CERT", "client.crt"), ("KEY", "client.key")];
             for (variable, file) in files.into_iter().take(if has_certificate { 3 } else { 1 }) {
                 text.push_str(&format!("export ETCDCTL_{variable}={}\n", quoted(&tls.join(file))));
             }
         }
-        if self.observer.wanted.passwords.is_some() || external.is_some_and(|external| external.login.is_some()) {
+        if self.observer.desired.passwords.is_some() || external.is_some_and(|external| external.login.is_some()) {
             let directory = self.observer.layout.file(passwords::LOGIN);
             for (variable, file) in [("USER", login::USERNAME), ("PASSWORD", login::PASSWORD)] {
                 text.push_str(&format!(

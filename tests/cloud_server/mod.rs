@@ -108,7 +108,7 @@ async fn respond(state: Arc<Mutex<State>>, request: Request<Incoming>) -> Result
             let error = format!("<Error><Code>{code}</Code><Message>Refused.\nRequestId:1</Message></Error>");
             (status, format!("\u{feff}<?xml version=\"1.0\"?>\n{error}").into_bytes())
         }
-        None => state.answer(&head.method, head.uri.path(), &query, body),
+        None => state.respond(&head.method, head.uri.path(), &query, body),
     };
     Ok(Response::builder()
         .status(status)
@@ -120,7 +120,7 @@ async fn respond(state: Arc<Mutex<State>>, request: Request<Incoming>) -> Result
 }
 
 impl State {
-    fn answer(
+    fn respond(
         &mut self,
         method: &Method,
         path: &str,

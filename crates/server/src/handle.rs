@@ -30,7 +30,7 @@ pub use self::command::Command;
 pub(crate) use self::command::{CommandSender, CommandSignal};
 pub use self::encoded::EncodedRequest;
 pub use self::error::{Error, Limit};
-pub use self::reply::{Answer, ConnectionReply, Reply};
+pub use self::reply::{Completion, ConnectionReply, Reply};
 pub use self::snapshot::Database;
 pub(crate) use self::status::SharedStatus;
 pub use self::status::{Leadership, Membership, Status};
@@ -150,13 +150,13 @@ impl Handle {
         EncodedRequest::new(&header, field, message)
     }
 
-    /// Proposes a request. The inbox gets the result, as an answer with the returned id. Returns `None` if the request is rejected now,
+    /// Proposes a request. The inbox gets the result, as a response with the returned id. Returns `None` if the request is rejected now,
     /// for the reasons of [`Handle::propose`].
     pub fn propose_encoded(
         &self,
         origin: Option<Origin>,
         request: EncodedRequest,
-        inbox: &Arc<Inbox<Answer>>,
+        inbox: &Arc<Inbox<Completion>>,
     ) -> Option<u64> {
         let EncodedRequest { id, data, .. } = request;
         self.check_proposal(data.len(), APPLY_GAP_MAX).ok()?;
@@ -173,9 +173,9 @@ impl Handle {
     }
 
     /// As [`Handle::read_barrier`], for a connection: the inbox gets the result with this id.
-    pub fn confirm_read(&self, id: u64, inbox: &Arc<Inbox<Answer>>) {
+    pub fn confirm_read(&self, id: u64, inbox: &Arc<Inbox<Completion>>) {
         let reply = Reply::Connection(ConnectionReply::read(inbox.clone(), id, self.reply_expiry()));
-        // If the run loop has ended, dropping the command is the answer.
+        // If the run loop has ended, dropping the command is the response.
         self.send(Command::ReadBarrier { reply }).ok();
     }
 
@@ -387,7 +387,7 @@ impl Handle {
         self.request(|reply| Command::Snapshot { reply }).await
     }
 
-    /// Reports the server versions of all members (`GET /version`), `None` for those that did not answer. The leader
+    /// Reports the server versions of all members (`GET /version`), `None` for those that did not respond. The leader
     /// derives the cluster version from them.
     pub fn report_versions(&self, versions: Vec<(u64, Option<String>)>) {
         self.send(Command::Versions(versions)).ok();

@@ -7,7 +7,7 @@ use crate::faults::{Call, CallAction, Caller};
 use crate::world::{State, World};
 use etcd_client::SnapshotStreaming;
 use quorate::clock;
-use quorate::etcd_client::api::{Answer, CallError, Dialer, Dialing, EtcdApi, Opening};
+use quorate::etcd_client::api::{CallError, Dialer, Dialing, EtcdApi, Opening, ResponseFuture};
 use quorate::etcd_client::token::Authenticator;
 use quorate::etcd_client::{Access, Alarm, Error, HashKv, Listed, Status};
 use quorate::planner::spec::MinorVersion;
@@ -27,8 +27,8 @@ fn unavailable(message: &str) -> CallError {
 }
 
 fn host(endpoint: &str) -> &str {
-    let authority = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
-    authority.rsplit_once(':').map_or(authority, |(host, _)| host)
+    let ca = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
+    ca.rsplit_once(':').map_or(ca, |(host, _)| host)
 }
 
 impl Dialer for SimNetwork {
@@ -86,7 +86,7 @@ impl SimConnection {
         method: &'static str,
         side_effect: bool,
         handle: impl FnOnce(&mut State, &Process, &DataDir) -> Result<T, CallError> + Send + 'a,
-    ) -> Answer<'a, T> {
+    ) -> ResponseFuture<'a, T> {
         Box::pin(async move {
             let world = &self.network.world;
             clock::sleep(world.latency()).await;
@@ -166,7 +166,7 @@ fn known_leader(state: &State, data: &DataDir) -> Option<Leader> {
 }
 
 impl EtcdApi for SimConnection {
-    fn status(&self) -> Answer<'_, Status> {
+    fn status(&self) -> ResponseFuture<'_, Status> {
         self.call("status", false, |state, process, data| {
             let (term, length) = data.last_position();
             let index = u64::try_from(length).unwrap_or(0);
@@ -192,13 +192,13 @@ impl EtcdApi for SimConnection {
         })
     }
 
-    fn members(&self) -> Answer<'_, Vec<Listed>> {
+    fn members(&self) -> ResponseFuture<'_, Vec<Listed>> {
         self.call("member list", false, |_, _, data| {
             Ok(data.members.iter().map(listed).collect())
         })
     }
 
-    fn linearizable(&self) -> Answer<'_, ()> {
+    fn linearizable(&self) -> ResponseFuture<'_, ()> {
         self.call("linearizable read", false, |state, _, data| {
             match known_leader(state, data) {
                 Some(_) => Ok(()),
@@ -207,7 +207,7 @@ impl EtcdApi for SimConnection {
         })
     }
 
-    fn add(&self, peer_urls: Vec<String>, learner: bool) -> Answer<'_, Listed> {
+    fn add(&self, peer_urls: Vec<String>, learner: bool) -> ResponseFuture<'_, Listed> {
         self.call("member add", true, move |state, _, data| {
             let peer_url = peer_urls.into_iter().next().unwrap_or_default();
             let added = Member {
@@ -234,7 +234,7 @@ impl EtcdApi for SimConnection {
         })
     }
 
-    fn promote(&self, id: u64) -> Answer<'_, ()> {
+    fn promote(&self, id: u64) -> ResponseFuture<'_, ()> {
         self.call("member promote", true, move |state, _, data| {
             checks::check_membership_change(state, data, "a member is promoted");
             let latest = state.etcd.latest_data(data.cluster_id);
@@ -258,7 +258,7 @@ impl EtcdApi for SimConnection {
         })
     }
 
-    fn remove(&self, id: u64) -> Answer<'_, ()> {
+    fn remove(&self, id: u64) -> ResponseFuture<'_, ()> {
         self.call("member remove", true, move |state, _, data| {
             checks::check_member_remove(state, data, id);
             checks::check_membership_change(state, data, "a member is removed");
@@ -278,7 +278,7 @@ impl EtcdApi for SimConnection {
         })
     }
 
-    fn update(&self, id: u64, peer_urls: Vec<String>) -> Answer<'_, ()> {
+    fn update(&self, id: u64, peer_urls: Vec<String>) -> ResponseFuture<'_, ()> {
         self.call("member update", true, move |state, _, data| {
             let change = |members: &mut Vec<Member>| match members.iter_mut().find(|member| member.id == id) {
                 Some(member) => {
@@ -291,7 +291,7 @@ impl EtcdApi for SimConnection {
         })
     }
 
-    fn move_leader(&self, target: u64) -> Answer<'_, ()> {
+    fn move_leader(&self, target: u64) -> ResponseFuture<'_, ()> {
         self.call("move leader", true, move |state, _, data| {
             let cluster = data.cluster_id;
             let leader = state.etcd.leaders.get(&cluster).copied();
@@ -311,7 +311,7 @@ impl EtcdApi for SimConnection {
         })
     }
 
-    fn defragment(&self) -> Answer<'_, ()> {
+    fn defragment(&self) -> ResponseFuture<'_, ()> {
         self.call("defragment", true, move |state, process, data| {
             checks::check_disruption(state, data, "is defragmented");
             if let Some(data) = state.etcd.volume_data_mut(&process.volume) {
@@ -321,7 +321,7 @@ impl EtcdApi for SimConnection {
         })
     }
 
-    fn compact(&self, revision: i64, _: bool) -> Answer<'_, ()> {
+    fn compact(&self, revision: i64, _: bool) -> ResponseFuture<'_, ()> {
         self.call("compact", true, move |state, _, data| {
             if revision > data.revision() {
                 return Err(unavailable("etcdserver: mvcc: required revision is a future revision"));
@@ -333,7 +333,7 @@ impl EtcdApi for SimConnection {
         })
     }
 
-    fn alarms(&self) -> Answer<'_, Vec<(u64, Alarm)>> {
+    fn alarms(&self) -> ResponseFuture<'_, Vec<(u64, Alarm)>> {
         self.call("alarm list", false, |_, _, data| {
             let alarm = |name: &str| match name {
                 "corrupt" => Alarm::Corrupt,
@@ -343,7 +343,7 @@ impl EtcdApi for SimConnection {
         })
     }
 
-    fn disarm(&self, id: u64, alarm: Alarm) -> Answer<'_, ()> {
+    fn disarm(&self, id: u64, alarm: Alarm) -> ResponseFuture<'_, ()> {
         self.call("alarm disarm", true, move |state, _, data| {
             for data in state.etcd.cluster_data_mut(data.cluster_id) {
                 data.alarms.remove(&(id, alarm_name(alarm)));
@@ -352,14 +352,14 @@ impl EtcdApi for SimConnection {
         })
     }
 
-    fn downgrade(&self, to: Option<String>) -> Answer<'_, ()> {
+    fn downgrade(&self, to: Option<String>) -> ResponseFuture<'_, ()> {
         self.call("downgrade", true, move |state, _, data| {
             let to = to.as_deref().and_then(MinorVersion::parse);
             state.etcd.set_downgrade(data.cluster_id, to).map_err(unavailable)
         })
     }
 
-    fn hash_kv(&self, revision: i64) -> Answer<'_, HashKv> {
+    fn hash_kv(&self, revision: i64) -> ResponseFuture<'_, HashKv> {
         self.call("hashkv", false, move |_, _, data| {
             let writes: Vec<String> = data.writes().map(|id| id.to_string()).collect();
             let hash = hash_id(&writes.iter().map(String::as_str).collect::<Vec<_>>());
@@ -371,13 +371,13 @@ impl EtcdApi for SimConnection {
         })
     }
 
-    fn count_keys(&self, _: i64) -> Answer<'_, u64> {
+    fn count_keys(&self, _: i64) -> ResponseFuture<'_, u64> {
         self.call("count", false, |_, _, data| {
             Ok(u64::try_from(data.writes().count()).unwrap_or(0))
         })
     }
 
-    fn snapshot(&self) -> Answer<'_, SnapshotStreaming> {
+    fn snapshot(&self) -> ResponseFuture<'_, SnapshotStreaming> {
         Box::pin(async { Err(unavailable("the simulator takes snapshots in pods only")) })
     }
 }

@@ -111,7 +111,7 @@ impl CertificateSet {
                 let client = parse_certificates(&access.identity.certificate).into_iter().next();
                 let accepted =
                     client.is_some_and(|client| own.trusted_subjects.contains(&client.issuer) && client.expires > now);
-                accepted && own.expires > now && subjects(&access.authorities).contains(&own.issuer)
+                accepted && own.expires > now && subjects(&access.ca_bundle).contains(&own.issuer)
             }
             _ => false,
         }
@@ -155,8 +155,8 @@ fn acceptor(
 ) -> Result<tokio_rustls::TlsAcceptor, Box<dyn std::error::Error + Send + Sync>> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
-    for authority in CertificateDer::pem_slice_iter(port.ca_bundle.as_bytes()) {
-        roots.add(authority?)?;
+    for ca in CertificateDer::pem_slice_iter(port.ca_bundle.as_bytes()) {
+        roots.add(ca?)?;
     }
     let verifier =
         rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build()?;

@@ -1,4 +1,4 @@
-# error: endpoint is a URL: start it with https://
+# error: endpoint must be a URL: start it with https://
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata:

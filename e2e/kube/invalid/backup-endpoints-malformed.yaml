@@ -1,4 +1,4 @@
-# error: endpoints are client URLs: start each with https://
+# error: endpoints must be client URLs: start each with https://
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata:

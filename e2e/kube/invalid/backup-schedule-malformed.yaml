@@ -1,4 +1,4 @@
-# error: schedule has five fields
+# error: schedule must have five fields
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata:

@@ -1,4 +1,4 @@
-# error: sse is AES256 or aws:kms
+# error: sse must be AES256 or aws:kms
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata:

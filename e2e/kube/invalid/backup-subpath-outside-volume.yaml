@@ -1,4 +1,4 @@
-# error: subPath is a path below the volume's root
+# error: subPath must be a path below the volume's root
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata:

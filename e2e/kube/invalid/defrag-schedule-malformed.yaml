@@ -1,4 +1,4 @@
-# error: schedule has five fields: minute hour day month weekday
+# error: schedule must have five fields: minute hour day month weekday
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

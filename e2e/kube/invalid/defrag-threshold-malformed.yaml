@@ -1,4 +1,4 @@
-# error: quotaUsageAbove is a percentage
+# error: quotaUsageAbove must be a percentage
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -1,4 +1,4 @@
-# error: clusterDomain is a DNS name without a trailing dot
+# error: clusterDomain must be a DNS name without a trailing dot
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

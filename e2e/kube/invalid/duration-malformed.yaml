@@ -1,4 +1,4 @@
-# error: a duration consists of numbers with ms, s, m or h: use a value such as 500ms
+# error: a duration must consist of numbers with ms, s, m or h: use a value such as 500ms
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

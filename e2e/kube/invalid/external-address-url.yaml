@@ -1,4 +1,4 @@
-# error: externalAddresses are DNS names or IP addresses
+# error: externalAddresses must be DNS names or IP addresses
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -1,4 +1,4 @@
-# error: extraArgs contains flag names without dashes
+# error: extraArgs must contain flag names without dashes
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

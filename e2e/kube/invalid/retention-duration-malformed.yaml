@@ -1,4 +1,4 @@
-# error: options.autoCompactionRetention is a duration (1h) with mode periodic
+# error: options.autoCompactionRetention must be a duration (1h) with mode periodic
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -1,4 +1,4 @@
-# error: a size is a number of bytes or a number with a suffix: use a value such as 512Mi
+# error: a size must be a number of bytes or a number with a suffix: use a value such as 512Mi
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

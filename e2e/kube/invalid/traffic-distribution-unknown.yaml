@@ -1,4 +1,4 @@
-# error: trafficDistribution is PreferSameZone, PreferSameNode or PreferClose
+# error: trafficDistribution must be PreferSameZone, PreferSameNode or PreferClose
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

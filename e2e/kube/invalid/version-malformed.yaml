@@ -1,4 +1,4 @@
-# error: version has three numbers: use a value such as 3.7.3
+# error: version must have three numbers: use a value such as 3.7.3
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

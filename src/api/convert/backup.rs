@@ -52,7 +52,7 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
         check.require(
             secure || (endpoint.starts_with("http://") && spec.client_tls_secret_ref.is_none()),
             "spec.endpoints",
-            "endpoints are client URLs: start each with https://, or with http:// and no clientTLSSecretRef",
+            "endpoints must be client URLs: start each with https://, or with http:// and no clientTLSSecretRef",
         );
     }
     pod_template(&mut check, spec.pod_template.as_ref());

@@ -153,7 +153,7 @@ fn client_name(check: &mut Checker, path: &str, name: &str) {
     check.require(
         plain && name.len() <= 63 && !ADMINISTRATORS.contains(&name),
         path,
-        "a client name contains only a-z, 0-9 and -, and is not root, client or kube-apiserver-etcd-client, which the operator uses: choose another one",
+        "a client name may contain only a-z, 0-9 and -, and must not be root, client or kube-apiserver-etcd-client, which the operator uses: choose another one",
     );
 }
 

@@ -151,7 +151,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         check.require(
             is_domain(domain),
             "spec.clusterDomain",
-            "clusterDomain is a DNS name without a trailing dot: use a value such as cluster.local",
+            "clusterDomain must be a DNS name without a trailing dot: use a value such as cluster.local",
         );
     }
     let repair_manual = spec.repair.mode == spec::RepairMode::Manual;
@@ -320,7 +320,7 @@ fn client_service(check: &mut Checker, service: &spec::ServiceSettings) -> plan:
             .as_deref()
             .is_none_or(|t| ["PreferSameZone", "PreferSameNode", "PreferClose"].contains(&t)),
         "spec.service.client.trafficDistribution",
-        "trafficDistribution is PreferSameZone, PreferSameNode or PreferClose: use one of them, or remove it",
+        "trafficDistribution must be PreferSameZone, PreferSameNode or PreferClose: use one of them, or remove it",
     );
     plan::ClientService {
         kind: match service.kind {

@@ -90,7 +90,7 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
         &format!("{path}.endpoints"),
         ADOPT_ENDPOINTS_MESSAGE,
     );
-    authorities(check, adopt, &mut converted.tls);
+    ca_bundle(check, adopt, &mut converted.tls);
     converted.client_service.adopted.clone_from(&adopt.services);
     let is_name = |name: &String| {
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
@@ -99,7 +99,7 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
     check.require(
         adopt.services.iter().all(is_name),
         &format!("{path}.services"),
-        "are names of Services in this namespace: list them without a domain or port, e.g. app-etcd",
+        "must be names of Services in this namespace: list them without a domain or port, e.g. app-etcd",
     );
     converted.mode = plan::Mode::Migrating(plan::Migration {
         goal: match adopt.goal {
@@ -118,7 +118,7 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
 }
 
 /// Lets each side start with the CA that the old cluster has for it.
-fn authorities(check: &mut Checker, adopt: &Adopt, tls: &mut plan::Tls) {
+fn ca_bundle(check: &mut Checker, adopt: &Adopt, tls: &mut plan::Tls) {
     let path = |field: &str| format!("spec.bootstrap.adopt.{field}");
     let (client, peer) = (adopt.ca_secret_ref.as_ref(), adopt.peer_ca_secret_ref.as_ref());
     let issues_own = (tls.peer.as_ref()).is_some_and(|side| side.issuer == plan::Issuer::SelfSigned);

@@ -51,7 +51,7 @@ pub(in crate::api) const EXTRA_ARGS_RULE: &str = "self.all(k, k.matches('^[a-z][
     'client-cert-file', 'client-key-file', 'self-signed-cert-validity']) && !k.startsWith('initial-') && \
     !k.startsWith('listen-') && !k.startsWith('advertise-') && !k.startsWith('peer-') && !k.startsWith('discovery') && \
     !k.startsWith('auto-compaction-') && !k.startsWith('experimental-peer-'))";
-pub(in crate::api) const EXTRA_ARGS_MESSAGE: &str = "extraArgs contains flag names without dashes, and none that the operator sets \
+pub(in crate::api) const EXTRA_ARGS_MESSAGE: &str = "extraArgs must contain flag names without dashes, and none that the operator sets \
     (name, data-dir, initial-*, listen-*, advertise-*, peer-*, certificates, force-new-cluster, or what spec.options sets): \
     remove it, or use the field of spec.options or spec.tls";
 

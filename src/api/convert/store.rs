@@ -66,12 +66,12 @@ pub(super) fn store(check: &mut Checker, path: &str, store: &Store) {
         check.require(
             is_name(&s3.bucket, 63, "-."),
             &format!("{path}.s3.bucket"),
-            "a bucket name has 3 to 63 characters (a-z, 0-9, - and .) and starts and ends with a letter or digit: use only the bucket, without s3:// or a path",
+            "a bucket name must have 3 to 63 characters (a-z, 0-9, - and .) and start and end with a letter or digit: use only the bucket, without s3:// or a path",
         );
         check.require(
             s3.sse.as_deref().is_none_or(|s| ["AES256", "aws:kms"].contains(&s)),
             &format!("{path}.s3.sse"),
-            "sse is AES256 or aws:kms: use one of them, or remove it",
+            "sse must be AES256 or aws:kms: use one of them, or remove it",
         );
         check.require(
             s3.kms_key_id.is_none() || s3.sse.as_deref() == Some("aws:kms"),
@@ -83,7 +83,7 @@ pub(super) fn store(check: &mut Checker, path: &str, store: &Store) {
         check.require(
             !sub_path.starts_with('/') && sub_path.split('/').all(|part| part != ".."),
             &format!("{path}.pvc.subPath"),
-            "subPath is a path below the volume's root: use a path without a leading / and without ..",
+            "subPath must be a path below the volume's root: use a path without a leading / and without ..",
         );
     }
 }

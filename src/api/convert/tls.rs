@@ -43,7 +43,7 @@ fn tls_side(check: &mut Checker, path: &str, side: &spec::TlsSide) -> plan::TlsS
             name: manager.issuer_ref.name.clone(),
             kind: manager.issuer_ref.kind.clone(),
             group: manager.issuer_ref.group.clone(),
-            authority: manager.ca_secret_ref.as_ref().map(|secret| secret.name.clone()),
+            ca: manager.ca_secret_ref.as_ref().map(|secret| secret.name.clone()),
         },
         (None, None, Some(secret)) => plan::Issuer::Secret {
             name: secret.name.clone(),
@@ -58,7 +58,7 @@ fn tls_side(check: &mut Checker, path: &str, side: &spec::TlsSide) -> plan::TlsS
         check.require(
             issuer_ref.group != "cert-manager.io" || ["Issuer", "ClusterIssuer"].contains(&issuer_ref.kind.as_str()),
             &format!("{path}.certManager.issuerRef.kind"),
-            "is Issuer or ClusterIssuer: use one of them, or name the group of an external issuer",
+            "must be Issuer or ClusterIssuer: use one of them, or name the group of an external issuer",
         );
     }
     check.require(

@@ -295,7 +295,7 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
     std::fs::write(&empty, "").map_err(spool_failure(&empty))?;
     upload(&catalog.location, &key, &empty).await?;
     tracing::info!(
-        "replay from revision {} to {}: hash {hash}, the snapshot has {}",
+        "replay from revision {} to {}: hash {hash}, but the snapshot has {}",
         proof.from,
         proof.to,
         manifest.hash

@@ -274,7 +274,7 @@ fn steps(
     let own = all.len() - outside(known).count();
     let left = stage == "Left";
     // As many as will leave.
-    let wanted = own.max(1);
+    let desired = own.max(1);
     let has_joined = new_member.is_none_or(|new| healthy_outside.iter().any(|member| member.name == new.name));
     let names = |members: &[&MemberStatus]| members.iter().map(|m| m.name.clone()).collect::<Vec<_>>().join(", ");
     let urls: Vec<&str> = outside(known)
@@ -310,9 +310,9 @@ fn steps(
         ),
         step(
             "your members join, one at a time",
-            Some(healthy_outside.len() >= wanted && has_joined),
+            Some(healthy_outside.len() >= desired && has_joined),
             format!(
-                "{} of {wanted} are healthy voters {}; the operator promotes each when it has caught up. Between two additions, etcd \
+                "{} of {desired} are healthy voters {}; the operator promotes each when it has caught up. Between two additions, etcd \
                  returns \"unhealthy cluster\" for a few seconds: retry the command",
                 healthy_outside.len(),
                 names(&healthy_outside)
@@ -366,7 +366,7 @@ impl Handover {
     }
 }
 
-/// Writes certificates that both sides of the cluster accept, signed by its authorities.
+/// Writes certificates that both sides of the cluster accept, signed by its CAs.
 async fn issue(platform: &dyn Platform, known: &KnownCluster, new: &NewMember, directory: &Path) -> anyhow::Result<()> {
     ensure!(
         new.peer_url.starts_with("https://"),
@@ -390,14 +390,14 @@ async fn issue(platform: &dyn Platform, known: &KnownCluster, new: &NewMember, d
             names.sort();
             names.dedup();
         }
-        let authority = platform.ca(known, side).await?.with_context(|| {
+        let ca = platform.ca(known, side).await?.with_context(|| {
             format!(
-                "{} has no operator-managed {} CA: issue the certificates as for its other members",
+                "{} has no operator-managed {} CA: issue the new member's certificates with the CA that its other members use",
                 known.name, side.name
             )
         })?;
-        let identity = authority.issue(&new.name, &names, Usage::Member, &policy, now)?;
-        write_side(directory, side, &authority.bundle(), &identity)?;
+        let identity = ca.issue(&new.name, &names, Usage::Member, &policy, now)?;
+        write_side(directory, side, &ca.bundle(), &identity)?;
     }
     eprintln!("certificates of {} are in {}", new.name, directory.display());
     Ok(())

@@ -89,8 +89,8 @@ async fn add_cluster(archive: &mut Archive, platform: &dyn Platform, known: &Kno
     for endpoint in &members.endpoints {
         let metrics = members.get(endpoint, "/metrics", true).await;
         let metrics = match metrics {
-            Ok(answer) if answer.status == 200 => Ok(String::from_utf8_lossy(&answer.body).into_owned()),
-            Ok(answer) => Err(format!("HTTP status {}", answer.status)),
+            Ok(response) if response.status == 200 => Ok(String::from_utf8_lossy(&response.body).into_owned()),
+            Ok(response) => Err(format!("HTTP status {}", response.status)),
             Err(error) => Err(format!("{error:#}")),
         };
         archive.add_result(&path(&format!("members/{}/metrics.txt", endpoint.name)), metrics)?;

@@ -115,7 +115,7 @@ fn access(selection: &Selection) -> anyhow::Result<Option<Access>> {
         return Ok(None);
     }
     Ok(Some(Access {
-        authorities: read("--cacert", &selection.cacert)?,
+        ca_bundle: read("--cacert", &selection.cacert)?,
         identity: Identity {
             certificate: read("--cert", &selection.cert)?,
             key: read("--key", &selection.key)?,

@@ -65,7 +65,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     table::print(&shown, output, |colors| text(&shown, colors))
 }
 
-/// The named member, else a follower that answers, else the leader.
+/// The named member, else a follower that responds, else the leader.
 pub(super) async fn select_member(members: &MemberConnections, name: Option<&str>) -> anyhow::Result<(String, Member)> {
     if let Some(name) = name {
         let names: Vec<&str> = members
@@ -78,7 +78,7 @@ pub(super) async fn select_member(members: &MemberConnections, name: Option<&str
             .with_context(|| format!("--member {name} is not running; running members: {}", names.join(", ")))?;
         return Ok((endpoint.name.clone(), members.member(endpoint).await?));
     }
-    let mut answered: Vec<(bool, String, Member)> = Vec::new();
+    let mut responded: Vec<(bool, String, Member)> = Vec::new();
     let (mut errors, mut is_denied) = (Vec::new(), false);
     for endpoint in &members.endpoints {
         let Ok(member) = members.member(endpoint).await else {
@@ -86,15 +86,15 @@ pub(super) async fn select_member(members: &MemberConnections, name: Option<&str
         };
         match member.status().await {
             Ok(status) if status.is_learner => {}
-            Ok(status) => answered.push((status.leader == status.member_id, endpoint.name.clone(), member)),
+            Ok(status) => responded.push((status.leader == status.member_id, endpoint.name.clone(), member)),
             Err(error) => {
                 is_denied |= error.is_access_denied();
                 errors.push(error.to_string());
             }
         }
     }
-    answered.sort_by_key(|(is_leader, ..)| *is_leader);
-    match answered.into_iter().next() {
+    responded.sort_by_key(|(is_leader, ..)| *is_leader);
+    match responded.into_iter().next() {
         Some((_, name, member)) => Ok((name, member)),
         None => Err(MemberConnections::failure(&errors, is_denied)),
     }

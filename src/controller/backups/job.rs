@@ -79,7 +79,7 @@ fn pending_reason(pod: &Pod) -> String {
         .filter(|condition| condition.status == "False");
     match scheduled {
         Some(condition) => condition.message.clone().unwrap_or_default(),
-        None => "see the events of the pod".to_owned(),
+        None => "see the pod's events".to_owned(),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::planner::state::NodeState;
 use crate::planner::state::{Data, ListedMember, Member, Process};
 use crate::planner::step::{CreateMode, StartMode, Step};
 use crate::planner::view::ClusterView;
-use crate::planner::{Next, power};
+use crate::planner::{Next, processes};
 
 /// The next step of a decided recovery. Drops the decision if a quorum is back, either because the recovery is complete
 /// or because the members returned.
@@ -214,7 +214,7 @@ fn start_alone(view: &ClusterView<'_>, journal: &mut Journal, decision: &Recover
         return withdraw(journal, decision, &format!("the data of {} is lost", member.name));
     }
     let reason = reason(decision);
-    match power::start_backoff(member, view) {
+    match processes::start_backoff(member, view) {
         Some(pause) if pause.is_zero() => Next::Take {
             step: Step::StartMember {
                 member: view.member_ref(member),

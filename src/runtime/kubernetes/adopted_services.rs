@@ -42,7 +42,7 @@ pub struct AdoptedServices {
 
 impl KubernetesObserver {
     pub(super) async fn observe_adopted_services(&mut self, is_adopted: bool) -> Result<Vec<AdoptedService>, Failure> {
-        let names = &self.render.wanted.client_service.adopted;
+        let names = &self.render.desired.client_service.adopted;
         let known = &self.adopted_services;
         let is_recent = known.read.is_some_and(|read| clock::since(read) < READ_INTERVAL);
         if is_adopted && is_recent && known.names == *names {

@@ -29,14 +29,14 @@ pub(super) struct SearchResult {
 impl KubernetesObserver {
     /// Returns what the search pods have found so far, and asks for new ones.
     pub(super) async fn search_stores(&mut self, search: &Search) -> Result<Vec<FoundBackup>, Failure> {
-        let wanted = &self.render.wanted;
-        let selection = Selection::of_search(search, &wanted.name, &wanted.uid);
+        let desired = &self.render.desired;
+        let selection = Selection::of_search(search, &desired.name, &desired.uid);
         let (mut all, mut searched) = (Vec::new(), BTreeSet::new());
         // Policies first: they have the current encryption Secret.
         let mut objects: Vec<_> = self
             .backups
             .iter()
-            .filter(|backup| backup.is_of(&wanted.name))
+            .filter(|backup| backup.is_of(&desired.name))
             .collect();
         objects.sort_by_key(|object| object.spec.schedule.is_none());
         for object in objects {

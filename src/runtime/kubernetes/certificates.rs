@@ -1,19 +1,19 @@
 //! The Secrets of a cluster: certificates of members, of the operator and of users.
 //!
 //! ```text
-//! authority   own certificate authorities     cert_manager   certificates issued by cert-manager
+//! CA   own CAs     cert_manager   certificates issued by cert-manager
 //! read        reads Secrets
 //! ```
 //!
 //! Invariants:
-//! 1. The key of an authority is in a separate Secret that no pod mounts. It is written with the resource version that was read, so
-//!    two operators never create two authorities.
-//! 2. A rotation advances only after a TLS handshake with every member has shown that it trusts the new authority, or presents a
+//! 1. The key of a CA is in a separate Secret that no pod mounts. It is written with the resource version that was read, so
+//!    two operators never create two CAs.
+//! 2. A rotation advances only after a TLS handshake with every member has shown that it trusts the new CA, or presents a
 //!    certificate of it, and after clients had time to read their Secrets.
 //! 3. A member's Secret is complete before its pod is created.
 //! 4. Users' Secrets are copied, never changed.
 
-mod authority;
+mod ca;
 mod cert_manager;
 mod read;
 
@@ -59,7 +59,7 @@ impl Secrets {
 }
 
 pub(super) enum Source {
-    /// The cluster's own authority.
+    /// The cluster's own CA.
     Own(Box<Signer>),
     /// Certificates from users or cert-manager, by member or client.
     Provided(BTreeMap<String, Access>),
@@ -73,7 +73,7 @@ impl KubernetesRuntime {
             secrets.known.remove(&Names::member_secret(gone));
         }
         secrets.members = members.to_vec();
-        let external = self.observer.reach().names;
+        let external = self.observer.external_addresses().names;
         let mut parts: BTreeMap<&str, BTreeMap<String, ByteString>> = BTreeMap::new();
         for (side, settings) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
             let Some(settings) = settings else { continue };
@@ -86,7 +86,7 @@ impl KubernetesRuntime {
                 parts.entry(member).or_default().extend([
                     (certificate.clone(), bytes(&material.identity.certificate)),
                     (key.clone(), bytes(&material.identity.key)),
-                    (side.bundle.to_owned(), bytes(&material.authorities)),
+                    (side.bundle.to_owned(), bytes(&material.ca_bundle)),
                 ]);
                 if side == PEER && self.observer.render.has_peer_client_certificate() {
                     let (certificate, key) = (format!("{PEER_CLIENT}.crt"), format!("{PEER_CLIENT}.key"));
@@ -135,14 +135,14 @@ impl KubernetesRuntime {
             let material = source.leaf(what, subject, &[], Usage::Client, old)?;
             let credentials = Credentials {
                 identity: material.identity,
-                authorities: material.authorities,
-                authority_key: None,
+                ca_bundle: material.ca_bundle,
+                ca_key: None,
                 endpoints: vec![
                     self.observer
                         .render
                         .client_url(&self.observer.render.names.client_host()),
                 ],
-                external_endpoints: self.observer.reach().endpoints,
+                external_endpoints: self.observer.external_addresses().endpoints,
             };
             let format = match what {
                 "apiserver" => SecretFormat::KubeApiServer,
@@ -176,14 +176,9 @@ impl KubernetesRuntime {
                 trust_all(&mut provided);
                 Ok(Source::Provided(provided))
             }
-            Issuer::CertManager {
-                name,
-                kind,
-                group,
-                authority,
-            } => {
+            Issuer::CertManager { name, kind, group, ca } => {
                 let issuer = json!({ "name": name, "kind": kind, "group": group });
-                self.cert_manager_source(side, settings, members, &issuer, authority.as_deref())
+                self.cert_manager_source(side, settings, members, &issuer, ca.as_deref())
                     .await
             }
         }
@@ -216,7 +211,7 @@ impl KubernetesRuntime {
             data: Some(data),
             ..Secret::default()
         };
-        let (api, owner) = (self.api(), &self.observer.render.wanted.uid);
+        let (api, owner) = (self.api(), &self.observer.render.desired.uid);
         secret.metadata.resource_version = self.applied.apply(&api, &secret, owner, Creation::Apply).await?;
         self.remember_secret(secret);
         Ok(())
@@ -229,10 +224,10 @@ impl Source {
         format!("client {client}")
     }
 
-    /// The private key of the authority that signs, if it is the cluster's own.
+    /// The private key of the CA that signs, if it is the cluster's own.
     pub(super) fn key(&self) -> Option<String> {
         match self {
-            Source::Own(signer) => Some(signer.authority.signing().key.clone()),
+            Source::Own(signer) => Some(signer.ca.signing().key.clone()),
             Source::Provided(_) => None,
         }
     }
@@ -249,7 +244,7 @@ impl Source {
         match self {
             Source::Own(signer) => Ok(Access {
                 identity: signer.renew(old, subject, names, usage)?.0,
-                authorities: signer.authority.bundle(),
+                ca_bundle: signer.ca.bundle(),
             }),
             Source::Provided(provided) => provided
                 .get(what)
@@ -272,17 +267,17 @@ pub(super) fn identity(data: &BTreeMap<String, ByteString>, certificate: &str, k
     })
 }
 
-/// Trusts the authorities of all certificates everywhere: an issuer may have several, or change them between two certificates.
+/// Trusts the CAs of all certificates everywhere: an issuer may have several, or change them between two certificates.
 fn trust_all(provided: &mut BTreeMap<String, Access>) {
     let mut all: Vec<&str> = Vec::new();
-    for authority in provided.values().flat_map(|one| pem_blocks(&one.authorities)) {
-        if !all.contains(&authority.trim_end()) {
-            all.push(authority.trim_end());
+    for ca in provided.values().flat_map(|one| pem_blocks(&one.ca_bundle)) {
+        if !all.contains(&ca.trim_end()) {
+            all.push(ca.trim_end());
         }
     }
     let bundle = all.join("\n") + "\n";
     for one in provided.values_mut() {
-        one.authorities.clone_from(&bundle);
+        one.ca_bundle.clone_from(&bundle);
     }
 }
 

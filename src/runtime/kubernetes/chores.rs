@@ -57,10 +57,10 @@ impl KubernetesRuntime {
                 Chore::ProbeNamespace => {
                     self.observer.namespace_terminating = self.is_namespace_terminating().await;
                     if self.observer.namespace_terminating {
-                        let wanted = &self.observer.render.wanted;
+                        let desired = &self.observer.render.desired;
                         tracing::warn!(
-                            namespace = wanted.namespace,
-                            cluster = wanted.name,
+                            namespace = desired.namespace,
+                            cluster = desired.name,
                             "the namespace is being deleted with its volumes, and no pod can start in it: no last backup is taken"
                         );
                     }

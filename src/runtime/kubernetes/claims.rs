@@ -15,15 +15,15 @@ use kube::ResourceExt;
 use kube::api::Api;
 use std::collections::BTreeMap;
 
-fn has_other_class(claim: &PersistentVolumeClaim, wanted: &ClusterSpec) -> bool {
+fn has_other_class(claim: &PersistentVolumeClaim, desired: &ClusterSpec) -> bool {
     let class = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
-    wanted.storage.class.is_some() && class != wanted.storage.class.as_ref()
+    desired.storage.class.is_some() && class != desired.storage.class.as_ref()
 }
 
 /// Whether the observed claims include one that may have to be created again.
 pub(super) fn has_unusable(
     record: &Record,
-    wanted: &ClusterSpec,
+    desired: &ClusterSpec,
     claims: &BTreeMap<String, PersistentVolumeClaim>,
 ) -> bool {
     let mut untouched = record.volumes.iter().filter(|(_, volume)| !volume.state.wrote);
@@ -31,7 +31,7 @@ pub(super) fn has_unusable(
         let claim = claims
             .get(name)
             .filter(|claim| claim.uid().as_deref() == Some(&volume.uid));
-        claim.is_none_or(|claim| is_unbound(claim) && has_other_class(claim, wanted))
+        claim.is_none_or(|claim| is_unbound(claim) && has_other_class(claim, desired))
     })
 }
 
@@ -58,7 +58,7 @@ impl KubernetesRuntime {
         for (name, live) in untouched {
             let wrong = match &live {
                 None => retry,
-                Some(claim) => is_unbound(claim) && (retry || has_other_class(claim, &self.observer.render.wanted)),
+                Some(claim) => is_unbound(claim) && (retry || has_other_class(claim, &self.observer.render.desired)),
             };
             if wrong {
                 tracing::info!(claim = name, "recreating an unusable claim");

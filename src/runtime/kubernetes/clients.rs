@@ -48,7 +48,7 @@ type SecretKey = (String, String);
 pub struct PublishedClients {
     /// Those in other namespaces, and when they were read or written.
     elsewhere: BTreeMap<SecretKey, (Secret, Instant)>,
-    /// The Secrets that were wanted when others were last deleted.
+    /// The Secrets that were desired when others were last deleted.
     cleaned: Option<(BTreeSet<SecretKey>, Instant)>,
     /// By client.
     certificates: BTreeMap<String, PublishedCertificate>,
@@ -79,7 +79,7 @@ impl PublishedClients {
                 copies_outdated: published.copies.as_ref().map(|copies| copies.outdated),
             })
         };
-        render.wanted.clients.iter().filter_map(of_client).collect()
+        render.desired.clients.iter().filter_map(of_client).collect()
     }
 }
 
@@ -87,11 +87,11 @@ impl KubernetesRuntime {
     /// Publishes the credentials of `clients`, and deletes those of others. One client never delays another.
     pub(super) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), Failure> {
         let mut problems = Vec::new();
-        let mut wanted = BTreeSet::new();
+        let mut desired = BTreeSet::new();
         let is_in_spec = |name: &String| clients.iter().any(|client| client.name == *name);
         self.clients.certificates.retain(|name, _| is_in_spec(name));
         self.clients.warned.retain(|name, _| is_in_spec(name));
-        let tls = self.observer.render.wanted.tls.client.clone();
+        let tls = self.observer.render.desired.tls.client.clone();
         let mut source = None;
         if let Some(settings) = tls.filter(|_| !clients.is_empty()) {
             let members = self.observer.secrets.members.clone();
@@ -99,13 +99,13 @@ impl KubernetesRuntime {
         }
         for client in clients {
             match self.publish_client(client, source.as_ref()).await {
-                Ok(secrets) => wanted.extend(secrets),
+                Ok(secrets) => desired.extend(secrets),
                 Err(failure) => problems.push(format!("spec.clients {}: {failure}", client.name)),
             }
         }
         // A Secret of a client with a problem may still be in use.
         if problems.is_empty() {
-            self.delete_other_clients(clients, wanted).await?;
+            self.delete_other_clients(clients, desired).await?;
         }
         match problems.is_empty() {
             true => Ok(()),
@@ -115,7 +115,7 @@ impl KubernetesRuntime {
 
     /// The namespace of a client's Secrets, if the operator may publish there.
     fn namespace_of(&self, client: &Client) -> Result<String, Failure> {
-        let own = self.observer.render.wanted.namespace.clone();
+        let own = self.observer.render.desired.namespace.clone();
         let namespace = client.secret.namespace.clone().unwrap_or_else(|| own.clone());
         let allowed = &self.shared.settings.client_namespaces;
         if namespace != own && !allowed.iter().any(|name| name == "*" || *name == namespace) {
@@ -143,7 +143,7 @@ impl KubernetesRuntime {
             .data
             .as_ref()
             .and_then(|data| certificates::identity(data, certificate, key));
-        let (issued, certificate) = match source.filter(|_| self.observer.render.wanted.issues_client_certificates()) {
+        let (issued, certificate) = match source.filter(|_| self.observer.render.desired.issues_client_certificates()) {
             Some(source) => {
                 let issued = source.client(client, old_identity.clone())?;
                 let previous = old_identity.as_ref().map(|identity| Previous {
@@ -154,14 +154,14 @@ impl KubernetesRuntime {
                 (issued, Some(certificate))
             }
             None => {
-                let authorities = self
+                let ca_bundle = self
                     .observer
                     .connections
                     .access()
-                    .map(|own| own.authorities)
+                    .map(|own| own.ca_bundle)
                     .unwrap_or_default();
                 let identity = Identity::default();
-                (Access { authorities, identity }, None)
+                (Access { ca_bundle, identity }, None)
             }
         };
         let copies = certificate.as_ref().and_then(|certificate| certificate.copies.as_ref());
@@ -171,14 +171,14 @@ impl KubernetesRuntime {
         let password = password.map_err(Failure::Other)?;
         let credentials = Credentials {
             identity: issued.identity,
-            authorities: issued.authorities,
-            authority_key: source.and_then(Source::key),
+            ca_bundle: issued.ca_bundle,
+            ca_key: source.and_then(Source::key),
             endpoints: vec![
                 self.observer
                     .render
                     .client_url(&self.observer.render.names.client_host()),
             ],
-            external_endpoints: self.observer.reach().endpoints,
+            external_endpoints: self.observer.external_addresses().endpoints,
         };
         let mut published = Vec::new();
         for content in client_secret::of_client(client, &credentials, password.as_ref()) {
@@ -225,28 +225,27 @@ impl KubernetesRuntime {
 
     /// Whether the rotation of the client CA must stay in its stage, because a client may use a copy from an earlier one.
     pub(super) fn waits_for_copies(&self, signer: &Signer) -> bool {
-        let authority = &signer.authority;
+        let ca = &signer.ca;
         let is_current = |client: &Client| {
             self.clients.certificates.get(&client.name).is_some_and(|published| {
-                published.bundle == authority.bundle()
-                    && published.copies.as_ref().is_some_and(|copies| !copies.outdated)
+                published.bundle == ca.bundle() && published.copies.as_ref().is_some_and(|copies| !copies.outdated)
             })
         };
-        let mut clients = self.observer.render.wanted.clients.iter();
+        let mut clients = self.observer.render.desired.clients.iter();
         if !clients.any(|client| client.secret.copied && !is_current(client)) {
             return false;
         }
-        let outgoing = authority.previous.as_ref().unwrap_or(&authority.current.certificate);
+        let outgoing = ca.previous.as_ref().unwrap_or(&ca.current.certificate);
         let deadline = copies::rotation_deadline(outgoing, Some(&signer.policy));
         deadline.is_ok_and(|deadline| Timestamp::from(signer.now) < deadline)
     }
 
     fn is_published(&self, secret: &Secret) -> bool {
-        secret.labels().get(CLIENT_OF) == Some(&self.observer.render.wanted.uid)
+        secret.labels().get(CLIENT_OF) == Some(&self.observer.render.desired.uid)
     }
 
     async fn published(&mut self, namespace: &str, name: &str) -> Result<Option<Secret>, Failure> {
-        if namespace == self.observer.render.wanted.namespace {
+        if namespace == self.observer.render.desired.namespace {
             return self.observer.secret(name).await;
         }
         let key = (namespace.to_owned(), name.to_owned());
@@ -299,7 +298,7 @@ impl KubernetesRuntime {
             }
         }
         let written = apply::write(&self.secrets_in(namespace), &secret, live.as_ref()).await?;
-        if namespace == self.observer.render.wanted.namespace {
+        if namespace == self.observer.render.desired.namespace {
             self.remember_secret(written);
         } else {
             let key = (namespace.to_owned(), name);
@@ -311,13 +310,13 @@ impl KubernetesRuntime {
     fn render_client_secret(&self, client: &str, namespace: &str, content: SecretContent) -> Secret {
         let mut metadata = self.observer.render.meta(&content.name);
         let mut labels = content.labels;
-        if namespace == self.observer.render.wanted.namespace {
+        if namespace == self.observer.render.desired.namespace {
             labels.extend(metadata.labels.take().unwrap_or_default());
         } else {
             labels.insert("app.kubernetes.io/managed-by".to_owned(), FIELD_MANAGER.to_owned());
             (metadata.namespace, metadata.owner_references) = (Some(namespace.to_owned()), None);
         }
-        labels.insert(CLIENT_OF.to_owned(), self.observer.render.wanted.uid.clone());
+        labels.insert(CLIENT_OF.to_owned(), self.observer.render.desired.uid.clone());
         metadata.labels = Some(labels);
         metadata.annotations = Some(BTreeMap::from([(CLIENT_NAME.to_owned(), client.to_owned())]));
         let bytes = |(key, text): (String, String)| (key, ByteString(text.into_bytes()));
@@ -329,15 +328,15 @@ impl KubernetesRuntime {
         }
     }
 
-    /// Deletes published Secrets that are not wanted any more, when something has changed and now and then.
-    async fn delete_other_clients(&mut self, clients: &[Client], wanted: BTreeSet<SecretKey>) -> Result<(), Failure> {
+    /// Deletes published Secrets that are not desired any more, when something has changed and now and then.
+    async fn delete_other_clients(&mut self, clients: &[Client], desired: BTreeSet<SecretKey>) -> Result<(), Failure> {
         if let Some((known, at)) = &self.clients.cleaned
-            && *known == wanted
-            && (wanted.is_empty() || clock::since(*at) < RESYNC_INTERVAL)
+            && *known == desired
+            && (desired.is_empty() || clock::since(*at) < RESYNC_INTERVAL)
         {
             return Ok(());
         }
-        let gone = self.delete_published(&wanted).await?;
+        let gone = self.delete_published(&desired).await?;
         for client in gone
             .iter()
             .filter(|gone| !clients.iter().any(|client| client.name == **gone))
@@ -345,13 +344,13 @@ impl KubernetesRuntime {
             self.delete_certificate(&self.observer.render.names.client_certificate(client))
                 .await?;
         }
-        self.clients.cleaned = Some((wanted, clock::now()));
+        self.clients.cleaned = Some((desired, clock::now()));
         Ok(())
     }
 
     /// Deletes all published Secrets but those in `kept`. Returns the names of their clients.
     pub(super) async fn delete_published(&mut self, kept: &BTreeSet<SecretKey>) -> Result<BTreeSet<String>, Failure> {
-        let own = self.observer.render.wanted.namespace.clone();
+        let own = self.observer.render.desired.namespace.clone();
         let mut places: Vec<Api<Secret>> = vec![self.secrets_in(&own)];
         let allowed = &self.shared.settings.client_namespaces;
         match allowed.iter().any(|name| name == "*") {
@@ -365,7 +364,7 @@ impl KubernetesRuntime {
         }
         let selector = match mutant::planted(Bug::ListAllSecrets) {
             true => ListParams::default(),
-            false => ListParams::default().labels(&format!("{CLIENT_OF}={}", self.observer.render.wanted.uid)),
+            false => ListParams::default().labels(&format!("{CLIENT_OF}={}", self.observer.render.desired.uid)),
         };
         let mut clients = BTreeSet::new();
         for place in places {
@@ -373,7 +372,7 @@ impl KubernetesRuntime {
                 Ok(listed) => listed,
                 // The namespace was deleted, or the right to publish there was taken back.
                 Err(kube::Error::Api(refused)) if [403, 404].contains(&refused.code) => {
-                    tracing::warn!(cluster = self.observer.render.wanted.name, %refused, "cannot list client Secrets");
+                    tracing::warn!(cluster = self.observer.render.desired.name, %refused, "cannot list client Secrets");
                     continue;
                 }
                 Err(error) => return Err(error.into()),
@@ -398,7 +397,7 @@ impl Source {
         match self {
             Source::Own(signer) => Ok(Access {
                 identity: client_secret::identity(signer, client, old)?,
-                authorities: signer.authority.bundle(),
+                ca_bundle: signer.ca.bundle(),
             }),
             // Never the members' certificate.
             Source::Provided(provided) => provided
@@ -420,7 +419,7 @@ impl Source {
             Source::Own(signer) => Some(&signer.policy),
             Source::Provided(_) => None,
         };
-        let (certificate, bundle) = (&issued.identity.certificate, &issued.authorities);
+        let (certificate, bundle) = (&issued.identity.certificate, &issued.ca_bundle);
         let copies = client
             .secret
             .copied

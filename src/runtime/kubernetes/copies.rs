@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Annotation: when the oldest copy that may still be in use stops working.
 pub const OUTDATED_UNTIL: &str = "quorate.dev/outdated-copies-expire";
 /// Annotation: hashes of the CAs that were published with the certificate.
-const AUTHORITIES: &str = "quorate.dev/authorities";
+const CAS: &str = "quorate.dev/authorities";
 
 /// What is known about the copies of a Secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,8 +40,8 @@ pub struct Previous<'a> {
 
 /// The time from which the rotation of a CA continues without the copies. The rest of its lifetime is left for the members.
 /// Without a policy the CA is not the operator's.
-pub fn rotation_deadline(authority: &str, policy: Option<&Policy>) -> Result<Timestamp, Error> {
-    let end = certificates::expiry(authority, "the client CA")?;
+pub fn rotation_deadline(ca: &str, policy: Option<&Policy>) -> Result<Timestamp, Error> {
+    let end = certificates::expiry(ca, "the client CA")?;
     let reserve = policy.map_or(Duration::ZERO, |policy| policy.ca_renew_before / 4);
     Ok(end.checked_sub(reserve).map(Timestamp::from).unwrap_or_default())
 }
@@ -54,16 +54,13 @@ pub fn track(
     policy: Option<&Policy>,
     now: Timestamp,
 ) -> Result<Copies, Error> {
-    let authorities = pem_blocks(bundle);
-    let hashes: Vec<String> = authorities.iter().map(|ca| short_hash(ca.trim_end())).collect();
+    let ca_bundle = pem_blocks(bundle);
+    let hashes: Vec<String> = ca_bundle.iter().map(|ca| short_hash(ca.trim_end())).collect();
     // `None` if no certificate of the chain was issued by a trusted CA.
     let usable_until = |chain: &str| -> Result<Option<Timestamp>, Error> {
         let end = Timestamp::from(certificates::expiry(chain, "a client")?);
         let is_issuer = |ca: &&&str| pem_blocks(chain).iter().any(|link| has_issued(ca, link));
-        let deadline = authorities
-            .iter()
-            .find(is_issuer)
-            .map(|ca| rotation_deadline(ca, policy));
+        let deadline = ca_bundle.iter().find(is_issuer).map(|ca| rotation_deadline(ca, policy));
         Ok(deadline.transpose()?.map(|deadline| deadline.min(end)))
     };
     let outdated_until = previous.and_then(|previous| {
@@ -71,9 +68,9 @@ pub fn track(
         let noted = previous.annotations.get(OUTDATED_UNTIL);
         let noted = noted.map(|text| parse_rfc3339(text).unwrap_or(now));
         // A CA that is no longer in the bundle does no harm in a copy.
-        let known = previous.annotations.get(AUTHORITIES);
-        let lacks_authority = known.is_some_and(|known| hashes.iter().any(|hash| !known.contains(hash)));
-        let is_replaced = previous.certificate != certificate || lacks_authority;
+        let known = previous.annotations.get(CAS);
+        let lacks_ca = known.is_some_and(|known| hashes.iter().any(|hash| !known.contains(hash)));
+        let is_replaced = previous.certificate != certificate || lacks_ca;
         let replaced = is_replaced.then(|| usable_until(previous.certificate).ok().flatten().unwrap_or(now));
         noted.into_iter().chain(replaced).min()
     });
@@ -81,7 +78,7 @@ pub fn track(
         Some(end) => end,
         None => certificates::expiry(certificate, "a client")?.into(),
     };
-    let mut annotations = BTreeMap::from([(AUTHORITIES.to_owned(), hashes.join(","))]);
+    let mut annotations = BTreeMap::from([(CAS.to_owned(), hashes.join(","))]);
     annotations.extend(outdated_until.map(|end| (OUTDATED_UNTIL.to_owned(), rfc3339(end))));
     Ok(Copies {
         expiry: outdated_until.map_or(current, |end| end.min(current)),
@@ -100,12 +97,12 @@ mod tests {
         UNIX_EPOCH + Duration::from_secs((20_000 + number) * 86_400)
     }
 
-    fn authority(at: u64) -> CertificateAuthority {
+    fn ca(at: u64) -> CertificateAuthority {
         CertificateAuthority::create("ca", &Policy::default(), day(at)).unwrap()
     }
 
-    fn issue(authority: &CertificateAuthority, at: u64) -> String {
-        let issued = authority.issue("a", &[], Usage::Client, &Policy::default(), day(at));
+    fn issue(ca: &CertificateAuthority, at: u64) -> String {
+        let issued = ca.issue("a", &[], Usage::Client, &Policy::default(), day(at));
         issued.unwrap().certificate
     }
 
@@ -119,7 +116,7 @@ mod tests {
 
     #[test]
     fn reports_the_oldest_copy_until_the_annotation_is_removed() {
-        let ca = authority(0);
+        let ca = ca(0);
         let ([first, second, third], bundle) = ([0, 275, 550].map(|at| issue(&ca, at)), ca.bundle());
         let new = publish(None, &first, &bundle, 0);
         assert_eq!((new.expiry, new.outdated), (day(365).into(), false));
@@ -136,8 +133,8 @@ mod tests {
     }
 
     #[test]
-    fn a_new_authority_outdates_copies_and_a_removed_one_does_not() {
-        let (old, new) = (authority(0), authority(1460));
+    fn a_new_ca_outdates_copies_and_a_removed_one_does_not() {
+        let (old, new) = (ca(0), ca(1460));
         let (certificate, both) = (issue(&old, 1450), old.bundle() + &new.bundle());
         let stable = publish(None, &certificate, &old.bundle(), 1450);
         let deadline = Timestamp::from(day(1825) - Policy::default().ca_renew_before / 4);
@@ -151,7 +148,7 @@ mod tests {
 
     #[test]
     fn copies_of_an_untrusted_certificate_have_expired() {
-        let (old, new) = (authority(0), authority(10));
+        let (old, new) = (ca(0), ca(10));
         let certificate = issue(&old, 0);
         let before = publish(None, &certificate, &old.bundle(), 0);
         let after = publish(Some((&certificate, &before)), &issue(&new, 10), &new.bundle(), 10);

@@ -48,7 +48,7 @@ impl KubernetesRuntime {
         let arguments = vec![
             format!("--name={member}"),
             format!("--peer-url={}", self.observer.render.peer_url(member)),
-            format!("--token={}-{hash}", self.observer.render.wanted.uid),
+            format!("--token={}-{hash}", self.observer.render.desired.uid),
             format!("--above-revision={above_revision}"),
             format!("--mark={hash}"),
         ];
@@ -87,7 +87,7 @@ impl KubernetesRuntime {
         } else {
             let objects: Vec<_> = self.observer.backups.iter().map(Arc::as_ref).collect();
             let (cluster, found) = (
-                (render.wanted.name.as_str(), &render.object.spec),
+                (render.desired.name.as_str(), &render.object.spec),
                 found_in(&self.observer.found, expected.as_ref()),
             );
             let mut stores = source::locate(backup, (expected.as_ref(), *target), cluster, &objects, found)

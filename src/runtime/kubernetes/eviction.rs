@@ -20,7 +20,7 @@ const EVICTABLE: &str = "quorate.dev/evictable";
 impl Render {
     fn is_evictable(&self) -> bool {
         let own = self.pod_template().metadata.unwrap_or_default().annotations;
-        self.wanted.disruption_budget && self.wanted.replicas != 1 && !own.contains_key(SAFE_TO_EVICT)
+        self.desired.disruption_budget && self.desired.replicas != 1 && !own.contains_key(SAFE_TO_EVICT)
     }
 
     /// The annotations of a new member.
@@ -51,8 +51,8 @@ mod tests {
 
     fn render(spec: &str) -> Render {
         let object = EtcdCluster::new("c", serde_yaml::from_str(spec).expect("a spec"));
-        let wanted = convert::cluster_spec(&object, &[], Timestamp::default()).expect("is valid");
-        Render::new(wanted, Arc::new(object), Arc::default())
+        let desired = convert::cluster_spec(&object, &[], Timestamp::default()).expect("is valid");
+        Render::new(desired, Arc::new(object), Arc::default())
     }
 
     fn member(spec: &str) -> Pod {

@@ -24,12 +24,12 @@ impl KubernetesObserver {
         let render = Arc::clone(&self.render);
         let journal = self.record.as_ref().map(|record| record.journal.clone());
         let journal = journal.unwrap_or_default();
-        if !render.wanted.has_external_members(&journal) {
+        if !render.desired.has_external_members(&journal) {
             return Ok(Vec::new());
         }
-        let external = render.wanted.external_source();
+        let external = render.desired.external_source();
         let endpoints = external.map_or(&[][..], |external| &external.endpoints);
-        let field = match render.wanted.is_external() {
+        let field = match render.desired.is_external() {
             true => "spec.external",
             false => "spec.bootstrap.adopt",
         };
@@ -41,8 +41,8 @@ impl KubernetesObserver {
             Some(external) => Credentials::Other(self.external_access(external, field).await?),
             None => Credentials::Own,
         };
-        let is_checking = render.wanted.adopts() && own.iter().all(|m| m.id().is_none());
-        let peer = match &render.wanted.tls.peer {
+        let is_checking = render.desired.adopts() && own.iter().all(|m| m.id().is_none());
+        let peer = match &render.desired.tls.peer {
             Some(side) if is_checking => Some(self.peer_probe(side, at).await),
             _ => None,
         };
@@ -73,13 +73,10 @@ impl KubernetesObserver {
             }),
             (Issuer::SelfSigned, Some(secret)) => {
                 let (policy, now) = (policy(side), UNIX_EPOCH + Duration::from_millis(at.0));
-                let authority = self
-                    .adopted_authority(PEER, secret, &policy, now)
-                    .await
-                    .map_err(rejected)?;
-                let identity = authority.issue(&self.render.names.member(0), &[], Usage::Client, &policy, now);
+                let ca = self.adopted_ca(PEER, secret, &policy, now).await.map_err(rejected)?;
+                let identity = ca.issue(&self.render.names.member(0), &[], Usage::Client, &policy, now);
                 let access = Access {
-                    authorities: authority.bundle(),
+                    ca_bundle: ca.bundle(),
                     identity: identity.map_err(|error| rejected(error.into()))?,
                 };
                 Ok(PeerProbe {

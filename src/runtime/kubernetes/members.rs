@@ -36,7 +36,7 @@ impl KubernetesRuntime {
             Err(kube::Error::Api(status)) if status.code == 409 => {
                 // A restore that was interrupted continues on its own claim.
                 let live = api.get(member).await?;
-                let ours = live.annotations().get(CLUSTER_UID) == Some(&self.observer.render.wanted.uid)
+                let ours = live.annotations().get(CLUSTER_UID) == Some(&self.observer.render.desired.uid)
                     && super::record::state_of(&live).is_some_and(|state| !state.started);
                 if !ours || !matches!(create, CreateMode::Restored { .. }) {
                     return Err(Error::refused(format!("PersistentVolumeClaim {member} exists")));
@@ -171,15 +171,15 @@ impl KubernetesRuntime {
         let next = self.observer.render.pod(member, &StartMode::Resume);
         let running = pods::address(&live).is_some() && live.metadata.deletion_timestamp.is_none();
         let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
-        let wanted = self.admitted_resources(&next).await?;
+        let desired = self.admitted_resources(&next).await?;
         if !running || !same_shape {
             return Ok(false);
         }
         let current = resources::of_pod(&live).unwrap_or_default();
-        if !resources::equal(&current, &wanted) && !self.resize_pod(member, &wanted).await? {
+        if !resources::equal(&current, &desired) && !self.resize_pod(member, &desired).await? {
             return Ok(false);
         }
-        let template = template(&self.observer.render.wanted);
+        let template = template(&self.observer.render.desired);
         let body = json!({ "metadata": { "uid": live.uid(), "annotations": { TEMPLATE: template } } });
         pods.patch(member, &apply::merge(), &Patch::Merge(&body)).await?;
         Ok(true)

@@ -55,7 +55,7 @@ pub const PEER_PORT: i32 = 2380;
 /// Serves metrics and health, no data.
 pub const METRICS_PORT: i32 = 2381;
 
-/// The key of a certificate authority in its Secret.
+/// The key of a CA in its Secret.
 pub const TRUST: &str = "trust.json";
 
 fn hash_suffix(text: &str) -> String {
@@ -73,11 +73,11 @@ pub struct Names {
 }
 
 impl Names {
-    pub fn new(wanted: &ClusterSpec, domain: &str) -> Names {
+    pub fn new(desired: &ClusterSpec, domain: &str) -> Names {
         Names {
-            namespace: wanted.namespace.clone(),
-            cluster: wanted.name.clone(),
-            own: format!("{}-{}", wanted.name, hash_suffix(&wanted.uid)),
+            namespace: desired.namespace.clone(),
+            cluster: desired.name.clone(),
+            own: format!("{}-{}", desired.name, hash_suffix(&desired.uid)),
             domain: domain.to_owned(),
         }
     }
@@ -120,8 +120,8 @@ impl Names {
         format!("{}-record", self.own)
     }
 
-    /// The Secret of the certificate authority for clients or peers.
-    pub fn authority(&self, side: &str) -> String {
+    /// The Secret of the CA for clients or peers.
+    pub fn ca(&self, side: &str) -> String {
         format!("{}-{side}-ca", self.own)
     }
 
@@ -259,9 +259,9 @@ mod tests {
     use super::*;
 
     fn names(namespace: &str, name: &str, uid: &str) -> Names {
-        let mut wanted = ClusterSpec::new(name, uid, 3);
-        wanted.namespace = namespace.into();
-        Names::new(&wanted, "cluster.local")
+        let mut desired = ClusterSpec::new(name, uid, 3);
+        desired.namespace = namespace.into();
+        Names::new(&desired, "cluster.local")
     }
 
     #[test]

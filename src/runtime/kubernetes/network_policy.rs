@@ -36,25 +36,29 @@ impl Render {
         clients.extend(self.settings.operator_namespace.as_ref().map(namespace));
         let mut peers = vec![pods(self.selector())];
         if clients.len() > 1 {
-            // The operator connects to the peer port to verify the rotation of its authority.
+            // The operator connects to the peer port to verify the rotation of its CA.
             peers.push(clients[1].clone());
         }
         // Clients behind a node port or load balancer match no selector. Certificates protect the port.
-        let inside = self.wanted.client_service.kind == "ClusterIP";
+        let inside = self.desired.client_service.kind == "ClusterIP";
         let rule = |ports: Vec<NetworkPolicyPort>, from: Option<Vec<NetworkPolicyPeer>>| NetworkPolicyIngressRule {
             ports: Some(ports),
             from,
         };
         let with_secret = self
-            .wanted
+            .desired
             .clients
             .iter()
             .filter_map(|client| client.secret.namespace.as_ref());
         clients.extend(with_secret.collect::<BTreeSet<_>>().into_iter().map(namespace));
         let others = self.spec().network_policy.client_selectors.iter();
         if others.len() == 0 {
-            let is_used =
-                |format: &SecretFormat| self.wanted.clients.iter().any(|client| client.secret.format == *format);
+            let is_used = |format: &SecretFormat| {
+                self.desired
+                    .clients
+                    .iter()
+                    .any(|client| client.secret.format == *format)
+            };
             let formats = [SecretFormat::HyperShift, SecretFormat::Kamaji];
             clients.extend(formats.into_iter().filter(is_used).filter_map(api_servers));
         }
@@ -113,8 +117,8 @@ mod tests {
     /// The peers that may connect to the client port. `None`: all.
     fn clients(spec: &str) -> Option<Vec<NetworkPolicyPeer>> {
         let object = EtcdCluster::new("c", serde_yaml::from_str(spec).expect("a spec"));
-        let wanted = convert::cluster_spec(&object, &[], Timestamp::default()).expect("is valid");
-        let render = Render::new(wanted, Arc::new(object), Arc::default());
+        let desired = convert::cluster_spec(&object, &[], Timestamp::default()).expect("is valid");
+        let render = Render::new(desired, Arc::new(object), Arc::default());
         render.network_policy(false).spec.unwrap().ingress.unwrap()[0]
             .from
             .clone()

@@ -91,7 +91,7 @@ impl KubernetesObserver {
         }
 
         let record = self.record.clone().unwrap_or_default();
-        self.has_unusable_claims = super::claims::has_unusable(&record, &render.wanted, &claims);
+        self.has_unusable_claims = super::claims::has_unusable(&record, &render.desired, &claims);
         self.endpoints.clear();
         self.running.clear();
         let mut queries = Vec::new();
@@ -138,11 +138,14 @@ impl KubernetesObserver {
         }
         complaints.extend(self.nodes.error.clone());
 
-        complaints.extend(version_mismatch(&restrained(&render.wanted, &record.journal), &members));
+        complaints.extend(version_mismatch(
+            &restrained(&render.desired, &record.journal),
+            &members,
+        ));
         let schedule = convert::schedule_problem(&render.object.spec);
         complaints.extend(schedule.map(|problem| problem.to_string()));
-        let needs_backup = render.wanted.deletion_policy == DeletionPolicy::SnapshotThenDelete;
-        if render.wanted.deleting.is_some() && needs_backup {
+        let needs_backup = render.desired.deletion_policy == DeletionPolicy::SnapshotThenDelete;
+        if render.desired.deleting.is_some() && needs_backup {
             self.chores.push(Chore::ProbeNamespace);
         }
 
@@ -159,12 +162,12 @@ impl KubernetesObserver {
             })
         });
         let retired = retired.collect();
-        let own = self.backups.iter().filter(|backup| backup.is_of(&render.wanted.name));
+        let own = self.backups.iter().filter(|backup| backup.is_of(&render.desired.name));
         let backups = own.filter_map(|backup| convert::run(backup)).collect();
         Ok(ClusterState {
             members,
             retired,
-            fresh_names: self.fresh_names(&claims, render.wanted.replicas as usize + 1),
+            fresh_names: self.fresh_names(&claims, render.desired.replicas as usize + 1),
             journal: record.journal,
             backups,
             defrag_tick: convert::defrag_tick(&render.object.spec, at),
@@ -179,7 +182,7 @@ impl KubernetesObserver {
     /// Reads the record from the API server. Without a cluster id in it, the one in the status counts: a cluster that was
     /// bootstrapped is never bootstrapped again because a ConfigMap was deleted or emptied.
     pub(super) async fn read_record(&self) -> Result<Record, Failure> {
-        let mut record = Record::read(&self.api(), &self.render.names.record(), &self.render.wanted.uid).await?;
+        let mut record = Record::read(&self.api(), &self.render.names.record(), &self.render.desired.uid).await?;
         let status = self.render.object.status.as_ref();
         if record.journal.cluster_id.is_none()
             && let Some(id) = status.and_then(|status| ClusterId::parse(status.cluster_id.as_deref()?))
@@ -199,9 +202,9 @@ impl KubernetesObserver {
             let adopt = match record.volumes.get(name) {
                 // The state on the volume is the newer one, unless another cluster has taken the volume.
                 Some(known) => {
-                    known.uid == uid && claim.annotations().get(CLUSTER_UID) == Some(&self.render.wanted.uid)
+                    known.uid == uid && claim.annotations().get(CLUSTER_UID) == Some(&self.render.desired.uid)
                 }
-                None => record.expects(claim, &self.render.wanted.uid) && !state.is_partial_restore(),
+                None => record.expects(claim, &self.render.desired.uid) && !state.is_partial_restore(),
             };
             if adopt {
                 let created = pods::creation_time(claim).0;
@@ -293,11 +296,11 @@ impl KubernetesObserver {
             return;
         };
         let mut state = volume.state.clone();
-        if let Some(answer) = &member.report {
-            state.identify(answer.member_id, answer.cluster_id);
+        if let Some(report) = &member.report {
+            state.identify(report.member_id, report.cluster_id);
             state.recovering = None;
             if !state.wrote || state.lost || state.refused.is_some() {
-                // A member that answers has written: its pod must never bootstrap or join again.
+                // A member that responds has written: its pod must never bootstrap or join again.
                 self.chores
                     .extend(pod.map(|pod| Chore::ResumeOnly(Box::new(pod.clone()))));
                 (state.wrote, state.lost, state.refused) = (true, false, None);
@@ -387,16 +390,16 @@ impl KubernetesObserver {
 
 /// Reports a member with the current template that runs another version than `spec.version`. With an image of the owner's own,
 /// the version only selects the flags.
-fn version_mismatch(wanted: &ClusterSpec, members: &[Member]) -> Option<String> {
+fn version_mismatch(desired: &ClusterSpec, members: &[Member]) -> Option<String> {
     let numbers = |version: &str| version.split(['-', '+']).next().unwrap_or_default().to_owned();
-    let asked = wanted.version.as_deref()?;
-    let current = template(wanted);
+    let requested = desired.version.as_deref()?;
+    let current = template(desired);
     members.iter().find_map(|member| {
         let runs = &member.report.as_ref()?.version;
-        let other = member.template.as_ref() == Some(&current) && numbers(runs) != numbers(asked);
+        let other = member.template.as_ref() == Some(&current) && numbers(runs) != numbers(requested);
         other.then(|| {
             format!(
-                "spec.version is {asked}, and {} runs {runs}: spec.image names the binary that runs, change that too",
+                "spec.version is {requested}, and {} runs {runs}: spec.image names the binary that runs, change that too",
                 member.name
             )
         })

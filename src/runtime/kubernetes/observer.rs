@@ -6,8 +6,8 @@ use super::backup_search::SearchResult;
 use super::cache::Key;
 use super::certificates::Secrets;
 use super::chores::Chore;
+use super::external_addresses::ObservedService;
 use super::nodes::NodeCache;
-use super::reach::ObservedService;
 use super::reader::{ReadApi, Reader};
 use super::record::{Record, VolumeRecord};
 use super::render::Render;
@@ -72,13 +72,13 @@ impl KubernetesObserver {
         settings: Arc<Settings>,
         environment: Arc<dyn Environment>,
     ) -> KubernetesObserver {
-        let mut wanted = ClusterSpec::new(&object.name_any(), &object.uid().unwrap_or_default(), 0);
-        wanted.namespace = object.namespace().unwrap_or_default();
+        let mut desired = ClusterSpec::new(&object.name_any(), &object.uid().unwrap_or_default(), 0);
+        desired.namespace = object.namespace().unwrap_or_default();
         KubernetesObserver {
             reader: Reader::new(client),
             watched: Watched::default(),
             source: Source::default(),
-            render: Arc::new(Render::new(wanted, object, settings)),
+            render: Arc::new(Render::new(desired, object, settings)),
             connections: Connections::with_dialer(environment.dialer()),
             environment,
             backups: Vec::new(),
@@ -102,13 +102,13 @@ impl KubernetesObserver {
 
     /// Sets the latest object and the `EtcdBackup`s that it may use.
     pub fn update(&mut self, object: Arc<EtcdCluster>, backups: Vec<Arc<EtcdBackup>>) -> Result<(), convert::Invalid> {
-        let mut wanted = convert::cluster_spec(&object, backups.iter().map(Arc::as_ref), self.now())?;
+        let mut desired = convert::cluster_spec(&object, backups.iter().map(Arc::as_ref), self.now())?;
 
         // No last backup can be taken there any more, and the deletion of the namespace waits for this cluster.
         if self.namespace_terminating {
-            wanted.deletion_policy = DeletionPolicy::Retain;
+            desired.deletion_policy = DeletionPolicy::Retain;
         }
-        self.render = Arc::new(Render::new(wanted, object, Arc::clone(&self.render.settings)));
+        self.render = Arc::new(Render::new(desired, object, Arc::clone(&self.render.settings)));
         self.backups = backups;
         Ok(())
     }
@@ -132,26 +132,26 @@ impl KubernetesObserver {
         };
         let is_valid = self.update(Arc::new(accepted.apply_to(object)), backups).is_ok();
         if is_valid {
-            Arc::make_mut(&mut Arc::make_mut(&mut self.render).wanted).rejected = Some(why.to_owned());
+            Arc::make_mut(&mut Arc::make_mut(&mut self.render).desired).rejected = Some(why.to_owned());
         }
         Ok(is_valid)
     }
 
     pub(super) fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(&self) -> ReadApi<K> {
-        self.reader.namespaced(&self.render.wanted.namespace)
+        self.reader.namespaced(&self.render.desired.namespace)
     }
 
     /// The key of an object in the cluster's namespace.
     pub(super) fn key(&self, name: &str) -> Key {
-        Key::new(&self.render.wanted.namespace, name)
+        Key::new(&self.render.desired.namespace, name)
     }
 
     pub(super) fn is_ours<K: Resource>(&self, object: &K) -> bool {
-        apply::is_ours(object, &self.render.wanted.uid)
+        apply::is_ours(object, &self.render.desired.uid)
     }
 
     pub(super) fn must_be_ours<K: Resource<DynamicType = ()>>(&self, object: &K) -> Result<(), Failure> {
-        apply::must_be_ours(object, &self.render.wanted.uid)
+        apply::must_be_ours(object, &self.render.desired.uid)
     }
 
     /// The object with this name, if this cluster owns it.
@@ -187,8 +187,8 @@ impl Observer for KubernetesObserver {
         self.environment.timestamp()
     }
 
-    fn wanted(&self) -> Arc<ClusterSpec> {
-        Arc::clone(&self.render.wanted)
+    fn desired(&self) -> Arc<ClusterSpec> {
+        Arc::clone(&self.render.desired)
     }
 
     async fn observe(&mut self) -> Result<ClusterState, Error> {

@@ -55,7 +55,7 @@ impl Render {
         ]);
         let endpoint = |ordinal| Endpoint {
             addresses: vec![address.to_string()],
-            hostname: Some(format!("{}-{ordinal}", self.wanted.name)),
+            hostname: Some(format!("{}-{ordinal}", self.desired.name)),
             conditions: Some(EndpointConditions {
                 ready: Some(true),
                 ..EndpointConditions::default()

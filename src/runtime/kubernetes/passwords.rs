@@ -43,8 +43,8 @@ fn entries(secret: Result<Option<Secret>, Failure>) -> Result<Option<Entries>, S
 impl KubernetesObserver {
     /// Uses the current login for connections to members. Returns why a part of it could not be read.
     pub(super) async fn load_login(&mut self) -> Option<String> {
-        let wanted = Arc::clone(&self.render.wanted);
-        let (login, problem) = passwords::observe(self, &wanted).await;
+        let desired = Arc::clone(&self.render.desired);
+        let (login, problem) = passwords::observe(self, &desired).await;
         // A failed read of a Secret must not end working sessions.
         if login.is_some() || problem.is_none() {
             self.connections.log_in(login);
@@ -73,17 +73,17 @@ impl KubernetesRuntime {
         clients: &[Client],
         cluster: ClusterId,
     ) -> Result<(), Failure> {
-        let wanted = Arc::clone(&self.observer.render.wanted);
+        let desired = Arc::clone(&self.observer.render.desired);
         let mut known = std::mem::take(&mut self.passwords);
-        let passwords = known.all(self, &wanted).await;
+        let passwords = known.all(self, &desired).await;
         self.passwords = known;
-        let users = Users::new(&wanted, enabled, clients, passwords.map_err(Failure::Other)?, cluster);
+        let users = Users::new(&desired, enabled, clients, passwords.map_err(Failure::Other)?, cluster);
         let synced = self
             .access
             .ensure(&self.observer.connections, self.observer.endpoints.values(), users);
         synced.await.map_err(|error| Failure::Other(error.to_string()))?;
         if enabled
-            && wanted.passwords.is_some()
+            && desired.passwords.is_some()
             && let Some(login) = passwords::without_previous(self).await.map_err(Failure::Other)?
         {
             self.store_login(login).await?;

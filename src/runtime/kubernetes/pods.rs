@@ -39,7 +39,7 @@ pub fn creation_time(object: &impl ResourceExt) -> Timestamp {
         .unwrap_or_default()
 }
 
-/// The address of a pod whose member may answer.
+/// The address of a pod whose member may respond.
 pub fn address(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let container = container_of(pod)?;

@@ -35,7 +35,7 @@ impl KubernetesObserver {
         let is_member = |pod: &&Pod| has_no_owner(*pod) && pods::is_member(pod);
         let running = pods.iter().filter(is_member);
         let running = running.filter_map(|pod| pod.labels().get(MEMBER).cloned()).collect();
-        let volumes = volumes_of_others(claims, &self.render.wanted.uid);
+        let volumes = volumes_of_others(claims, &self.render.desired.uid);
         let journal = self.record.as_ref().map(|record| &record.journal);
         let is_new = journal.is_some_and(|journal| journal.bootstrap.is_none() && journal.cluster_id.is_none());
         let mut restored = false;

@@ -59,8 +59,8 @@ impl KubernetesRuntime {
             self.observer.record = None;
         }
         let key = (
-            self.observer.render.wanted.namespace.clone(),
-            self.observer.render.wanted.name.clone(),
+            self.observer.render.desired.namespace.clone(),
+            self.observer.render.desired.name.clone(),
         );
         let mut clusters = self.shared.managed_elsewhere.clusters();
         match &refused {

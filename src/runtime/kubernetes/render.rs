@@ -56,7 +56,7 @@ const PRE_STOP_SECONDS: i64 = 3;
 /// What the objects of one cluster are rendered from.
 #[derive(Debug, Clone)]
 pub struct Render {
-    pub wanted: Arc<ClusterSpec>,
+    pub desired: Arc<ClusterSpec>,
     /// The object, for fields that the planner does not use.
     pub object: Arc<EtcdCluster>,
     pub names: Names,
@@ -64,18 +64,18 @@ pub struct Render {
 }
 
 impl Render {
-    pub fn new(mut wanted: ClusterSpec, object: Arc<EtcdCluster>, settings: Arc<Settings>) -> Render {
+    pub fn new(mut desired: ClusterSpec, object: Arc<EtcdCluster>, settings: Arc<Settings>) -> Render {
         // Members follow the operator's default images too.
-        wanted.image = Some(image(&wanted.program(), &settings));
-        if let Mode::Migrating(migration) = &mut wanted.mode {
+        desired.image = Some(image(&desired.program(), &settings));
+        if let Mode::Migrating(migration) = &mut desired.mode {
             for stage in &mut migration.via {
                 stage.image = Some(image(stage, &settings));
             }
         }
         let domain = object.spec.cluster_domain.as_deref();
         Render {
-            names: Names::new(&wanted, domain.unwrap_or(&settings.cluster_domain)),
-            wanted: Arc::new(wanted),
+            names: Names::new(&desired, domain.unwrap_or(&settings.cluster_domain)),
+            desired: Arc::new(desired),
             object,
             settings,
         }
@@ -90,8 +90,8 @@ impl Render {
         OwnerReference {
             api_version: EtcdCluster::api_version(&()).into_owned(),
             kind: EtcdCluster::kind(&()).into_owned(),
-            name: self.wanted.name.clone(),
-            uid: self.wanted.uid.clone(),
+            name: self.desired.name.clone(),
+            uid: self.desired.uid.clone(),
             controller: Some(true),
             block_owner_deletion: Some(false),
         }
@@ -101,7 +101,7 @@ impl Render {
     pub fn meta(&self, name: &str) -> ObjectMeta {
         ObjectMeta {
             name: Some(name.to_owned()),
-            namespace: Some(self.wanted.namespace.clone()),
+            namespace: Some(self.desired.namespace.clone()),
             labels: Some(self.names.labels()),
             owner_references: Some(vec![self.owner()]),
             ..ObjectMeta::default()
@@ -109,12 +109,12 @@ impl Render {
     }
 
     pub fn client_url(&self, host: &str) -> String {
-        url(self.wanted.tls.client.is_some(), host, CLIENT_PORT)
+        url(self.desired.tls.client.is_some(), host, CLIENT_PORT)
     }
 
     pub fn peer_url(&self, member: &str) -> String {
         let host = self.names.member_host(member);
-        url(self.wanted.tls.peer.is_some(), &host, PEER_PORT)
+        url(self.desired.tls.peer.is_some(), &host, PEER_PORT)
     }
 
     /// A new member's volume, with its state as an annotation.
@@ -125,7 +125,7 @@ impl Render {
         metadata.labels = Some(labels);
         metadata.owner_references = None;
         metadata.annotations = Some(BTreeMap::from([
-            (CLUSTER_UID.to_owned(), self.wanted.uid.clone()),
+            (CLUSTER_UID.to_owned(), self.desired.uid.clone()),
             (
                 super::names::VOLUME.to_owned(),
                 serde_json::to_string(state).unwrap_or_default(),
@@ -140,7 +140,7 @@ impl Render {
                     requests: Some(BTreeMap::from([("storage".to_owned(), size)])),
                     ..VolumeResourceRequirements::default()
                 }),
-                storage_class_name: self.wanted.storage.class.clone(),
+                storage_class_name: self.desired.storage.class.clone(),
                 ..PersistentVolumeClaimSpec::default()
             }),
             status: None,
@@ -156,7 +156,7 @@ impl Render {
         labels.insert(ROLE.into(), "member".into());
         metadata.labels = Some(labels);
         let mut annotations = own.metadata.as_ref().map(|m| m.annotations.clone()).unwrap_or_default();
-        annotations.insert(TEMPLATE.into(), template(&self.wanted));
+        annotations.insert(TEMPLATE.into(), template(&self.desired));
         annotations.extend(self.initial(member, start));
         annotations
             .entry(containers::DEFAULT_CONTAINER.into())
@@ -168,12 +168,12 @@ impl Render {
             status: None,
         };
         // Settings that need a restart are part of the shape. How it joins matters only once.
-        let asked = own.metadata.as_ref().map(|m| &m.annotations);
+        let requested = own.metadata.as_ref().map(|m| &m.annotations);
         let resumed = Pod {
             spec: Some(self.pod_spec(member, &StartMode::Resume, &own)),
             ..pod.clone()
         };
-        let shape = format!("{} {asked:?} {}", shape(&resumed), self.wanted.restart_token);
+        let shape = format!("{} {requested:?} {}", shape(&resumed), self.desired.restart_token);
         annotations.insert(SHAPE.into(), short_hash(&shape));
         pod.metadata.annotations = Some(annotations);
         pod
@@ -292,7 +292,7 @@ impl Render {
             ..HTTPGetAction::default()
         };
         // Older releases of etcd have only /health, which fails without a quorum: restarts would not help then.
-        let is_old = !self.wanted.runs((3, 4, 29)) || (self.wanted.runs((3, 5, 0)) && !self.wanted.runs((3, 5, 11)));
+        let is_old = !self.desired.runs((3, 4, 29)) || (self.desired.runs((3, 5, 0)) && !self.desired.runs((3, 5, 11)));
         let probe = |path: &str, period: i32, timeout: i32, failures: i32| Probe {
             http_get: match (is_old, path) {
                 (false, path) => Some(get(path)),
@@ -321,7 +321,7 @@ impl Render {
                 ..VolumeMount::default()
             });
         }
-        if self.wanted.signed_tokens().is_some() {
+        if self.desired.signed_tokens().is_some() {
             mounts.push(VolumeMount {
                 name: "token-key".into(),
                 mount_path: TOKEN_KEY.into(),
@@ -331,10 +331,10 @@ impl Render {
         }
         Container {
             name: containers::MEMBER.into(),
-            image: self.wanted.image.clone(),
+            image: self.desired.image.clone(),
             image_pull_policy: self.pull_policy(),
             // Upstream's image has no entry point.
-            command: (self.wanted.engine == Engine::Etcd).then(|| vec!["etcd".into()]),
+            command: (self.desired.engine == Engine::Etcd).then(|| vec!["etcd".into()]),
             args: Some(self.arguments(member, start)),
             env: Some(vec![
                 from_annotation("ETCD_INITIAL_CLUSTER", INITIAL_CLUSTER),
@@ -371,7 +371,7 @@ impl Render {
     }
 
     pub fn has_tls(&self) -> bool {
-        self.wanted.tls.client.is_some() || self.wanted.tls.peer.is_some()
+        self.desired.tls.client.is_some() || self.desired.tls.peer.is_some()
     }
 
     fn volumes(&self, member: &str) -> Vec<Volume> {
@@ -387,7 +387,7 @@ impl Render {
                 ..Volume::default()
             });
         }
-        if let Some(tokens) = self.wanted.signed_tokens() {
+        if let Some(tokens) = self.desired.signed_tokens() {
             // Only the key: members do not need the root password.
             let file = tokens.method.key_file();
             let item = KeyToPath {
@@ -411,7 +411,7 @@ impl Render {
 
     /// A member's arguments: only etcd's flags, so that any etcd-compatible image works.
     fn arguments(&self, member: &str, start: &StartMode) -> Vec<String> {
-        let (client, peer) = (self.wanted.tls.client.is_some(), self.wanted.tls.peer.is_some());
+        let (client, peer) = (self.desired.tls.client.is_some(), self.desired.tls.peer.is_some());
         let host = self.names.member_host(member);
         let mut all = vec![
             format!("--name={member}"),
@@ -428,7 +428,7 @@ impl Render {
         if client {
             all.push(format!("--cert-file={TLS}/server.crt"));
             all.push(format!("--key-file={TLS}/server.key"));
-            if self.wanted.tls.client_cert_auth {
+            if self.desired.tls.client_cert_auth {
                 all.push(format!("--trusted-ca-file={TLS}/client-ca.crt"));
                 all.push("--client-cert-auth=true".to_owned());
             }
@@ -449,8 +449,8 @@ impl Render {
                 }
             }
         }
-        all.extend(self.wanted.signed_tokens().map(|tokens| tokens.flag(TOKEN_KEY)));
-        let flags = member_flags(&self.wanted);
+        all.extend(self.desired.signed_tokens().map(|tokens| tokens.flag(TOKEN_KEY)));
+        let flags = member_flags(&self.desired);
         all.extend(flags.into_iter().map(|(flag, value)| format!("--{flag}={value}")));
         all
     }
@@ -459,24 +459,24 @@ impl Render {
     /// its source address, which NAT between the old and the new members changes. (etcd has the flags since 3.5.)
     pub(super) fn has_peer_client_certificate(&self) -> bool {
         let is_adopted = self
-            .wanted
+            .desired
             .tls
             .peer
             .as_ref()
             .is_some_and(|side| side.first_ca.is_some());
-        is_adopted && self.wanted.runs((3, 5, 0))
+        is_adopted && self.desired.runs((3, 5, 0))
     }
 
-    /// Whether members can skip the DNS check of peer certificates. The peer authority signs certificates of this cluster only, and a
+    /// Whether members can skip the DNS check of peer certificates. The peer CA signs certificates of this cluster only, and a
     /// joining member would be rejected until its name is in DNS. (etcd has the flag since 3.6.)
     fn trusts_peers_alone(&self) -> bool {
         let own = self
-            .wanted
+            .desired
             .tls
             .peer
             .as_ref()
             .is_some_and(|side| side.issuer == Issuer::SelfSigned);
-        own && self.wanted.runs((3, 6, 0))
+        own && self.desired.runs((3, 6, 0))
     }
 
     pub(super) fn selector(&self) -> LabelSelector {
@@ -523,20 +523,20 @@ impl Render {
     }
 
     /// The Service of the clients.
-    pub fn client_service(&self, wanted: &ClientService) -> Service {
+    pub fn client_service(&self, desired: &ClientService) -> Service {
         let mut metadata = self.meta(self.names.client_service());
-        let mut labels = wanted.labels.clone();
+        let mut labels = desired.labels.clone();
         labels.extend(self.names.labels());
         metadata.labels = Some(labels);
-        metadata.annotations = (!wanted.annotations.is_empty()).then(|| wanted.annotations.clone());
+        metadata.annotations = (!desired.annotations.is_empty()).then(|| desired.annotations.clone());
         Service {
             metadata,
             spec: Some(ServiceSpec {
-                type_: Some(wanted.kind.clone()),
+                type_: Some(desired.kind.clone()),
                 selector: Some(self.names.selector()),
-                traffic_distribution: wanted.traffic_distribution.clone(),
+                traffic_distribution: desired.traffic_distribution.clone(),
                 ip_family_policy: Some(
-                    wanted
+                    desired
                         .ip_family_policy
                         .clone()
                         .unwrap_or_else(|| "PreferDualStack".into()),
@@ -669,8 +669,8 @@ fn one_less(others: LabelSelector) -> TopologySpreadConstraint {
 }
 
 /// The image of members.
-fn image(wanted: &Program, settings: &Settings) -> String {
-    match (&wanted.image, wanted.engine, &wanted.version) {
+fn image(desired: &Program, settings: &Settings) -> String {
+    match (&desired.image, desired.engine, &desired.version) {
         (Some(image), _, _) => image.clone(),
         (None, Engine::Etcd, Some(version)) => format!("{}:v{version}", settings.etcd_repository),
         (None, Engine::Etcd | Engine::Quorate, _) => settings.server_image.clone(),
@@ -756,24 +756,24 @@ mod tests {
             operator_namespace: Some("quorate-system".into()),
             ..Settings::default()
         };
-        let wanted = convert::cluster_spec(&object, &[], Timestamp(0)).expect("is valid");
-        let render = Render::new(wanted, Arc::new(object), Arc::new(settings));
-        let wanted = &render.wanted;
+        let desired = convert::cluster_spec(&object, &[], Timestamp(0)).expect("is valid");
+        let render = Render::new(desired, Arc::new(object), Arc::new(settings));
+        let desired = &render.desired;
         let member = render.names.member(0);
         let start = StartMode::New {
             initial_cluster: vec![(member.clone(), render.peer_url(&member))],
-            token: wanted.uid.clone(),
+            token: desired.uid.clone(),
         };
         let mut documents = vec![
             serde_yaml::to_string(&render.claim(&member, &VolumeState::new(OriginRecord::Joiner))),
             serde_yaml::to_string(&render.pod(&member, &start)),
             serde_yaml::to_string(&render.peer_service()),
-            serde_yaml::to_string(&render.client_service(&wanted.client_service)),
+            serde_yaml::to_string(&render.client_service(&desired.client_service)),
         ];
-        if wanted.disruption_budget {
+        if desired.disruption_budget {
             documents.push(serde_yaml::to_string(&render.disruption_budget(2)));
         }
-        if wanted.network_policy {
+        if desired.network_policy {
             documents.push(serde_yaml::to_string(&render.network_policy(false)));
         }
         documents.push(serde_yaml::to_string(&render.work_pod(
@@ -837,10 +837,10 @@ spec:
     #[test]
     fn old_releases_of_etcd_are_probed_without_their_missing_paths() {
         let probes = |version: &str| {
-            let mut wanted = ClusterSpec::new("c", "u", 3);
-            (wanted.engine, wanted.version) = (Engine::Etcd, Some(version.to_owned()));
+            let mut desired = ClusterSpec::new("c", "u", 3);
+            (desired.engine, desired.version) = (Engine::Etcd, Some(version.to_owned()));
             let render = Render::new(
-                wanted,
+                desired,
                 Arc::new(EtcdCluster::new("c", EtcdClusterSpec::default())),
                 Arc::default(),
             );
@@ -923,9 +923,9 @@ spec:
         let manifest = "{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {name: db}, spec: {bootstrap: {adopt: \
             {endpoints: ['https://a:2379'], clientTLSSecretRef: {name: client}, caSecretRef: {name: ca}}}}}";
         let object: EtcdCluster = serde_yaml::from_str(manifest).expect("reads");
-        let wanted = convert::cluster_spec(&object, &[], Timestamp(0)).expect("is valid");
-        let mut render = Render::new(wanted, Arc::new(object), Arc::default());
-        let Mode::Migrating(migration) = render.wanted.mode.clone() else {
+        let desired = convert::cluster_spec(&object, &[], Timestamp(0)).expect("is valid");
+        let mut render = Render::new(desired, Arc::new(object), Arc::default());
+        let Mode::Migrating(migration) = render.desired.mode.clone() else {
             panic!("it adopts")
         };
         assert_eq!(
@@ -933,10 +933,10 @@ spec:
             Some(format!("{}:v3.5.37", render.settings.etcd_repository))
         );
         for (program, skip) in [
-            (render.wanted.program(), "--peer-skip"),
+            (render.desired.program(), "--peer-skip"),
             (migration.via[0].clone(), "--experimental-peer-skip"),
         ] {
-            render.wanted = Arc::new(render.wanted.with_program(&program));
+            render.desired = Arc::new(render.desired.with_program(&program));
             let arguments = render.arguments("a", &StartMode::Resume);
             for flag in ["--peer-client-cert-file=", "--peer-client-key-file=", skip] {
                 assert!(

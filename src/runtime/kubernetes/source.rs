@@ -87,7 +87,7 @@ impl KubernetesObserver {
     }
 
     fn cached(&self) -> (Vec<PersistentVolumeClaim>, Vec<Pod>) {
-        let cluster = Key::new(&self.render.wanted.namespace, &self.render.wanted.name);
+        let cluster = Key::new(&self.render.desired.namespace, &self.render.desired.name);
         let (claims, pods) = (
             self.watched.claims.of_cluster(&cluster),
             self.watched.pods.of_cluster(&cluster),

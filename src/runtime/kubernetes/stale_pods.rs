@@ -75,7 +75,7 @@ impl KubernetesObserver {
         };
         let mut abandoned = Vec::new();
         for (name, claim) in claims {
-            let is_ours = claim.annotations().get(CLUSTER_UID) == Some(&self.render.wanted.uid);
+            let is_ours = claim.annotations().get(CLUSTER_UID) == Some(&self.render.desired.uid);
             let is_partial = state_of(claim).is_some_and(|state| state.is_partial_restore());
             if is_ours
                 && is_partial

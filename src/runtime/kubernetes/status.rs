@@ -9,8 +9,8 @@
 
 use super::Failure;
 use super::clients::PublishedClients;
+use super::external_addresses::ExternalAddresses;
 use super::names::FIELD_MANAGER;
-use super::reach::Reach;
 use super::render::Render;
 use crate::api::EtcdCluster;
 use crate::api::status::EtcdClusterStatus;
@@ -50,7 +50,7 @@ pub async fn apply(client: &Client, object: &EtcdCluster, status: &EtcdClusterSt
         });
         match api.patch_status(name, &params, &Patch::Apply(&body)).await {
             Err(kube::Error::Api(error)) if error.code == 409 && left > 0 => {}
-            answer => return answer.map(drop),
+            response => return response.map(drop),
         }
     }
 }
@@ -74,14 +74,14 @@ impl Published {
         &mut self,
         client: &Client,
         render: &Render,
-        reach: &Reach,
+        external_addresses: &ExternalAddresses,
         clients: &PublishedClients,
         plan: &Plan,
     ) -> Result<(), Failure> {
         let mut status = EtcdClusterStatus::from(plan);
         status.selector = Some(render.names.selector_text());
         status.endpoints = vec![render.client_url(&render.names.client_host())];
-        status.external_endpoints.clone_from(&reach.endpoints);
+        status.external_endpoints.clone_from(&external_addresses.endpoints);
         status.clients = clients.status(render);
         // The journal is kept in the cluster's record.
         status.journal = None;

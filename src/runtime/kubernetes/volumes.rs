@@ -91,7 +91,7 @@ impl KubernetesRuntime {
         let class = self
             .observer
             .render
-            .wanted
+            .desired
             .storage
             .class
             .as_deref()
@@ -145,7 +145,7 @@ impl KubernetesRuntime {
         self.delete_published(&BTreeSet::new()).await?;
         // The cluster owns their Secrets, so that little is lost.
         if let Err(error) = self.delete_all_certificates().await {
-            tracing::warn!(cluster = self.observer.render.wanted.name, %error, "cannot delete its cert-manager Certificates");
+            tracing::warn!(cluster = self.observer.render.desired.name, %error, "cannot delete its cert-manager Certificates");
         }
         self.set_finalizer(false).await
     }

@@ -9,12 +9,12 @@ use crate::planner::resources::member_flags;
 use crate::planner::step::StartMode;
 use crate::process::{self, Process};
 
-pub fn client_url(wanted: &ClusterSpec, ports: &Ports) -> String {
-    url(wanted.tls.client.is_some(), ports.client)
+pub fn client_url(desired: &ClusterSpec, ports: &Ports) -> String {
+    url(desired.tls.client.is_some(), ports.client)
 }
 
-pub fn peer_url(wanted: &ClusterSpec, ports: &Ports) -> String {
-    url(wanted.tls.peer.is_some(), ports.peer)
+pub fn peer_url(desired: &ClusterSpec, ports: &Ports) -> String {
+    url(desired.tls.peer.is_some(), ports.peer)
 }
 
 fn url(tls: bool, port: u16) -> String {
@@ -31,9 +31,9 @@ pub fn member_process(layout: &Layout, name: &str) -> Option<Process> {
     process::find(&layout.of(name, "pid"), &marker(layout, name))
 }
 
-pub fn arguments(wanted: &ClusterSpec, layout: &Layout, name: &str, ports: &Ports, start: &StartMode) -> Vec<String> {
-    let client = client_url(wanted, ports);
-    let peer = peer_url(wanted, ports);
+pub fn arguments(desired: &ClusterSpec, layout: &Layout, name: &str, ports: &Ports, start: &StartMode) -> Vec<String> {
+    let client = client_url(desired, ports);
+    let peer = peer_url(desired, ports);
     let mut all = vec![
         format!("--name={name}"),
         marker(layout, name),
@@ -59,24 +59,24 @@ pub fn arguments(wanted: &ClusterSpec, layout: &Layout, name: &str, ports: &Port
         StartMode::Resume => initial(&[(name.to_owned(), peer.clone())], "existing"),
     }
     let file = |file: &str| layout.of(name, "tls").join(file).display().to_string();
-    if wanted.tls.client.is_some() {
+    if desired.tls.client.is_some() {
         all.push(format!("--cert-file={}", file("server.crt")));
         all.push(format!("--key-file={}", file("server.key")));
-        if wanted.tls.client_cert_auth {
+        if desired.tls.client_cert_auth {
             all.push(format!("--trusted-ca-file={}", file("client-ca.crt")));
             all.push("--client-cert-auth=true".to_owned());
         }
     }
-    if wanted.tls.peer.is_some() {
+    if desired.tls.peer.is_some() {
         all.push(format!("--peer-cert-file={}", file("peer.crt")));
         all.push(format!("--peer-key-file={}", file("peer.key")));
         all.push(format!("--peer-trusted-ca-file={}", file("peer-ca.crt")));
         all.push("--peer-client-cert-auth=true".to_owned());
     }
     let login = layout.file(super::passwords::LOGIN).display().to_string();
-    all.extend(wanted.signed_tokens().map(|tokens| tokens.flag(&login)));
+    all.extend(desired.signed_tokens().map(|tokens| tokens.flag(&login)));
     all.extend(
-        member_flags(wanted)
+        member_flags(desired)
             .into_iter()
             .map(|(flag, value)| format!("--{flag}={value}")),
     );
@@ -96,19 +96,19 @@ mod tests {
             peer: 11,
             metrics: 12,
         };
-        let mut wanted = ClusterSpec::new("demo", "u", 3);
-        let secure = arguments(&wanted, &layout, "demo-a", &ports, &StartMode::Resume);
+        let mut desired = ClusterSpec::new("demo", "u", 3);
+        let secure = arguments(&desired, &layout, "demo-a", &ports, &StartMode::Resume);
         assert!(secure.contains(&"--data-dir=/d/demo/members/demo-a/data".to_owned()));
         assert!(secure.contains(&"--initial-cluster-state=existing".to_owned()));
         assert!(secure.contains(&"--listen-peer-urls=https://127.0.0.1:11".to_owned()));
         assert!(secure.contains(&"--peer-trusted-ca-file=/d/demo/members/demo-a/tls/peer-ca.crt".to_owned()));
-        (wanted.tls.client, wanted.tls.peer) = (None, None);
+        (desired.tls.client, desired.tls.peer) = (None, None);
         let members = vec![("demo-a".to_owned(), "http://127.0.0.1:11".to_owned())];
         let start = StartMode::New {
             initial_cluster: members,
             token: "u".to_owned(),
         };
-        let plain = arguments(&wanted, &layout, "demo-a", &ports, &start);
+        let plain = arguments(&desired, &layout, "demo-a", &ports, &start);
         assert!(plain.contains(&"--initial-cluster=demo-a=http://127.0.0.1:11".to_owned()));
         assert!(plain.contains(&"--initial-cluster-state=new".to_owned()));
         assert!(

@@ -34,7 +34,7 @@ impl LocalObserver {
         let found = self.found.as_ref().and_then(|(_, _, found)| found_in(found, expected));
         let mut failure = None;
         for (store, selection) in
-            source::locate(backup, (expected, target), (&self.wanted.name, &spec), &objects, found)
+            source::locate(backup, (expected, target), (&self.desired.name, &spec), &objects, found)
                 .map_err(Error::Unusable)?
         {
             let fetched = async {
@@ -85,12 +85,12 @@ impl LocalObserver {
         {
             return Ok(found.clone());
         }
-        let selection = Selection::of_search(search, &self.wanted.name, &self.record.uid);
+        let selection = Selection::of_search(search, &self.desired.name, &self.record.uid);
         let (mut found, mut searched) = (Vec::new(), Vec::new());
         for object in self
             .backup_objects()?
             .into_iter()
-            .filter(|object| object.is_of(&self.wanted.name))
+            .filter(|object| object.is_of(&self.desired.name))
         {
             // Manifests are not encrypted.
             let mut store = object.spec.destination.clone();

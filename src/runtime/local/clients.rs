@@ -39,33 +39,31 @@ impl LocalRuntime {
 
     /// Returns the directories of the client.
     fn publish_client(&self, client: &Client, password: Option<&Password>) -> Result<Vec<String>, Error> {
-        let (layout, wanted) = (&self.observer.layout, &self.observer.wanted);
+        let (layout, desired) = (&self.observer.layout, &self.observer.desired);
         let directory = layout.file("clients");
         let mut credentials = Credentials {
             identity: Identity::default(),
-            authorities: self
+            ca_bundle: self
                 .observer
                 .connections
                 .access()
-                .map(|own| own.authorities)
+                .map(|own| own.ca_bundle)
                 .unwrap_or_default(),
-            authority_key: None,
+            ca_key: None,
             endpoints: self.observer.endpoints.values().cloned().collect(),
             external_endpoints: Vec::new(),
         };
-        if let Some(side) = wanted
+        if let Some(side) = desired
             .tls
             .client
             .as_ref()
-            .filter(|_| wanted.issues_client_certificates())
+            .filter(|_| desired.issues_client_certificates())
         {
-            let Some(authority) =
-                files::read_json::<CertificateAuthority>(&super::secure::authority_file(layout, CLIENT))?
-            else {
+            let Some(ca) = files::read_json::<CertificateAuthority>(&super::secure::ca_file(layout, CLIENT))? else {
                 return Ok(Vec::new());
             };
             let signer = Signer {
-                authority,
+                ca,
                 policy: policy(side),
                 now: SystemTime::now(),
             };
@@ -73,8 +71,8 @@ impl LocalRuntime {
             let own = directory.join(name);
             let old = pair(&own.join(certificate), &own.join(key))?;
             credentials.identity = client_secret::identity(&signer, client, old)?;
-            credentials.authorities = signer.authority.bundle();
-            credentials.authority_key = Some(signer.authority.signing().key.clone());
+            credentials.ca_bundle = signer.ca.bundle();
+            credentials.ca_key = Some(signer.ca.signing().key.clone());
         }
         let mut written = Vec::new();
         for content in client_secret::of_client(client, &credentials, password) {

@@ -24,7 +24,7 @@ pub enum Error {
     #[error("{0}")]
     Secret(String),
     #[error("{field}: Secret {secret}: {error}")]
-    Authority {
+    Ca {
         field: &'static str,
         secret: String,
         error: certificates::Error,
@@ -34,10 +34,12 @@ pub enum Error {
 impl LocalRuntime {
     /// Stores the client certificate and the login of an external cluster for users, as for other clusters.
     pub(super) fn store_external_access(&self) -> Result<(), files::Error> {
-        let wanted = &self.observer.wanted;
-        let secret = wanted.external_source().and_then(|external| external.secret.as_deref());
+        let desired = &self.observer.desired;
+        let secret = desired
+            .external_source()
+            .and_then(|external| external.secret.as_deref());
         if let Some(Ok(access)) = secret
-            .filter(|_| wanted.is_external())
+            .filter(|_| desired.is_external())
             .map(|name| self.observer.manifests.access(name))
         {
             let tls = self.observer.layout.file("tls");
@@ -48,26 +50,26 @@ impl LocalRuntime {
             } else {
                 secure::write_pair(&tls, "client", certificate.as_bytes(), key.as_bytes())?;
             }
-            files::write(&tls.join("ca.crt"), access.authorities.as_bytes())?;
+            files::write(&tls.join("ca.crt"), access.ca_bundle.as_bytes())?;
         }
-        match self.observer.connections.login().filter(|_| wanted.is_external()) {
+        match self.observer.connections.login().filter(|_| desired.is_external()) {
             Some(login) => self.store_login(login),
             None => Ok(()),
         }
     }
 
     /// Stores the adopted CAs, before any other CA is created. Until the first member exists, a wrong one can be corrected.
-    pub(super) fn store_first_authorities(&self, tls: &Tls, has_members: bool) -> Result<(), Error> {
+    pub(super) fn store_first_cas(&self, tls: &Tls, has_members: bool) -> Result<(), Error> {
         for (side, settings) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
             let Some(settings) = settings.as_ref().filter(|settings| settings.first_ca.is_some()) else {
                 continue;
             };
-            let file = secure::authority_file(&self.observer.layout, side);
+            let file = secure::ca_file(&self.observer.layout, side);
             let stored = files::read_json::<CertificateAuthority>(&file)?;
             if stored.is_none_or(|stored| !has_members && stored.generation == 1)
-                && let Some(authority) = self.observer.first_authority(side, settings)?
+                && let Some(ca) = self.observer.first_ca(side, settings)?
             {
-                files::write_json(&file, &authority)?;
+                files::write_json(&file, &ca)?;
             }
         }
         Ok(())
@@ -77,17 +79,17 @@ impl LocalRuntime {
 impl LocalObserver {
     /// The external members of this cluster, beside the `own` ones of this directory.
     pub(super) async fn observe_external(&mut self, own: &[Member], journal: &Journal) -> Result<Vec<Member>, Error> {
-        let wanted = Arc::clone(&self.wanted);
-        if !wanted.has_external_members(journal) {
+        let desired = Arc::clone(&self.desired);
+        if !desired.has_external_members(journal) {
             return Ok(Vec::new());
         }
-        let external = wanted.external_source();
+        let external = desired.external_source();
         let access = external
             .and_then(|external| external.secret.as_deref())
             .map(|name| self.manifests.access(name));
         let access = access.transpose().map_err(Error::Secret)?;
         let credentials = external.map_or(Credentials::Own, |_| Credentials::Other(access));
-        let is_checking = wanted.adopts() && own.iter().all(|m| m.id().is_none());
+        let is_checking = desired.adopts() && own.iter().all(|m| m.id().is_none());
         let source = Source {
             checks_tokens: is_checking,
             endpoints: external.map_or(&[][..], |external| &external.endpoints),
@@ -97,7 +99,7 @@ impl LocalObserver {
             permits: |_| true,
             own,
             own_endpoints: self.endpoints.values().cloned().collect(),
-            peer: match &wanted.tls.peer {
+            peer: match &desired.tls.peer {
                 Some(side) if is_checking => {
                     // The members connect from this machine too.
                     let probe = |access| PeerProbe {
@@ -114,12 +116,12 @@ impl LocalObserver {
         Ok(members)
     }
 
-    /// The authority that the certificates of one side start with: that of the cluster that is taken over.
-    fn first_authority(&self, of: Side, side: &TlsSide) -> Result<Option<CertificateAuthority>, Error> {
+    /// The CA that the certificates of one side start with: that of the cluster that is taken over.
+    fn first_ca(&self, of: Side, side: &TlsSide) -> Result<Option<CertificateAuthority>, Error> {
         let Some(name) = &side.first_ca else { return Ok(None) };
         let identity = self.manifests.identity(name).map_err(Error::Secret)?;
-        let authority = CertificateAuthority::existing(identity, &policy(side), SystemTime::now());
-        authority.map(Some).map_err(|error| Error::Authority {
+        let ca = CertificateAuthority::existing(identity, &policy(side), SystemTime::now());
+        ca.map(Some).map_err(|error| Error::Ca {
             field: first_ca_field(of),
             secret: name.clone(),
             error,
@@ -128,28 +130,28 @@ impl LocalObserver {
 
     /// A certificate as the members of this directory will present it to their peers.
     fn peer_access(&self, side: &TlsSide) -> Result<Access, String> {
-        let issue = |authority: CertificateAuthority| {
-            let names = secure::server_names(&self.wanted, PEER);
-            let identity = authority.issue(
+        let issue = |ca: CertificateAuthority| {
+            let names = secure::server_names(&self.desired, PEER);
+            let identity = ca.issue(
                 "migration-check",
                 &names,
                 Usage::Member,
                 &policy(side),
                 SystemTime::now(),
             );
-            let authorities = authority.bundle();
-            identity.map(|identity| Access { authorities, identity })
+            let ca_bundle = ca.bundle();
+            identity.map(|identity| Access { ca_bundle, identity })
         };
-        match (&side.issuer, self.first_authority(PEER, side)) {
+        match (&side.issuer, self.first_ca(PEER, side)) {
             (_, Err(error)) => Err(error.to_string()),
-            (_, Ok(Some(authority))) => issue(authority).map_err(|error| error.to_string()),
+            (_, Ok(Some(ca))) => issue(ca).map_err(|error| error.to_string()),
             (Issuer::Secret { name, .. }, Ok(None)) => {
                 let read = |file: &str| {
                     let path = Path::new(name).join(file);
                     std::fs::read_to_string(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))
                 };
                 Ok(Access {
-                    authorities: read("ca.crt")?,
+                    ca_bundle: read("ca.crt")?,
                     identity: Identity {
                         certificate: read("tls.crt")?,
                         key: read("tls.key")?,

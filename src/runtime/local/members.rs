@@ -92,7 +92,7 @@ impl LocalRuntime {
                 above: *above_revision,
                 bump: *revision_bump,
             };
-            let restored = NewMember::new(member, &arguments::peer_url(&self.observer.wanted, &ports), token);
+            let restored = NewMember::new(member, &arguments::peer_url(&self.observer.desired, &ports), token);
             dir.restore(&restored, &snapshot, floor, *skip_hash_check).await?;
             (volume.state.started, volume.state.wrote) = (true, true);
         }
@@ -167,15 +167,15 @@ impl LocalRuntime {
         let server = self.observer.server_program().await.map_err(Error::refused)?;
         self.save_volume(member, state).await?;
         let arguments = arguments::arguments(
-            &self.observer.wanted,
+            &self.observer.desired,
             &self.observer.layout,
             member,
             &volume.ports,
             start,
         );
         let record = ProcessRecord {
-            wanted: true,
-            template: template(&self.observer.wanted),
+            desired: true,
+            template: template(&self.observer.desired),
             since: now().0,
             log_from: process::length(&self.observer.layout.of(member, "log")),
             ended: None,
@@ -193,7 +193,7 @@ impl LocalRuntime {
         self.observer.processes.insert(member.to_owned(), running);
         self.observer
             .connections
-            .forget(&arguments::client_url(&self.observer.wanted, &volume.ports));
+            .forget(&arguments::client_url(&self.observer.desired, &volume.ports));
         if !resumes {
             // From its first write on, an empty directory is a loss, so the next observation would be too late.
             self.wait_for_first_write(member).await?;
@@ -206,7 +206,7 @@ impl LocalRuntime {
         let mut names = self.observer.record.volumes.keys();
         names.all(|name| {
             let record = self.observer.process_record(name).unwrap_or_default();
-            !record.wanted || record.template == template
+            !record.desired || record.template == template
         })
     }
 
@@ -261,7 +261,7 @@ impl LocalRuntime {
     pub(super) fn forget_process(&mut self, name: &str) -> Result<(), files::Error> {
         self.observer.processes.remove(name);
         let record = ProcessRecord {
-            wanted: false,
+            desired: false,
             ..self.observer.process_record(name)?
         };
         self.put_process_record(name, &record)
@@ -288,7 +288,7 @@ impl LocalRuntime {
             client: private.client,
             peer: private.peer,
         };
-        let peer_url = arguments::peer_url(&self.observer.wanted, &self.observer.record.volumes[member].ports);
+        let peer_url = arguments::peer_url(&self.observer.desired, &self.observer.record.volumes[member].ports);
         let survivor = NewMember::new(member, &peer_url, &format!("{}-{hash}", self.observer.record.uid));
         let dir = self.data_dir(member);
         Ok(dir.recover(&survivor, above_revision, hash, private).await?)

@@ -26,12 +26,12 @@ const READY_RESTARTS_MAX: u32 = 3;
 impl LocalObserver {
     pub(super) async fn observe_cluster(&mut self) -> Result<ClusterState, Error> {
         self.record.adopt_volumes(&self.layout)?;
-        let wanted = Arc::clone(&self.wanted);
+        let desired = Arc::clone(&self.desired);
         let mut observed = ClusterState {
             journal: journal::load(&self.layout)?,
             ..ClusterState::default()
         };
-        match secure::access(&self.layout, &wanted.tls) {
+        match secure::access(&self.layout, &desired.tls) {
             Ok(access) => self.connections.trust(access),
             Err(error) => observed.problems.push(error.to_string()),
         }
@@ -44,7 +44,7 @@ impl LocalObserver {
         let mut queries = Vec::new();
         for name in names {
             let (member, running) = self.observe_member(&name)?;
-            let endpoint = running.then(|| arguments::client_url(&wanted, &self.record.volumes[&name].ports));
+            let endpoint = running.then(|| arguments::client_url(&desired, &self.record.volumes[&name].ports));
             self.endpoints.extend(endpoint.clone().map(|endpoint| (name, endpoint)));
             queries.push((member, endpoint));
         }
@@ -77,7 +77,7 @@ impl LocalObserver {
             .filter_map(convert::run)
             .collect();
         observed.defrag_tick = self.defrag_tick;
-        observed.fresh_names = self.fresh_names(&wanted.name, wanted.replicas as usize + 1);
+        observed.fresh_names = self.fresh_names(&desired.name, desired.replicas as usize + 1);
         Ok(observed)
     }
 
@@ -97,7 +97,7 @@ impl LocalObserver {
             Some(_) => Seen::Running {
                 since: Timestamp(record.since),
             },
-            None if !record.wanted => Seen::Absent,
+            None if !record.desired => Seen::Absent,
             None => self.exited(name, &mut record, at),
         };
         let presence = presence::of_log(&self.layout, name, volume.own_disk);
@@ -119,7 +119,7 @@ impl LocalObserver {
         };
         let member = Member {
             name: name.to_owned(),
-            peer_url: arguments::peer_url(&self.wanted, &volume.ports),
+            peer_url: arguments::peer_url(&self.desired, &volume.ports),
             in_service: matches!(seen, Seen::Running { .. }),
             process: seen,
             node: Node::default(),
@@ -148,13 +148,13 @@ impl LocalObserver {
     /// Notes the identity that a member reported with its volume, and since when its health is what it is.
     fn update_volume(&mut self, member: &mut Member) {
         let mut volume = self.record.volumes[&member.name].clone();
-        if let Some(answer) = &member.report {
-            volume.state.identify(answer.member_id, answer.cluster_id);
+        if let Some(report) = &member.report {
+            volume.state.identify(report.member_id, report.cluster_id);
             volume.state.recovering = None;
             member.volume.member_id = volume.state.member_id();
             member.volume.cluster_id = volume.state.cluster_id();
         }
-        // A member that answers has written, so missing data is a loss from now on.
+        // A member that responds has written, so missing data is a loss from now on.
         volume.state.wrote |= member.data == Data::Present || member.report.is_some();
         if member.data == Data::Present {
             volume.own_disk = presence::own_disk(&self.layout, &member.name);

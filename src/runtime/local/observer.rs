@@ -32,7 +32,7 @@ pub struct LocalObserver {
     pub(super) programs: Programs,
     upstream: upstream::UpstreamEtcd,
     pub(super) record: ClusterRecord,
-    pub(super) wanted: Arc<ClusterSpec>,
+    pub(super) desired: Arc<ClusterSpec>,
     pub(super) manifests: Arc<Manifests>,
     pub(super) connections: Arc<Connections>,
     /// Running processes by member.
@@ -61,7 +61,7 @@ impl LocalObserver {
             layout,
             programs,
             upstream: upstream::UpstreamEtcd::default(),
-            wanted: Arc::new(ClusterSpec::new(name, &record.uid, 0)),
+            desired: Arc::new(ClusterSpec::new(name, &record.uid, 0)),
             record,
             manifests: Arc::default(),
             connections: Connections::new(),
@@ -119,25 +119,25 @@ impl LocalObserver {
             policy.metadata.creation_timestamp = created.or_else(|| Some(Time(jiff::Timestamp::now())));
         }
         self.defrag_tick = convert::defrag_tick(&cluster.spec, now());
-        let mut wanted = convert::cluster_spec(&cluster, &policies, now()).map_err(Error::runtime)?;
-        wanted.rejected = rejected;
+        let mut desired = convert::cluster_spec(&cluster, &policies, now()).map_err(Error::runtime)?;
+        desired.rejected = rejected;
         self.record.accepted = serde_json::to_value(convert::Accepted::of(&cluster)).ok();
         // On one machine, the version alone selects the program of upstream etcd.
-        if wanted.engine == Engine::Etcd {
-            wanted.image = Some(wanted.program().to_string());
+        if desired.engine == Engine::Etcd {
+            desired.image = Some(desired.program().to_string());
         }
-        if let Mode::Migrating(migration) = &mut wanted.mode {
+        if let Mode::Migrating(migration) = &mut desired.mode {
             for stage in &mut migration.via {
                 stage.image = Some(stage.to_string());
             }
         }
-        (self.wanted, self.manifests) = (Arc::new(wanted), manifests);
+        (self.desired, self.manifests) = (Arc::new(desired), manifests);
         Ok(())
     }
 
     /// The program that members run.
     pub(super) async fn server_program(&mut self) -> Result<process::Program, String> {
-        let version = match (self.wanted.engine, &self.wanted.version) {
+        let version = match (self.desired.engine, &self.desired.version) {
             (Engine::Etcd, Some(version)) => version.clone(),
             (Engine::Etcd, None) | (Engine::Quorate, _) => return Ok(self.programs.server.clone()),
         };
@@ -153,8 +153,8 @@ impl Observer for LocalObserver {
         now()
     }
 
-    fn wanted(&self) -> Arc<ClusterSpec> {
-        Arc::clone(&self.wanted)
+    fn desired(&self) -> Arc<ClusterSpec> {
+        Arc::clone(&self.desired)
     }
 
     async fn observe(&mut self) -> Result<ClusterState, Error> {

@@ -37,8 +37,8 @@ impl SecretReader for LocalObserver {
 impl LocalObserver {
     /// Uses the current login for connections to members. Returns why a part of it could not be read.
     pub(super) async fn load_login(&mut self) -> Option<String> {
-        let wanted = Arc::clone(&self.wanted);
-        let (login, problem) = passwords::observe(self, &wanted).await;
+        let desired = Arc::clone(&self.desired);
+        let (login, problem) = passwords::observe(self, &desired).await;
         self.connections.log_in(login);
         problem
     }
@@ -61,18 +61,18 @@ impl LocalRuntime {
         clients: &[Client],
         cluster: ClusterId,
     ) -> Result<(), Error> {
-        let wanted = Arc::clone(&self.observer.wanted);
+        let desired = Arc::clone(&self.observer.desired);
         let passwords = self
             .passwords
-            .all(&mut self.observer, &wanted)
+            .all(&mut self.observer, &desired)
             .await
             .map_err(Error::runtime)?;
-        let users = Users::new(&wanted, enabled, clients, passwords, cluster);
+        let users = Users::new(&desired, enabled, clients, passwords, cluster);
         self.access
             .ensure(&self.observer.connections, self.observer.endpoints.values(), users)
             .await?;
         if enabled
-            && wanted.passwords.is_some()
+            && desired.passwords.is_some()
             && let Some(login) = passwords::without_previous(&mut self.observer)
                 .await
                 .map_err(Error::runtime)?

@@ -4,7 +4,7 @@
 //! DIR/<cluster>/cluster.json           identity of the cluster, its volumes and their ports
 //!               journal.json           the planner's journal
 //!               requests.json          annotations that were set by commands
-//!               pki/                   certificate authorities and the operator's client certificate
+//!               pki/                   CAs and the operator's client certificate
 //!               tls/                   for users: ca.crt, client.crt, client.key
 //!               clients/<secret>/      for clients in the spec
 //!               client.env status.yaml events.log login/ root/
@@ -133,7 +133,8 @@ pub struct RetiredRecord {
 #[serde(rename_all = "camelCase")]
 pub struct ProcessRecord {
     /// It was started and not stopped on purpose: when it does not run, it ended by itself.
-    pub wanted: bool,
+    #[serde(rename = "wanted")]
+    pub desired: bool,
     /// The planner's template that it was started with.
     pub template: String,
     /// When it was started, in milliseconds since the epoch.

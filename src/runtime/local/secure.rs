@@ -1,9 +1,9 @@
-//! Certificates of a cluster on disk: authorities, and those of members, of the operator and of users.
+//! Certificates of a cluster on disk: CAs, and those of members, of the operator and of users.
 //!
 //! Invariants:
 //! 1. Only the owner can read keys. Every file is replaced atomically, because servers read them at any handshake. A server that
 //!    finds a new certificate with an old key keeps its current ones and reads again, as etcd does.
-//! 2. The keys of the authorities are in `pki/` only.
+//! 2. The keys of the CAs are in `pki/` only.
 
 use super::records::Layout;
 use crate::certificates::{self, CertificateAuthority, Identity, RotationStage, Signer, Usage};
@@ -32,8 +32,8 @@ pub enum Error {
 }
 
 /// Subject alternative names of members. Clients outside come through a tunnel or proxy.
-pub(super) fn server_names(wanted: &ClusterSpec, side: Side) -> Vec<String> {
-    let external = wanted
+pub(super) fn server_names(desired: &ClusterSpec, side: Side) -> Vec<String> {
+    let external = desired
         .client_service
         .external_addresses
         .iter()
@@ -47,15 +47,15 @@ pub(super) fn server_names(wanted: &ClusterSpec, side: Side) -> Vec<String> {
     names
 }
 
-/// The authority of one side, with its key.
-pub fn authority_file(layout: &Layout, side: Side) -> PathBuf {
+/// The CA of one side, with its key.
+pub fn ca_file(layout: &Layout, side: Side) -> PathBuf {
     layout.file("pki").join(format!("{}s.json", side.name))
 }
 
 /// Issues and renews all certificates. `running` are the start times of all members. Returns a message for every renewal.
 pub fn ensure(
     layout: &Layout,
-    wanted: &ClusterSpec,
+    desired: &ClusterSpec,
     tls: &Tls,
     members: &[String],
     running: &[Timestamp],
@@ -63,7 +63,7 @@ pub fn ensure(
     let mut rotated = Vec::new();
     for (side, tls) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
         if let Some(tls) = tls {
-            ensure_side(layout, wanted, side, tls, members, running, &mut rotated)?;
+            ensure_side(layout, desired, side, tls, members, running, &mut rotated)?;
         }
     }
     Ok(rotated)
@@ -71,7 +71,7 @@ pub fn ensure(
 
 fn ensure_side(
     layout: &Layout,
-    wanted: &ClusterSpec,
+    desired: &ClusterSpec,
     side: Side,
     tls: &TlsSide,
     members: &[String],
@@ -87,27 +87,27 @@ fn ensure_side(
         Issuer::SelfSigned => {}
     }
     let (policy, now) = (policy(tls), SystemTime::now());
-    let title = format!("{} {}s", wanted.name, side.name);
-    let file = authority_file(layout, side);
-    let mut authority = match files::read_json::<CertificateAuthority>(&file)? {
-        Some(authority) => authority,
+    let title = format!("{} {}s", desired.name, side.name);
+    let file = ca_file(layout, side);
+    let mut ca = match files::read_json::<CertificateAuthority>(&file)? {
+        Some(ca) => ca,
         None => CertificateAuthority::create(&title, &policy, now)?,
     };
     let changed = std::fs::metadata(&file).and_then(|meta| meta.modified()).ok();
-    let all_read = changed.is_some_and(|changed| match wanted.engine {
+    let all_read = changed.is_some_and(|changed| match desired.engine {
         Engine::Quorate => now.duration_since(changed).is_ok_and(|age| age > RELOAD_TIME),
-        // Upstream reads its bundle of authorities once, at its start (etcd client/pkg/transport/listener.go).
+        // Upstream reads its bundle of CAs once, at its start (etcd client/pkg/transport/listener.go).
         Engine::Etcd => running.iter().all(|started| *started > changed.into()),
     });
-    // All certificates were replaced in the reconciliation in which the current authority started to sign.
-    if authority.advance(&title, &policy, now, all_read)? {
-        rotated.push(format!("{} CA: {}", side.name, describe(authority.stage())));
+    // All certificates were replaced in the reconciliation in which the current CA started to sign.
+    if ca.advance(&title, &policy, now, all_read)? {
+        rotated.push(format!("{} CA: {}", side.name, describe(ca.stage())));
     }
-    files::write_json(&file, &authority)?;
+    files::write_json(&file, &ca)?;
 
-    let bundle = authority.bundle();
-    let signer = Signer { authority, policy, now };
-    let names = server_names(wanted, side);
+    let bundle = ca.bundle();
+    let signer = Signer { ca, policy, now };
+    let names = server_names(desired, side);
     for member in members {
         let tls = layout.of(member, "tls");
         let why = leaf(&signer, &tls, side.leaf, member, &names, Usage::Member)?;
@@ -169,21 +169,21 @@ fn copy_from(layout: &Layout, side: Side, from: &Path, clients: &Path, members: 
         files::read(&path)?.ok_or(Error::Missing { side: side.name, path })
     };
     let all = |from: &Path| Ok::<_, Error>((read(from, "ca.crt")?, read(from, "tls.crt")?, read(from, "tls.key")?));
-    let (mut authorities, certificate, key) = all(from)?;
+    let (mut ca_bundle, certificate, key) = all(from)?;
     let (others, client_certificate, client_key) = all(clients)?;
-    if others != authorities {
-        authorities.extend(others);
+    if others != ca_bundle {
+        ca_bundle.extend(others);
     }
     for member in members {
         let tls = layout.of(member, "tls");
         write_pair(&tls, side.leaf, &certificate, &key)?;
-        files::write(&tls.join(side.bundle), &authorities)?;
+        files::write(&tls.join(side.bundle), &ca_bundle)?;
     }
     if side == CLIENT {
         for (directory, stem) in [("pki", "operator"), ("tls", "client")] {
             let directory = layout.file(directory);
             write_pair(&directory, stem, &client_certificate, &client_key)?;
-            files::write(&directory.join("ca.crt"), &authorities)?;
+            files::write(&directory.join("ca.crt"), &ca_bundle)?;
         }
     }
     Ok(())
@@ -195,14 +195,14 @@ pub fn access(layout: &Layout, tls: &Tls) -> Result<Option<Access>, Error> {
         return Ok(None);
     }
     let pki = layout.file("pki");
-    let (Some(authorities), Some(identity)) = (
+    let (Some(ca_bundle), Some(identity)) = (
         files::read(&pki.join("ca.crt"))?,
         pair(&pki.join("operator.crt"), &pki.join("operator.key"))?,
     ) else {
         return Ok(None);
     };
     Ok(Some(Access {
-        authorities: String::from_utf8_lossy(&authorities).into_owned(),
+        ca_bundle: String::from_utf8_lossy(&ca_bundle).into_owned(),
         identity,
     }))
 }
@@ -231,18 +231,18 @@ mod tests {
     fn reissues_only_damaged_certificates() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path(), "demo");
-        let wanted = ClusterSpec::new("demo", "u", 3);
+        let desired = ClusterSpec::new("demo", "u", 3);
         let members = vec!["demo-a".to_owned()];
-        ensure(&layout, &wanted, &wanted.tls, &members, &[]).unwrap();
+        ensure(&layout, &desired, &desired.tls, &members, &[]).unwrap();
         let before = certificate_of(&layout, "demo-a").unwrap();
         let key = layout.of("demo-a", "tls").join("peer.key");
         let first = std::fs::read(&key).unwrap();
-        ensure(&layout, &wanted, &wanted.tls, &members, &[]).unwrap();
+        ensure(&layout, &desired, &desired.tls, &members, &[]).unwrap();
         assert_eq!(std::fs::read(&key).unwrap(), first, "valid certificates are kept");
-        assert!(access(&layout, &wanted.tls).unwrap().is_some());
+        assert!(access(&layout, &desired.tls).unwrap().is_some());
 
         std::fs::write(layout.of("demo-a", "tls").join("peer.crt"), "garbage").unwrap();
-        ensure(&layout, &wanted, &wanted.tls, &members, &[]).unwrap();
+        ensure(&layout, &desired, &desired.tls, &members, &[]).unwrap();
         assert_ne!(std::fs::read(&key).unwrap(), first);
         let after = certificate_of(&layout, "demo-a").unwrap();
         assert_eq!(before.bundle, after.bundle, "the authorities did not change");
@@ -252,15 +252,17 @@ mod tests {
     fn reports_a_missing_user_certificate() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path(), "demo");
-        let mut wanted = ClusterSpec::new("demo", "u", 1);
+        let mut desired = ClusterSpec::new("demo", "u", 1);
         let own = dir.path().join("own");
-        if let Some(side) = &mut wanted.tls.client {
+        if let Some(side) = &mut desired.tls.client {
             side.issuer = Issuer::Secret {
                 name: own.display().to_string(),
                 clients: None,
             };
         }
-        let error = ensure(&layout, &wanted, &wanted.tls, &[], &[]).unwrap_err().to_string();
+        let error = ensure(&layout, &desired, &desired.tls, &[], &[])
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("ca.crt") && error.contains("spec.tls.client"), "{error}");
     }
 }

@@ -33,7 +33,7 @@ use super::kv::KvRequest;
 use super::method::Method;
 use crate::auth::Caller;
 use crate::clients::ClientName;
-use crate::handle::{Answer, Error};
+use crate::handle::{Completion, Error};
 use crate::inbox::Inbox;
 use crate::listener::{Calls, owned_fields};
 use crate::member::is_short;
@@ -57,7 +57,7 @@ pub struct DirectCalls {
     /// Calls that were passed to the service, by stream.
     passed_on: HashMap<u32, AbortOnDropHandle<()>>,
     parts: Arc<Inbox<(u32, Part)>>,
-    answers: Vec<Answer>,
+    completions: Vec<Completion>,
     /// The version that the client has sent last, and its counter.
     unary_calls: ClientCounter,
     streams: ClientCounter,
@@ -109,7 +109,7 @@ impl DirectCalls {
             incomplete: HashMap::new(),
             passed_on: HashMap::new(),
             parts: Arc::default(),
-            answers: Vec::new(),
+            completions: Vec::new(),
             unary_calls: ClientCounter::new("unary"),
             streams: ClientCounter::new("stream"),
         }
@@ -228,9 +228,9 @@ impl DirectCalls {
         self.passed_on.insert(stream, AbortOnDropHandle::new(task));
     }
 
-    fn on_answer(&mut self, answer: Answer, http: &mut Connection) {
-        match answer {
-            Answer::Proposal { id, result } => {
+    fn on_completion(&mut self, completion: Completion, http: &mut Connection) {
+        match completion {
+            Completion::Proposal { id, result } => {
                 let Some(PendingCall { stream, call, permit }) = self.pending.take_write(id) else {
                     return;
                 };
@@ -243,7 +243,7 @@ impl DirectCalls {
                     Err(error) => self.reject(stream, call, error, http),
                 }
             }
-            Answer::Read { id, result } => {
+            Completion::Read { id, result } => {
                 for PendingRead { call, caller, request } in self.pending.take_reads(id) {
                     let PendingCall { stream, call, permit } = call;
                     match &result {
@@ -335,12 +335,12 @@ impl Calls for DirectCalls {
 
     fn poll(&mut self, cx: &mut Context<'_>, http: &mut Connection) {
         self.pending.confirm_reads();
-        let mut answers = std::mem::take(&mut self.answers);
-        self.pending.poll(cx, &mut answers);
-        for answer in answers.drain(..) {
-            self.on_answer(answer, http);
+        let mut completions = std::mem::take(&mut self.completions);
+        self.pending.poll(cx, &mut completions);
+        for completion in completions.drain(..) {
+            self.on_completion(completion, http);
         }
-        self.answers = answers;
+        self.completions = completions;
         self.keep_alives.poll(cx, http);
         if self.passed_on.is_empty() {
             return;

@@ -19,7 +19,7 @@ pub enum Reply<T> {
 
 /// Results for requests that a connection has sent without waiting.
 #[derive(Debug)]
-pub enum Answer {
+pub enum Completion {
     Proposal { id: u64, result: Result<Response, Error> },
     Read { id: u64, result: Result<(), Error> },
 }
@@ -27,30 +27,30 @@ pub enum Answer {
 #[derive(Debug)]
 pub struct ConnectionReply<T> {
     /// `None` after the reply.
-    inbox: Option<Arc<Inbox<Answer>>>,
+    inbox: Option<Arc<Inbox<Completion>>>,
     id: u64,
-    answer: fn(u64, Result<T, Error>) -> Answer,
+    completion: fn(u64, Result<T, Error>) -> Completion,
     /// The connection has stopped waiting by then.
     expires: Instant,
 }
 
 impl ConnectionReply<Response> {
-    pub fn proposal(inbox: Arc<Inbox<Answer>>, id: u64, expires: Instant) -> ConnectionReply<Response> {
+    pub fn proposal(inbox: Arc<Inbox<Completion>>, id: u64, expires: Instant) -> ConnectionReply<Response> {
         ConnectionReply {
             inbox: Some(inbox),
             id,
-            answer: |id, result| Answer::Proposal { id, result },
+            completion: |id, result| Completion::Proposal { id, result },
             expires,
         }
     }
 }
 
 impl ConnectionReply<()> {
-    pub fn read(inbox: Arc<Inbox<Answer>>, id: u64, expires: Instant) -> ConnectionReply<()> {
+    pub fn read(inbox: Arc<Inbox<Completion>>, id: u64, expires: Instant) -> ConnectionReply<()> {
         ConnectionReply {
             inbox: Some(inbox),
             id,
-            answer: |id, result| Answer::Read { id, result },
+            completion: |id, result| Completion::Read { id, result },
             expires,
         }
     }
@@ -81,7 +81,7 @@ impl<T> Reply<T> {
 impl<T> ConnectionReply<T> {
     fn push(&mut self, result: Result<T, Error>) -> Option<Waker> {
         let inbox = self.inbox.take()?;
-        inbox.push((self.answer)(self.id, result))
+        inbox.push((self.completion)(self.id, result))
     }
 }
 

@@ -41,7 +41,7 @@ pub fn resource(path: &ResourcePath) -> String {
 pub fn is_allowed(verb: &str, path: &ResourcePath) -> bool {
     let group = path.api_version.split_once('/').map_or("", |(group, _)| group);
     let resource = resource(path);
-    let contains = |list: &[String], wanted: &str| list.iter().any(|entry| entry == wanted);
+    let contains = |list: &[String], desired: &str| list.iter().any(|entry| entry == desired);
     let namespace = path.namespace.as_deref().unwrap_or_default();
     let own_namespace = OPERATOR_NAMESPACES.contains(&namespace);
     let rules = CLUSTER_RULES

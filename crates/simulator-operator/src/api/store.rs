@@ -169,7 +169,7 @@ impl Store {
         let from = Key::new(plural, namespace.unwrap_or_default(), "");
         self.objects
             .range(from..)
-            .take_while(|(key, _)| key.plural == plural && namespace.is_none_or(|wanted| key.namespace == wanted))
+            .take_while(|(key, _)| key.plural == plural && namespace.is_none_or(|desired| key.namespace == desired))
             .map(|(key, (object, _))| (key.clone(), Arc::clone(object)))
             .collect()
     }
@@ -179,7 +179,7 @@ impl Store {
         let mut objects: BTreeMap<Key, Arc<Value>> = self.list(plural, namespace).into_iter().collect();
         let newer = self.history.iter().rev();
         for change in newer.take_while(|change| change.revision > revision) {
-            if change.key.plural != plural || namespace.is_some_and(|wanted| change.key.namespace != wanted) {
+            if change.key.plural != plural || namespace.is_some_and(|desired| change.key.namespace != desired) {
                 continue;
             }
             match &change.before {

@@ -28,7 +28,7 @@ pub(crate) struct Facts {
     /// `compact_rev_key` exists, so a kube-apiserver compacts this cluster.
     pub compacted_by_api_server: bool,
     /// Whether etcd and the Kubernetes API server share a CA. `None` if one of the CAs is unknown.
-    pub shares_kubernetes_authority: Option<bool>,
+    pub shares_kubernetes_ca: Option<bool>,
     pub backups: Backups,
     /// Recent crashes of members, as the operator reports them.
     pub crashes: Option<String>,

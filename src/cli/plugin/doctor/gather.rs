@@ -16,7 +16,7 @@ use crate::describe::conditions::problems;
 use crate::describe::windows;
 use crate::etcd_client::Member;
 use crate::etcd_client::range::RangeReader;
-use crate::platform::fetch::Answer;
+use crate::platform::fetch::HttpResponse;
 use crate::platform::{KnownCluster, MemberConnections, MemberEndpoint};
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
@@ -58,7 +58,7 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
         }
     };
     eprintln!("querying {} members of {}", members.endpoints.len(), facts.name);
-    ask_all(&members, &mut facts).await;
+    query_all(&members, &mut facts).await;
     if facts.members.iter().all(|member| member.status.is_none()) {
         let why: Vec<String> = facts
             .members
@@ -75,7 +75,7 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
             facts.members.iter().any(|member| member.access_denied),
         ));
     }
-    facts.shares_kubernetes_authority = shared_authority(api_server_cas, options, &members)?;
+    facts.shares_kubernetes_ca = shared_ca(api_server_cas, options, &members)?;
     Ok(facts)
 }
 
@@ -135,7 +135,7 @@ fn backups(objects: &[EtcdBackup]) -> Backups {
     }
 }
 
-async fn ask_all(connections: &MemberConnections, facts: &mut Facts) {
+async fn query_all(connections: &MemberConnections, facts: &mut Facts) {
     let mut members: Vec<MemberFacts> =
         join_all(connections.endpoints.iter().map(|endpoint| ask(connections, endpoint))).await;
     let mut first: Option<Member> = None;
@@ -195,17 +195,17 @@ async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFa
         }
     }
     match members.get(endpoint, "/metrics", true).await {
-        Ok(answer) if answer.status == 200 => {
-            facts.certificate = certificate(&answer);
-            facts.samples = Some(Samples::parse(&String::from_utf8_lossy(&answer.body)));
+        Ok(response) if response.status == 200 => {
+            facts.certificate = certificate(&response);
+            facts.samples = Some(Samples::parse(&String::from_utf8_lossy(&response.body)));
         }
-        Ok(answer) => facts.certificate = certificate(&answer),
+        Ok(response) => facts.certificate = certificate(&response),
         Err(error) => tracing::debug!(member = endpoint.name, "{error:#}"),
     }
-    if let Ok(answer) = members.get(endpoint, "/debug/vars", true).await
-        && answer.status == 200
+    if let Ok(response) = members.get(endpoint, "/debug/vars", true).await
+        && response.status == 200
     {
-        facts.flags = flags(&answer.body);
+        facts.flags = flags(&response.body);
     }
     facts.anonymous = if endpoint.url.starts_with("http://") {
         AnonymousAccess::PlainText
@@ -221,8 +221,8 @@ async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFa
     facts
 }
 
-fn certificate(answer: &Answer) -> Option<CertificateFacts> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(answer.presented.as_ref()?).ok()?;
+fn certificate(response: &HttpResponse) -> Option<CertificateFacts> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(response.presented.as_ref()?).ok()?;
     Some(CertificateFacts {
         issuer: parsed.issuer().to_string(),
         not_after: parsed.validity().not_after.timestamp(),
@@ -278,26 +278,26 @@ async fn stored(member: &Member, prefix: &[u8]) -> Stored {
     provider.map_or(Stored::Absent, Stored::Encrypted)
 }
 
-fn shared_authority(
+fn shared_ca(
     api_server_cas: Vec<Vec<u8>>,
     options: &Options,
     members: &MemberConnections,
 ) -> anyhow::Result<Option<bool>> {
     let kubernetes = match &options.kubernetes_cacert {
-        Some(path) => authorities(path)?,
+        Some(path) => ca_bundle(path)?,
         None if api_server_cas.is_empty() => return Ok(None),
         None => api_server_cas,
     };
     let Some(access) = &members.access else {
         return Ok(None);
     };
-    let own = CertificateDer::pem_slice_iter(access.authorities.as_bytes());
+    let own = CertificateDer::pem_slice_iter(access.ca_bundle.as_bytes());
     Ok(Some(own.flatten().any(|certificate| {
         kubernetes.iter().any(|other| other.as_slice() == certificate.as_ref())
     })))
 }
 
-fn authorities(path: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
+fn ca_bundle(path: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
     let text = std::fs::read(path).with_context(|| format!("--kubernetes-cacert {}", path.display()))?;
     let found: Vec<Vec<u8>> = CertificateDer::pem_slice_iter(&text)
         .flatten()

@@ -42,7 +42,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
         security::client_tls,
         security::client_certificates,
         security::peer_tls,
-        security::separate_authority,
+        security::separate_ca,
         security::secrets_encrypted,
         security::config_maps_encrypted,
         security::reachable,

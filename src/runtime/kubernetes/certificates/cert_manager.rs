@@ -20,17 +20,17 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 impl KubernetesRuntime {
-    /// Requests one certificate per member, and one each for the operator, the users and the clients in the spec. `authority` is a
-    /// Secret with the issuer's authority.
+    /// Requests one certificate per member, and one each for the operator, the users and the clients in the spec. `ca` is a
+    /// Secret with the issuer's CA.
     pub(super) async fn cert_manager_source(
         &mut self,
         side: Side,
         settings: &TlsSide,
         members: &[String],
         issuer: &serde_json::Value,
-        authority: Option<&str>,
+        ca: Option<&str>,
     ) -> Result<Source, Failure> {
-        let external = self.observer.reach().names;
+        let external = self.observer.external_addresses().names;
         let names = &self.observer.render.names;
         // By member or client: the name of the Certificate and its Secret, the subject, and alternative names.
         let of_member = |member: &String| {
@@ -48,7 +48,7 @@ impl KubernetesRuntime {
                 let name = format!("{}-issued-{what}", names.own());
                 (what.to_owned(), name, subject.to_owned(), Vec::new())
             }));
-            requests.extend(self.observer.render.wanted.clients.iter().map(|client| {
+            requests.extend(self.observer.render.desired.clients.iter().map(|client| {
                 let (what, name) = (Source::client_key(&client.name), names.client_certificate(&client.name));
                 (what, name, client.name.clone(), Vec::new())
             }));
@@ -57,7 +57,7 @@ impl KubernetesRuntime {
         let field = format!("spec.tls.{}.certManager", side.name);
         for (what, name, subject, san) in &requests {
             let mut settings = settings.clone();
-            let mut clients = self.observer.render.wanted.clients.iter();
+            let mut clients = self.observer.render.desired.clients.iter();
             let client = clients.find(|client| Source::client_key(&client.name) == *what);
             if let Some(lifetimes) = client.and_then(|client| client.certificate_lifetimes()) {
                 (settings.validity, settings.renew_before) = lifetimes;
@@ -70,14 +70,14 @@ impl KubernetesRuntime {
         }
         let mut material = BTreeMap::new();
         for (what, name, ..) in requests {
-            material.insert(what, self.issued_material(&name, &field, authority).await?);
+            material.insert(what, self.issued_material(&name, &field, ca).await?);
         }
         trust_all(&mut material);
         Ok(Source::Provided(material))
     }
 
     /// The certificate that cert-manager has issued.
-    async fn issued_material(&mut self, name: &str, field: &str, authority: Option<&str>) -> Result<Access, Failure> {
+    async fn issued_material(&mut self, name: &str, field: &str, ca: Option<&str>) -> Result<Access, Failure> {
         let waiting = || {
             Failure::Other(format!(
                 "{field}: cert-manager has not issued Certificate {name} yet: kubectl describe certificate {name} shows what it waits for"
@@ -91,7 +91,7 @@ impl KubernetesRuntime {
         }
         let data = secret.data.unwrap_or_default();
         let identity = identity(&data, "tls.crt", "tls.key").ok_or_else(waiting)?;
-        let authorities = match authority {
+        let ca_bundle = match ca {
             Some(named) => {
                 let secret = self.observer.secret(named).await?.and_then(|secret| secret.data);
                 let found = secret.and_then(|data| text(&data, "ca.crt"));
@@ -106,13 +106,13 @@ impl KubernetesRuntime {
                 last.map(|last| (*last).to_owned())
             }),
         };
-        let authorities = authorities.ok_or_else(|| {
+        let ca_bundle = ca_bundle.ok_or_else(|| {
             Failure::Other(format!(
                 "{field}: the issuer does not provide its CA certificate: store it in a Secret as ca.crt, and name \
                  that Secret in {field}.caSecretRef"
             ))
         })?;
-        Ok(Access { authorities, identity })
+        Ok(Access { ca_bundle, identity })
     }
 
     /// Makes the cluster an owner of a Secret, but not its controller, which may be the Certificate.
@@ -167,7 +167,7 @@ impl KubernetesRuntime {
 
     fn certificate_api(&self) -> Api<DynamicObject> {
         let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("cert-manager.io", "v1", "Certificate"));
-        Api::namespaced_with(self.client.clone(), &self.observer.render.wanted.namespace, &kind)
+        Api::namespaced_with(self.client.clone(), &self.observer.render.desired.namespace, &kind)
     }
 
     /// Deletes the Certificates of a removed member and their Secrets.
@@ -191,7 +191,7 @@ impl KubernetesRuntime {
         }
         let names = &self.observer.render.names;
         let users = USERS.map(|(what, _)| format!("{}-issued-{what}", names.own()));
-        let clients = self.observer.render.wanted.clients.iter();
+        let clients = self.observer.render.desired.clients.iter();
         let clients: Vec<String> = clients.map(|client| names.client_certificate(&client.name)).collect();
         for name in users.iter().chain(&clients) {
             self.delete_certificate(name).await?;
@@ -201,7 +201,7 @@ impl KubernetesRuntime {
 
     /// Deletes a Certificate of the cluster and its Secret, if cert-manager issues certificates of the cluster.
     pub(in super::super) async fn delete_certificate(&mut self, name: &str) -> Result<(), Failure> {
-        let tls = &self.observer.render.wanted.tls;
+        let tls = &self.observer.render.desired.tls;
         let is_issued =
             |side: &Option<TlsSide>| matches!(side, Some(side) if matches!(side.issuer, Issuer::CertManager { .. }));
         if !is_issued(&tls.client) && !is_issued(&tls.peer) {

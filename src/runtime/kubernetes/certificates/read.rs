@@ -61,13 +61,13 @@ impl KubernetesObserver {
             )));
         }
         Ok(Access {
-            authorities: part("ca.crt")?,
+            ca_bundle: part("ca.crt")?,
             identity,
         })
     }
 
     /// The CA of a cluster that is taken over, from a user's Secret.
-    pub(in crate::runtime::kubernetes) async fn adopted_authority(
+    pub(in crate::runtime::kubernetes) async fn adopted_ca(
         &mut self,
         side: Side,
         name: &str,
@@ -88,7 +88,7 @@ impl KubernetesObserver {
 
     /// Uses the operator's certificate for connections to members.
     pub(in crate::runtime::kubernetes) async fn load_client_certificate(&mut self) -> Result<(), Failure> {
-        if self.render.wanted.tls.client.is_none() {
+        if self.render.desired.tls.client.is_none() {
             self.connections.trust(None);
             return Ok(());
         }
@@ -98,8 +98,8 @@ impl KubernetesObserver {
         };
         self.must_be_ours(&secret)?;
         let data = secret.data.unwrap_or_default();
-        if let (Some(authorities), Some(identity)) = (text(&data, "ca.crt"), identity(&data, "tls.crt", "tls.key")) {
-            self.connections.trust(Some(Access { authorities, identity }));
+        if let (Some(ca_bundle), Some(identity)) = (text(&data, "ca.crt"), identity(&data, "tls.crt", "tls.key")) {
+            self.connections.trust(Some(Access { ca_bundle, identity }));
         }
         Ok(())
     }

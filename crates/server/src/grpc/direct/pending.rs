@@ -11,7 +11,7 @@ use crate::admission::Permit;
 use crate::auth::Caller;
 use crate::clients::audit::Origin;
 use crate::grpc::call::Call;
-use crate::handle::{Answer, EncodedRequest, Error, Handle};
+use crate::handle::{Completion, EncodedRequest, Error, Handle};
 use crate::inbox::Inbox;
 
 pub(super) struct PendingCall {
@@ -28,7 +28,7 @@ pub(super) struct PendingRead {
 
 pub(super) struct Pending {
     handle: Handle,
-    inbox: Arc<Inbox<Answer>>,
+    inbox: Arc<Inbox<Completion>>,
     /// By the id of the proposal.
     writes: HashMap<u64, PendingCall>,
     /// Reads that arrived since the last confirmation was requested.
@@ -85,8 +85,8 @@ impl Pending {
         self.handle.confirm_read(id, &self.inbox);
     }
 
-    pub fn poll(&self, cx: &Context<'_>, answers: &mut Vec<Answer>) {
-        self.inbox.poll(cx, answers);
+    pub fn poll(&self, cx: &Context<'_>, completions: &mut Vec<Completion>) {
+        self.inbox.poll(cx, completions);
     }
 
     /// `None` if the call was cancelled or has timed out.

@@ -26,8 +26,8 @@ pub(super) fn client_tls(facts: &Facts) -> Finding {
 
 pub(super) fn client_certificates(facts: &Facts) -> Finding {
     let check = "clients must present a certificate";
-    let of = |wanted: AnonymousAccess| -> Vec<&str> {
-        let members = facts.members.iter().filter(|member| member.anonymous == wanted);
+    let of = |desired: AnonymousAccess| -> Vec<&str> {
+        let members = facts.members.iter().filter(|member| member.anonymous == desired);
         members.map(|member| member.name.as_str()).collect()
     };
     let (open, plain, refused) = (
@@ -88,7 +88,7 @@ pub(super) fn peer_tls(facts: &Facts) -> Finding {
     finding(Section::Security, check, verdict, seen, fix)
 }
 
-pub(super) fn separate_authority(facts: &Facts) -> Finding {
+pub(super) fn separate_ca(facts: &Facts) -> Finding {
     let check = "a PKI of etcd's own, apart from Kubernetes'";
     let issuers: BTreeSet<&str> = facts
         .members
@@ -103,7 +103,7 @@ pub(super) fn separate_authority(facts: &Facts) -> Finding {
     // kubeadm names the cluster CA "kubernetes" and the CA of etcd "etcd-ca".
     let cluster_ca = issuers.iter().any(|issuer| issuer.contains("CN=kubernetes"));
     let issuer = joined(&issuers);
-    let (verdict, seen) = match facts.shares_kubernetes_authority {
+    let (verdict, seen) = match facts.shares_kubernetes_ca {
         Some(true) => (
             Verdict::Fail,
             format!("the members' certificates are issued by the API server's CA ({issuer})"),
@@ -245,7 +245,7 @@ pub(super) fn backups(facts: &Facts) -> Finding {
         }
     };
     if let Some((_, problem)) = facts.backups.archives.iter().find(|(is_current, _)| !is_current) {
-        let fix = "see the condition Archiving of the EtcdBackup, and the log of its recorder";
+        let fix = "see the condition Archiving of the EtcdBackup, and its recorder's log";
         return finding(section, check, Verdict::Fail, problem.clone(), fix);
     }
     let seen = facts.backups.archives.iter().fold(seen, |seen, (_, archive)| {

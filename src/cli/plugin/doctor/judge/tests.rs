@@ -92,7 +92,7 @@ fn healthy() -> Facts {
         secrets: Stored::Encrypted("aescbc".to_owned()),
         config_maps: Stored::Absent,
         compacted_by_api_server: false,
-        shares_kubernetes_authority: Some(false),
+        shares_kubernetes_ca: Some(false),
         crashes: None,
         backups: Backups {
             archives: Vec::new(),
@@ -130,7 +130,7 @@ fn healthy_cluster_passes_all_checks() {
 #[test]
 fn managed_cluster_is_checked_by_its_manifest() {
     let mut facts = healthy();
-    facts.shares_kubernetes_authority = None;
+    facts.shares_kubernetes_ca = None;
     facts.managed = Some(Managed {
         local: false,
         network_policy: true,
@@ -308,7 +308,7 @@ const FAULTS: &[Fault] = &[
             for listed in &mut f.list {
                 listed.client_urls = vec!["http://10.0.0.1:2379".to_owned()];
             }
-            f.shares_kubernetes_authority = None;
+            f.shares_kubernetes_ca = None;
         },
         &[
             ("30 days", Verdict::Fail, "TLS"),
@@ -334,13 +334,13 @@ const FAULTS: &[Fault] = &[
     ),
     (
         "shared CA",
-        |f| f.shares_kubernetes_authority = Some(true),
+        |f| f.shares_kubernetes_ca = Some(true),
         &[("PKI", Verdict::Fail, "dedicated CA")],
     ),
     (
         "CA of kubeadm",
         |f| {
-            f.shares_kubernetes_authority = None;
+            f.shares_kubernetes_ca = None;
             f.members
                 .iter_mut()
                 .for_each(|m| m.certificate.as_mut().unwrap().issuer = "CN=kubernetes".to_owned());

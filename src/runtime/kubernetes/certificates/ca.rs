@@ -1,4 +1,4 @@
-//! The cluster's own certificate authorities, and their rotation.
+//! The cluster's own CAs, and their rotation.
 
 use super::super::names::{CLIENT_PORT, Names, PEER_PORT, TRUST};
 use super::super::{Failure, KubernetesRuntime, apply};
@@ -19,31 +19,31 @@ use std::time::{Duration, SystemTime};
 /// A changed Secret is visible in all pods after this long (the kubelet's sync period and cache lifetime), and programs have read it
 /// again.
 const SECRET_PROPAGATION: Duration = Duration::from_secs(150);
-/// A replaced authority stays trusted for at most this long, for clients that rarely read their files.
+/// A replaced CA stays trusted for at most this long, for clients that rarely read their files.
 const TRUST_OVERLAP_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Annotation of an authority's Secret: when its bundle last changed, in milliseconds since the epoch.
+/// Annotation of a CA's Secret: when its bundle last changed, in milliseconds since the epoch.
 const CHANGED: &str = "quorate.dev/changed";
 
 impl KubernetesRuntime {
-    /// The authority of one side. Creates it if there is none, and advances its rotation.
+    /// The CA of one side. Creates it if there is none, and advances its rotation.
     pub(super) async fn signer(&mut self, side: Side, settings: &TlsSide) -> Result<Signer, Failure> {
         let policy = policy(settings);
         let now = self.shared.environment.now();
-        let name = self.observer.render.names.authority(side.name);
-        let title = format!("{} {}s", self.observer.render.wanted.name, side.name);
+        let name = self.observer.render.names.ca(side.name);
+        let title = format!("{} {}s", self.observer.render.desired.name, side.name);
         let api: Api<Secret> = self.api();
         let Some(secret) = self.observer.secret(&name).await? else {
-            // The authority of an adopted cluster comes with its key.
+            // The CA of an adopted cluster comes with its key.
             let lost = match &settings.first_ca {
                 Some(_) => None,
-                None => self.trusted_authority(side).await?,
+                None => self.trusted_ca(side).await?,
             };
-            let authority = match (&settings.first_ca, lost.clone()) {
-                (Some(name), _) => self.observer.adopted_authority(side, name, &policy, now).await?,
+            let ca = match (&settings.first_ca, lost.clone()) {
+                (Some(name), _) => self.observer.adopted_ca(side, name, &policy, now).await?,
                 (None, Some(lost)) => CertificateAuthority::succeed(lost, &title, &policy, now)?,
                 (None, None) => CertificateAuthority::create(&title, &policy, now)?,
             };
-            let secret = self.authority_secret(&name, &authority, now, None);
+            let secret = self.ca_secret(&name, &ca, now, None);
             api.create(&apply::post(), &secret).await?;
             self.observer.secrets.known.remove(&name);
             if lost.is_some() {
@@ -54,42 +54,42 @@ impl KubernetesRuntime {
                 );
                 self.emit(&Event::warning("AuthorityLost", message)).await;
             }
-            return Ok(Signer { authority, policy, now });
+            return Ok(Signer { ca, policy, now });
         };
         self.observer.must_be_ours(&secret)?;
         let stored = secret.data.as_ref().and_then(|data| data.get(TRUST));
-        let authority = stored.and_then(|bytes| serde_json::from_slice(&bytes.0).ok());
-        let authority = authority.ok_or_else(|| {
+        let ca = stored.and_then(|bytes| serde_json::from_slice(&bytes.0).ok());
+        let ca = ca.ok_or_else(|| {
             Failure::Other(format!(
                 "Secret {name} does not contain a CA: restore it, or delete it to issue all certificates again"
             ))
         })?;
-        let mut signer = Signer { authority, policy, now };
+        let mut signer = Signer { ca, policy, now };
         // Until the first member exists, a wrong CA can be corrected.
         if let Some(first) = &settings.first_ca
             && self.observer.secrets.members.is_empty()
-            && signer.authority.generation == 1
-            && let Ok(named) = self.observer.adopted_authority(side, first, &signer.policy, now).await
-            && named.current.certificate != signer.authority.current.certificate
+            && signer.ca.generation == 1
+            && let Ok(named) = self.observer.adopted_ca(side, first, &signer.policy, now).await
+            && named.current.certificate != signer.ca.current.certificate
         {
-            let secret = self.authority_secret(&name, &named, now, secret.resource_version());
+            let secret = self.ca_secret(&name, &named, now, secret.resource_version());
             api.replace(&name, &apply::post(), &secret).await?;
             self.observer.secrets.known.remove(&name);
-            signer.authority = named;
+            signer.ca = named;
             return Ok(signer);
         }
         let waits_for_copies = side == CLIENT && self.waits_for_copies(&signer);
         let ready = is_due(&signer, &secret) && !waits_for_copies && self.have_followed(side, &signer).await;
-        if signer.authority.advance(&title, &signer.policy, now, ready)? {
-            let secret = self.authority_secret(&name, &signer.authority, now, secret.resource_version());
+        if signer.ca.advance(&title, &signer.policy, now, ready)? {
+            let secret = self.ca_secret(&name, &signer.ca, now, secret.resource_version());
             api.replace(&name, &apply::post(), &secret).await?;
             self.observer.secrets.known.remove(&name);
         }
         Ok(signer)
     }
 
-    /// The certificate of the authority that issued the members' certificates, if there are any.
-    async fn trusted_authority(&mut self, side: Side) -> Result<Option<String>, Failure> {
+    /// The certificate of the CA that issued the members' certificates, if there are any.
+    async fn trusted_ca(&mut self, side: Side) -> Result<Option<String>, Failure> {
         for member in self.observer.secrets.members.clone() {
             let Some(secret) = self.observer.secret(&Names::member_secret(&member)).await? else {
                 continue;
@@ -99,17 +99,17 @@ impl KubernetesRuntime {
             let (Some(leaf), Some(bundle)) = (part(&format!("{}.crt", side.leaf)), part(side.bundle)) else {
                 continue;
             };
-            if let Some(authority) = pem_blocks(&bundle).into_iter().find(|one| has_issued(one, &leaf)) {
-                return Ok(Some(authority.to_owned()));
+            if let Some(ca) = pem_blocks(&bundle).into_iter().find(|one| has_issued(one, &leaf)) {
+                return Ok(Some(ca.to_owned()));
             }
         }
         Ok(None)
     }
 
-    fn authority_secret(
+    fn ca_secret(
         &self,
         name: &str,
-        authority: &CertificateAuthority,
+        ca: &CertificateAuthority,
         now: SystemTime,
         resource_version: Option<String>,
     ) -> Secret {
@@ -117,25 +117,25 @@ impl KubernetesRuntime {
         metadata.resource_version = resource_version;
         let changed = Timestamp::from(now).0.to_string();
         metadata.annotations = Some(BTreeMap::from([(CHANGED.to_owned(), changed)]));
-        let text = serde_json::to_vec(authority).unwrap_or_default();
+        let text = serde_json::to_vec(ca).unwrap_or_default();
         Secret {
             metadata,
             type_: Some("Opaque".into()),
             data: Some(BTreeMap::from([
                 (TRUST.to_owned(), ByteString(text)),
-                ("ca.crt".to_owned(), bytes(&authority.bundle())),
+                ("ca.crt".to_owned(), bytes(&ca.bundle())),
             ])),
             ..Secret::default()
         }
     }
 
-    /// Whether all members trust the next authority or, without one, present a certificate of the current one.
+    /// Whether all members trust the next CA or, without one, present a certificate of the current one.
     async fn have_followed(&self, side: Side, signer: &Signer) -> bool {
-        let authority = &signer.authority;
+        let ca = &signer.ca;
         let port = if side == CLIENT { CLIENT_PORT } else { PEER_PORT };
-        // The identity for the handshakes is issued by the next authority, or by the current one.
+        // The identity for the handshakes is issued by the next CA, or by the current one.
         let issuer = CertificateAuthority {
-            current: authority.next.clone().unwrap_or_else(|| authority.current.clone()),
+            current: ca.next.clone().unwrap_or_else(|| ca.current.clone()),
             next: None,
             previous: None,
             generation: 0,
@@ -143,7 +143,7 @@ impl KubernetesRuntime {
         let Ok(identity) = issuer.issue("root", &[], Usage::Client, &signer.policy, signer.now) else {
             return false;
         };
-        let bundle = authority.bundle();
+        let bundle = ca.bundle();
         for (member, address) in &self.observer.running {
             let handshake = match address {
                 Some(address) => {
@@ -156,7 +156,7 @@ impl KubernetesRuntime {
                 None => Err("the member does not respond".to_owned()),
             };
             let why = match handshake {
-                Ok(presented) if authority.next.is_some() || presented.issued_by(&authority.current.certificate) => {
+                Ok(presented) if ca.next.is_some() || presented.issued_by(&ca.current.certificate) => {
                     continue;
                 }
                 Ok(_) => "the member still presents its previous certificate".to_owned(),
@@ -175,7 +175,7 @@ fn is_due(signer: &Signer, secret: &Secret) -> bool {
     let age = changed.map_or(Duration::ZERO, |changed| {
         Timestamp::from(signer.now).since(Timestamp(changed))
     });
-    match signer.authority.stage() {
+    match signer.ca.stage() {
         RotationStage::Stable => false,
         RotationStage::Distributing => age >= SECRET_PROPAGATION,
         RotationStage::Replacing => {

@@ -17,7 +17,7 @@ pub struct ObservedService {
 
 /// Names and URLs for clients outside.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Reach {
+pub struct ExternalAddresses {
     /// Alternative names for the members' certificates.
     pub names: Vec<String>,
     pub endpoints: Vec<String>,
@@ -26,7 +26,7 @@ pub struct Reach {
 impl KubernetesObserver {
     /// Reads the client Service if it may have an address or port for clients outside.
     pub(super) async fn observe_service(&mut self) -> Result<(), Failure> {
-        if self.render.wanted.client_service.kind == "ClusterIP" {
+        if self.render.desired.client_service.kind == "ClusterIP" {
             self.client_service = ObservedService::default();
             return Ok(());
         }
@@ -45,26 +45,26 @@ impl KubernetesObserver {
         Ok(())
     }
 
-    pub(super) fn reach(&self) -> Reach {
-        let wanted = &self.render.wanted;
-        let mut reach = reach(
-            &wanted.client_service,
+    pub(super) fn external_addresses(&self) -> ExternalAddresses {
+        let desired = &self.render.desired;
+        let mut external_addresses = external_addresses(
+            &desired.client_service,
             self.client_service.service.as_ref(),
-            wanted.tls.client.is_some(),
+            desired.tls.client.is_some(),
         );
         // Clients of an adopted Service verify its name.
-        let adopted = wanted.client_service.adopted.iter();
-        reach
+        let adopted = desired.client_service.adopted.iter();
+        external_addresses
             .names
             .extend(adopted.flat_map(|service| self.render.names.service_hosts(service)));
-        if wanted.client_service.ordinal_names {
-            reach.names.extend(self.render.names.headless_names());
+        if desired.client_service.ordinal_names {
+            external_addresses.names.extend(self.render.names.headless_names());
         }
-        reach
+        external_addresses
     }
 }
 
-fn reach(settings: &ClientService, service: Option<&Service>, tls: bool) -> Reach {
+fn external_addresses(settings: &ClientService, service: Option<&Service>, tls: bool) -> ExternalAddresses {
     let ports = service.and_then(|service| service.spec.as_ref()?.ports.as_ref());
     let node_port = ports.and_then(|ports| ports.first()?.node_port);
     let default_port = match settings.kind.as_str() {
@@ -83,21 +83,21 @@ fn reach(settings: &ClientService, service: Option<&Service>, tls: bool) -> Reac
         let hosts = [ip.map(|ip| ip.to_string()), host];
         hosts.into_iter().flatten().map(|host| (host, CLIENT_PORT))
     });
-    let mut reach = Reach::default();
+    let mut external_addresses = ExternalAddresses::default();
     for (host, port) in written.chain(balancer) {
         let scheme = if tls { "https" } else { "http" };
         let endpoint = match host.contains(':') {
             true => format!("{scheme}://[{host}]:{port}"),
             false => format!("{scheme}://{host}:{port}"),
         };
-        if !reach.endpoints.contains(&endpoint) {
-            reach.endpoints.push(endpoint);
+        if !external_addresses.endpoints.contains(&endpoint) {
+            external_addresses.endpoints.push(endpoint);
         }
-        if !reach.names.contains(&host) {
-            reach.names.push(host);
+        if !external_addresses.names.contains(&host) {
+            external_addresses.names.push(host);
         }
     }
-    reach
+    external_addresses
 }
 
 #[cfg(test)]
@@ -126,7 +126,7 @@ mod tests {
             "{spec: {ports: [{port: 2379, nodePort: 31000}]}, status: {loadBalancer: {ingress: [{ip: 192.0.2.7}, {hostname: \
              LB.example.net}]}}}",
         );
-        let found = reach(&settings("LoadBalancer"), Some(&balanced), true);
+        let found = external_addresses(&settings("LoadBalancer"), Some(&balanced), true);
         assert_eq!(
             found.names,
             ["etcd.example.org", "2001:db8::1", "192.0.2.7", "lb.example.net"]
@@ -141,8 +141,11 @@ mod tests {
             ]
         );
         let node_port = service("{spec: {ports: [{port: 2379, nodePort: 31000}]}}");
-        let found = reach(&settings("NodePort"), Some(&node_port), false);
+        let found = external_addresses(&settings("NodePort"), Some(&node_port), false);
         assert_eq!(found.endpoints[0], "http://etcd.example.org:31000");
-        assert_eq!(reach(&ClientService::default(), None, true), Reach::default());
+        assert_eq!(
+            external_addresses(&ClientService::default(), None, true),
+            ExternalAddresses::default()
+        );
     }
 }
