@@ -99,7 +99,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                     - message: 'continuous.interval must be from 1s to 5m: use e.g. 5s'
                       rule: duration(self) >= duration('1s') && duration(self) <= duration('5m')
@@ -122,7 +122,7 @@ spec:
                         maxLength: 256
                         type: string
                         x-kubernetes-validations:
-                        - message: 'a storage account name has 3 to 24 characters (a-z and 0-9): use only the name, without .blob.core.windows.net'
+                        - message: 'a storage account name must have 3 to 24 characters (a-z and 0-9): use only the name, without .blob.core.windows.net'
                           rule: self.matches('^[a-z0-9]{3,24}$')
                       allowHTTP:
                         default: false
@@ -144,7 +144,7 @@ spec:
                         maxLength: 2048
                         type: string
                         x-kubernetes-validations:
-                        - message: 'a container name has 3 to 63 characters (a-z, 0-9 and -) and starts and ends with a letter or digit: use only the container, without a path'
+                        - message: 'a container name must have 3 to 63 characters (a-z, 0-9 and -) and start and end with a letter or digit: use only the container, without a path'
                           rule: self.matches('^[a-z0-9][a-z0-9-]{1,61}[a-z0-9]$')
                       credentialsSecretRef:
                         description: 'Secret with `accountKey`, `sasToken`, or `clientID`, `clientSecret` and `tenantID`. Defaults to the workload identity of the pod''s service account, which is `quorate-backup` unless the pod template names another one; the pod template also needs the label `azure.workload.identity/use: "true"`.'
@@ -162,7 +162,7 @@ spec:
                         maxLength: 2048
                         type: string
                         x-kubernetes-validations:
-                        - message: 'endpoint is a URL: start it with https:// (or http://)'
+                        - message: 'endpoint must be a URL: start it with https:// (or http://)'
                           rule: self.startsWith('https://') || self.startsWith('http://')
                       key:
                         description: Name of a single blob to write or read.
@@ -222,7 +222,7 @@ spec:
                         maxLength: 2048
                         type: string
                         x-kubernetes-validations:
-                        - message: 'a bucket name has 3 to 222 characters (a-z, 0-9, -, _ and .) and starts and ends with a letter or digit: use only the bucket, without gs:// or a path'
+                        - message: 'a bucket name must have 3 to 222 characters (a-z, 0-9, -, _ and .) and start and end with a letter or digit: use only the bucket, without gs:// or a path'
                           rule: self.matches('^[a-z0-9][a-z0-9._-]{1,220}[a-z0-9]$')
                       caSecretRef:
                         description: Secret with `ca.crt`, which replaces the public CAs.
@@ -251,7 +251,7 @@ spec:
                         maxLength: 2048
                         type: string
                         x-kubernetes-validations:
-                        - message: 'endpoint is a URL: start it with https:// (or http://)'
+                        - message: 'endpoint must be a URL: start it with https:// (or http://)'
                           rule: self.startsWith('https://') || self.startsWith('http://')
                       key:
                         description: Key of a single object to write or read.
@@ -290,7 +290,7 @@ spec:
                         minLength: 1
                         type: string
                         x-kubernetes-validations:
-                        - message: 'subPath is a path below the volume''s root: use a path without a leading / and without ..'
+                        - message: 'subPath must be a path below the volume''s root: use a path without a leading / and without ..'
                           rule: '!self.startsWith(''/'') && !self.split(''/'').exists(p, p == ''..'')'
                     required:
                     - claimName
@@ -307,7 +307,7 @@ spec:
                         maxLength: 2048
                         type: string
                         x-kubernetes-validations:
-                        - message: 'a bucket name has 3 to 63 characters (a-z, 0-9, - and .) and starts and ends with a letter or digit: use only the bucket, without s3:// or a path'
+                        - message: 'a bucket name must have 3 to 63 characters (a-z, 0-9, - and .) and start and end with a letter or digit: use only the bucket, without s3:// or a path'
                           rule: self.matches('^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$')
                       caSecretRef:
                         description: Secret with `ca.crt`, which replaces the public CAs.
@@ -336,7 +336,7 @@ spec:
                         maxLength: 2048
                         type: string
                         x-kubernetes-validations:
-                        - message: 'endpoint is a URL: start it with https:// (or http://)'
+                        - message: 'endpoint must be a URL: start it with https:// (or http://)'
                           rule: self.startsWith('https://') || self.startsWith('http://')
                       forcePathStyle:
                         default: false
@@ -351,7 +351,7 @@ spec:
                         - message: 'key must not start with /: remove it'
                           rule: '!self.startsWith(''/'')'
                       kmsKeyID:
-                        description: 'Id or ARN of the key for `sse: aws:kms`. Defaults to the key of the bucket.'
+                        description: 'Id or ARN of the key for `sse: aws:kms`. Defaults to the bucket''s default key.'
                         maxLength: 2048
                         minLength: 1
                         type: string
@@ -370,7 +370,7 @@ spec:
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
-                        - message: 'sse is AES256 or aws:kms: use one of them, or remove it'
+                        - message: 'sse must be AES256 or aws:kms: use one of them, or remove it'
                           rule: self in ['AES256', 'aws:kms']
                     required:
                     - bucket
@@ -1269,7 +1269,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   minKeep:
                     default: 1
@@ -1286,7 +1286,7 @@ spec:
                 maxLength: 128
                 type: string
                 x-kubernetes-validations:
-                - message: 'schedule has five fields: minute hour day month weekday, e.g. "30 3 * * *"; or use @daily, @hourly, @weekly'
+                - message: 'schedule must have five fields: minute hour day month weekday, e.g. "30 3 * * *"; or use @daily, @hourly, @weekly'
                   rule: self.matches('^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|(\\S+ +){4}\\S+)$')
               source:
                 default: Follower
@@ -1310,11 +1310,11 @@ spec:
                 type: string
               timeout:
                 default: 15m
-                description: 'Time after which a backup has failed. Default: 15m.'
+                description: 'Time after which a backup has failed. For a database of more than 4 GiB, it grows in proportion to the size. Default: 15m.'
                 maxLength: 32
                 type: string
                 x-kubernetes-validations:
-                - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                   rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                 - message: 'timeout must be at least 1s: use e.g. 15m'
                   rule: duration(self) >= duration('1s')
@@ -1359,7 +1359,7 @@ spec:
               rule: '!has(self.passwordSecretRef) || has(self.endpoints)'
             - message: 'user needs a password: set passwordSecretRef, or remove user'
               rule: '!has(self.user) || has(self.passwordSecretRef)'
-            - message: 'endpoints are client URLs: start each with https://, or with http:// and no clientTLSSecretRef'
+            - message: 'endpoints must be client URLs: start each with https://, or with http:// and no clientTLSSecretRef'
               rule: '!has(self.endpoints) || self.endpoints.all(e, e.startsWith(''https://'') || (e.startsWith(''http://'') && !has(self.clientTLSSecretRef)))'
           status:
             default:
@@ -1628,7 +1628,7 @@ spec:
                 format: int64
                 type: integer
               phase:
-                description: '`Pending`, `Running`, `Verifying`, `Completed`, `Unusable` (it cannot be restored any more) or `Failed`; for a policy `Scheduled` or `Suspended`.'
+                description: '`Pending`, `Running`, `Verifying`, `Completed`, `Unusable` (it can no longer be restored) or `Failed`; for a policy `Scheduled` or `Suspended`.'
                 type: string
               startedAt:
                 description: Start time of the backup.

@@ -57,6 +57,18 @@ spec:
           spec:
             description: Desired state of an etcd cluster.
             properties:
+              auditLog:
+                description: Write `{}` to log every change. A change restarts the members, one at a time. Only with engine `quorate`.
+                properties:
+                  readPrefixes:
+                    description: Reads and watches of keys with these prefixes are logged too, e.g. `/registry/secrets/`.
+                    items:
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    maxItems: 32
+                    type: array
+                type: object
               auth:
                 description: etcd's authentication, which limits clients to the keys of their permissions. If unset, it is left as it is.
                 properties:
@@ -113,7 +125,7 @@ spec:
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
-                        - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                        - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                           rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                         - message: 'auth.token.ttl must be at least 10s: every login costs a password hash and a write'
                           rule: duration(self) >= duration('10s')
@@ -145,7 +157,7 @@ spec:
                         minimum: 0.0
                         type: integer
                       caSecretRef:
-                        description: 'Secret with the CA of the old cluster: its certificate in `tls.crt` and its key in `tls.key`. The new members get their certificates from it, so that old members and clients accept them. Required with TLS, unless `tls.peer.secretRef` names a certificate that the old members accept.'
+                        description: 'Secret with the old cluster''s CA: its certificate in `tls.crt` and its key in `tls.key`. The new members get their certificates from it, so that old members and clients accept them. Required with TLS, unless `tls.peer.secretRef` names a certificate that the old members accept.'
                         properties:
                           name:
                             description: Name of the object.
@@ -156,7 +168,7 @@ spec:
                         - name
                         type: object
                       clientTLSSecretRef:
-                        description: Secret with the CA of the old members in `ca.crt`, and a client certificate in `tls.crt` and `tls.key` if they require one. With etcd's authentication enabled, its common name must be `root`, or `auth.rootPasswordSecretRef` must be set.
+                        description: Secret with the old members' CA in `ca.crt`, and a client certificate in `tls.crt` and `tls.key` if they require one. With etcd's authentication enabled, its common name must be `root`, or `auth.rootPasswordSecretRef` must be set.
                         properties:
                           name:
                             description: Name of the object.
@@ -183,7 +195,7 @@ spec:
                         - Leave
                         type: string
                       peerCASecretRef:
-                        description: Secret with the CA of the old members' peer certificates, if it is not the one in `caSecretRef`.
+                        description: Secret with the old members' peer CA, if it is not the one in `caSecretRef`.
                         properties:
                           name:
                             description: Name of the object.
@@ -232,7 +244,7 @@ spec:
                     - endpoints
                     type: object
                     x-kubernetes-validations:
-                    - message: 'adopt.endpoints are client URLs: start each with https:// and set adopt.clientTLSSecretRef, or start each with http:// and omit it'
+                    - message: 'adopt.endpoints must be client URLs: start each with https:// and set adopt.clientTLSSecretRef, or start each with http:// and omit it'
                       rule: 'self.endpoints.all(e, e.startsWith(has(self.clientTLSSecretRef) ? ''https://'' : ''http://''))'
                   new:
                     description: Start with an empty key space.
@@ -256,7 +268,7 @@ spec:
                         maxLength: 16
                         type: string
                       revisionBump:
-                        description: How far revisions are raised above those of the backup, so that clients never see a revision twice with different content. Defaults to 1000000000, more than a cluster writes between two backups.
+                        description: How far revisions are raised above the backup's revisions, so that clients never see a revision twice with different content. Defaults to 1000000000, more than a cluster writes between two backups.
                         format: int64
                         minimum: 0.0
                         type: integer
@@ -275,7 +287,7 @@ spec:
                                 maxLength: 256
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'a storage account name has 3 to 24 characters (a-z and 0-9): use only the name, without .blob.core.windows.net'
+                                - message: 'a storage account name must have 3 to 24 characters (a-z and 0-9): use only the name, without .blob.core.windows.net'
                                   rule: self.matches('^[a-z0-9]{3,24}$')
                               allowHTTP:
                                 default: false
@@ -297,7 +309,7 @@ spec:
                                 maxLength: 2048
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'a container name has 3 to 63 characters (a-z, 0-9 and -) and starts and ends with a letter or digit: use only the container, without a path'
+                                - message: 'a container name must have 3 to 63 characters (a-z, 0-9 and -) and start and end with a letter or digit: use only the container, without a path'
                                   rule: self.matches('^[a-z0-9][a-z0-9-]{1,61}[a-z0-9]$')
                               credentialsSecretRef:
                                 description: 'Secret with `accountKey`, `sasToken`, or `clientID`, `clientSecret` and `tenantID`. Defaults to the workload identity of the pod''s service account, which is `quorate-backup` unless the pod template names another one; the pod template also needs the label `azure.workload.identity/use: "true"`.'
@@ -315,7 +327,7 @@ spec:
                                 maxLength: 2048
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'endpoint is a URL: start it with https:// (or http://)'
+                                - message: 'endpoint must be a URL: start it with https:// (or http://)'
                                   rule: self.startsWith('https://') || self.startsWith('http://')
                               key:
                                 description: Name of a single blob to write or read.
@@ -375,7 +387,7 @@ spec:
                                 maxLength: 2048
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'a bucket name has 3 to 222 characters (a-z, 0-9, -, _ and .) and starts and ends with a letter or digit: use only the bucket, without gs:// or a path'
+                                - message: 'a bucket name must have 3 to 222 characters (a-z, 0-9, -, _ and .) and start and end with a letter or digit: use only the bucket, without gs:// or a path'
                                   rule: self.matches('^[a-z0-9][a-z0-9._-]{1,220}[a-z0-9]$')
                               caSecretRef:
                                 description: Secret with `ca.crt`, which replaces the public CAs.
@@ -404,7 +416,7 @@ spec:
                                 maxLength: 2048
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'endpoint is a URL: start it with https:// (or http://)'
+                                - message: 'endpoint must be a URL: start it with https:// (or http://)'
                                   rule: self.startsWith('https://') || self.startsWith('http://')
                               key:
                                 description: Key of a single object to write or read.
@@ -443,7 +455,7 @@ spec:
                                 minLength: 1
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'subPath is a path below the volume''s root: use a path without a leading / and without ..'
+                                - message: 'subPath must be a path below the volume''s root: use a path without a leading / and without ..'
                                   rule: '!self.startsWith(''/'') && !self.split(''/'').exists(p, p == ''..'')'
                             required:
                             - claimName
@@ -460,7 +472,7 @@ spec:
                                 maxLength: 2048
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'a bucket name has 3 to 63 characters (a-z, 0-9, - and .) and starts and ends with a letter or digit: use only the bucket, without s3:// or a path'
+                                - message: 'a bucket name must have 3 to 63 characters (a-z, 0-9, - and .) and start and end with a letter or digit: use only the bucket, without s3:// or a path'
                                   rule: self.matches('^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$')
                               caSecretRef:
                                 description: Secret with `ca.crt`, which replaces the public CAs.
@@ -489,7 +501,7 @@ spec:
                                 maxLength: 2048
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'endpoint is a URL: start it with https:// (or http://)'
+                                - message: 'endpoint must be a URL: start it with https:// (or http://)'
                                   rule: self.startsWith('https://') || self.startsWith('http://')
                               forcePathStyle:
                                 default: false
@@ -504,7 +516,7 @@ spec:
                                 - message: 'key must not start with /: remove it'
                                   rule: '!self.startsWith(''/'')'
                               kmsKeyID:
-                                description: 'Id or ARN of the key for `sse: aws:kms`. Defaults to the key of the bucket.'
+                                description: 'Id or ARN of the key for `sse: aws:kms`. Defaults to the bucket''s default key.'
                                 maxLength: 2048
                                 minLength: 1
                                 type: string
@@ -523,7 +535,7 @@ spec:
                                 maxLength: 32
                                 type: string
                                 x-kubernetes-validations:
-                                - message: 'sse is AES256 or aws:kms: use one of them, or remove it'
+                                - message: 'sse must be AES256 or aws:kms: use one of them, or remove it'
                                   rule: self in ['AES256', 'aws:kms']
                             required:
                             - bucket
@@ -583,17 +595,45 @@ spec:
                       maxLength: 32
                       type: string
                       x-kubernetes-validations:
-                      - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                      - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                         rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                       - message: 'certificateValidity must be at least 1m: increase it'
                         rule: duration(self) >= duration('1m')
+                    limits:
+                      description: Limits that protect the other clients from this one. A change needs no restart. Only with engine `quorate`.
+                      properties:
+                        readBytesPerSecond:
+                          description: Size of its responses per second, e.g. `20Mi`. Events of watches do not count.
+                          maxLength: 32
+                          x-kubernetes-int-or-string: true
+                          x-kubernetes-validations:
+                          - message: 'a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
+                            rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
+                        storage:
+                          description: Size of the current keys and values under the prefixes that it may write, e.g. `1Gi`. Their history does not count.
+                          maxLength: 32
+                          x-kubernetes-int-or-string: true
+                          x-kubernetes-validations:
+                          - message: 'a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
+                            rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
+                        writesPerSecond:
+                          description: Puts and new leases per second.
+                          format: int64
+                          minimum: 1.0
+                          type: integer
+                      type: object
+                      x-kubernetes-validations:
+                      - message: 'a limit must be more than 0: raise it, or remove it for no limit'
+                        rule: '!has(self.storage) || quantity(string(self.storage)).isGreaterThan(quantity(''0''))'
+                      - message: 'a limit must be more than 0: raise it, or remove it for no limit'
+                        rule: '!has(self.readBytesPerSecond) || quantity(string(self.readBytesPerSecond)).isGreaterThan(quantity(''0''))'
                     name:
                       description: 'Name of the client: the common name of its certificate, and its user in etcd.'
                       maxLength: 63
                       minLength: 1
                       type: string
                       x-kubernetes-validations:
-                      - message: 'a client name contains only a-z, 0-9 and -, and is not root, client or kube-apiserver-etcd-client, which the operator uses: choose another one'
+                      - message: 'a client name may contain only a-z, 0-9 and -, and must not be root, client or kube-apiserver-etcd-client, which the operator uses: choose another one'
                         rule: self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && !(self in ['root', 'client', 'kube-apiserver-etcd-client'])
                     password:
                       description: Lets the client log in with a password, which its Secret gets as `username` and `password`. Use `{}` for a generated one.
@@ -680,7 +720,7 @@ spec:
                 maxLength: 253
                 type: string
                 x-kubernetes-validations:
-                - message: 'clusterDomain is a DNS name without a trailing dot: use a value such as cluster.local'
+                - message: 'clusterDomain must be a DNS name without a trailing dot: use a value such as cluster.local'
                   rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')
               deletionPolicy:
                 default: Retain
@@ -698,10 +738,10 @@ spec:
                 - etcd
                 type: string
               external:
-                description: An etcd cluster that the operator does not run, e.g. that of a kubeadm control plane. Only `maintenance`, `paused` and `progressDeadlineSeconds` apply to it.
+                description: An etcd cluster that the operator does not run, e.g. a kubeadm control plane's etcd. Only `maintenance`, `paused` and `progressDeadlineSeconds` apply to it.
                 properties:
                   clientTLSSecretRef:
-                    description: Secret with the CA of the members in `ca.crt`, and a client certificate in `tls.crt` and `tls.key` if they require one. With etcd's authentication enabled and no password, its common name must be `root`.
+                    description: Secret with the members' CA in `ca.crt`, and a client certificate in `tls.crt` and `tls.key` if they require one. With etcd's authentication enabled and no password, its common name must be `root`.
                     properties:
                       name:
                         description: Name of the object.
@@ -716,7 +756,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                     - message: 'external.compactionRetention must be at least 1m: watchers need time to read the history'
                       rule: duration(self) >= duration('1m')
@@ -750,7 +790,7 @@ spec:
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: 'a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
+                    - message: 'a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                       rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                   user:
                     description: The user that `passwordSecretRef` belongs to. It needs the role `root`. Defaults to `root`.
@@ -761,7 +801,7 @@ spec:
                 - endpoints
                 type: object
                 x-kubernetes-validations:
-                - message: 'external.endpoints are client URLs: start each with https:// and set external.clientTLSSecretRef, or start each with http:// and omit it'
+                - message: 'external.endpoints must be client URLs: start each with https:// and set external.clientTLSSecretRef, or start each with http:// and omit it'
                   rule: 'self.endpoints.all(e, e.startsWith(has(self.clientTLSSecretRef) ? ''https://'' : ''http://''))'
                 - message: 'user needs a password: set passwordSecretRef, or remove user'
                   rule: '!has(self.user) || has(self.passwordSecretRef)'
@@ -773,7 +813,7 @@ spec:
                 maxProperties: 64
                 type: object
                 x-kubernetes-validations:
-                - message: 'extraArgs contains flag names without dashes, and none that the operator sets (name, data-dir, initial-*, listen-*, advertise-*, peer-*, certificates, force-new-cluster, or what spec.options sets): remove it, or use the field of spec.options or spec.tls'
+                - message: 'extraArgs must contain flag names without dashes, and none that the operator sets (name, data-dir, initial-*, listen-*, advertise-*, peer-*, certificates, force-new-cluster, or what spec.options sets): remove it, or use the field of spec.options or spec.tls'
                   rule: self.all(k, k.matches('^[a-z][a-z0-9-]*$') && !(k in ['name', 'data-dir', 'wal-dir', 'cert-file', 'key-file', 'trusted-ca-file', 'auto-tls', 'config-file', 'force-new-cluster', 'strict-reconfig-check', 'quota-backend-bytes', 'snapshot-count', 'heartbeat-interval', 'election-timeout', 'max-request-bytes', 'max-concurrent-streams', 'metrics', 'log-level', 'client-cert-auth', 'client-crl-file', 'client-cert-file', 'client-key-file', 'self-signed-cert-validity']) && !k.startsWith('initial-') && !k.startsWith('listen-') && !k.startsWith('advertise-') && !k.startsWith('peer-') && !k.startsWith('discovery') && !k.startsWith('auto-compaction-') && !k.startsWith('experimental-peer-'))
               image:
                 description: Image of the members, by tag or digest. Defaults to the chart's `serverImage`, or with engine `etcd` to its `etcdRepository` and `version`.
@@ -874,7 +914,7 @@ spec:
                             maxLength: 32
                             x-kubernetes-int-or-string: true
                             x-kubernetes-validations:
-                            - message: 'a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
+                            - message: 'a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                               rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                           minReclaim:
                             default: 32Mi
@@ -882,7 +922,7 @@ spec:
                             maxLength: 32
                             x-kubernetes-int-or-string: true
                             x-kubernetes-validations:
-                            - message: 'a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
+                            - message: 'a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                               rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                           quotaUsageAbove:
                             default: 80%
@@ -890,7 +930,7 @@ spec:
                             maxLength: 8
                             type: string
                             x-kubernetes-validations:
-                            - message: 'quotaUsageAbove is a percentage from 0% to 100%: use a value such as "80%"'
+                            - message: 'quotaUsageAbove must be a percentage from 0% to 100%: use a value such as "80%"'
                               rule: self.matches('^([0-9]|[1-9][0-9]|100)%$')
                         type: object
                       schedule:
@@ -898,7 +938,7 @@ spec:
                         maxLength: 128
                         type: string
                         x-kubernetes-validations:
-                        - message: 'schedule has five fields: minute hour day month weekday, e.g. "30 3 * * *"; or use @daily, @hourly, @weekly'
+                        - message: 'schedule must have five fields: minute hour day month weekday, e.g. "30 3 * * *"; or use @daily, @hourly, @weekly'
                           rule: self.matches('^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|(\\S+ +){4}\\S+)$')
                       settle:
                         default: 36s
@@ -906,7 +946,7 @@ spec:
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
-                        - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                        - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                           rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                       timeZone:
                         description: Time zone of the schedule, e.g. `Europe/Berlin`. Defaults to UTC.
@@ -917,7 +957,7 @@ spec:
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
-                        - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                        - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                           rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                         - message: 'defrag.window must be at least 1m: use e.g. 2h'
                           rule: duration(self) >= duration('1m')
@@ -1040,7 +1080,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   heartbeatInterval:
                     default: 100ms
@@ -1048,7 +1088,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   logLevel:
                     default: info
@@ -1074,7 +1114,7 @@ spec:
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: 'a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
+                    - message: 'a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                       rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                   metrics:
                     default: basic
@@ -1086,11 +1126,11 @@ spec:
                     - Extensive
                     type: string
                   quotaBackendBytes:
-                    description: Maximum size of the database. Writes are refused beyond it. Defaults to two thirds of `storage.size` (half of it with engine `etcd`), and at most 8Gi.
+                    description: Maximum size of the database. Writes are refused beyond it. Defaults to two thirds of `storage.size` up to 8Gi, and to half of a volume of more than 16Gi. With engine `etcd`, defaults to half of `storage.size`, and at most 8Gi.
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: 'a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
+                    - message: 'a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                       rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                   snapshotCount:
                     default: 10000
@@ -1102,9 +1142,9 @@ spec:
                 x-kubernetes-validations:
                 - message: 'options.electionTimeout must be at least 5 times options.heartbeatInterval: raise it, or lower heartbeatInterval'
                   rule: duration(self.electionTimeout).getMilliseconds() >= 5 * duration(self.heartbeatInterval).getMilliseconds()
-                - message: options.electionTimeout may be at most 50s, options.heartbeatInterval at least 1ms
+                - message: options.electionTimeout may be at most 50s, and options.heartbeatInterval must be at least 1ms
                   rule: duration(self.electionTimeout) <= duration('50s') && duration(self.heartbeatInterval) >= duration('1ms')
-                - message: options.autoCompactionRetention is a duration (1h) with mode periodic and a number of revisions ("10000") with mode revision
+                - message: options.autoCompactionRetention must be a duration (1h) with mode periodic and a number of revisions ("10000") with mode revision
                   rule: '!has(self.autoCompactionRetention) || (self.autoCompactionMode in [''revision'', ''Revision''] ? self.autoCompactionRetention.matches(''^[0-9]+$'') : self.autoCompactionRetention.matches(''^([0-9]+(\\.[0-9]+)?(ms|s|m|h))+$''))'
                 - message: 'options.quotaBackendBytes must be more than 0: use e.g. 8Gi'
                   rule: '!has(self.quotaBackendBytes) || quantity(string(self.quotaBackendBytes)).isGreaterThan(quantity(''0''))'
@@ -1920,7 +1960,7 @@ spec:
                     maxLength: 64
                     type: string
                     x-kubernetes-validations:
-                    - message: 'acknowledge is the hash of a recovery plan, 16 hexadecimal digits: use the value of status.recovery.hash'
+                    - message: 'acknowledge must be the hash of a recovery plan, 16 hexadecimal digits: use the value of status.recovery.hash'
                       rule: self.matches('^[0-9a-f]{16}$')
                   backupRef:
                     description: 'The backup for `from: Backup`. Defaults to the newest verified backup.'
@@ -1977,7 +2017,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                     - message: 'repair.after must be at least 30s: shorter outages usually resolve on their own'
                       rule: duration(self) >= duration('30s')
@@ -1987,7 +2027,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   mode:
                     default: Auto
@@ -2073,7 +2113,7 @@ spec:
                         maxItems: 32
                         type: array
                         x-kubernetes-validations:
-                        - message: 'externalAddresses are DNS names or IP addresses, each with an optional port: use values such as etcd.example.org or etcd.example.org:443, without https://'
+                        - message: 'externalAddresses must be DNS names or IP addresses, each with an optional port: use values such as etcd.example.org or etcd.example.org:443, without https://'
                           rule: self.all(a, a.matches('^([A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?|[0-9A-Fa-f:.]+|[[][0-9A-Fa-f:.]+[]](:[0-9]{1,5})?)$'))
                       ipFamilyPolicy:
                         description: 'IP families of the Service: `SingleStack`, `PreferDualStack` or `RequireDualStack`. Defaults to `PreferDualStack`.'
@@ -2100,7 +2140,7 @@ spec:
                         maxLength: 63
                         type: string
                         x-kubernetes-validations:
-                        - message: 'trafficDistribution is PreferSameZone, PreferSameNode or PreferClose: use one of them, or remove it'
+                        - message: 'trafficDistribution must be PreferSameZone, PreferSameNode or PreferClose: use one of them, or remove it'
                           rule: self in ['PreferSameZone', 'PreferSameNode', 'PreferClose']
                       type:
                         default: ClusterIP
@@ -2151,7 +2191,7 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                    - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   size:
                     default: 16Gi
@@ -2159,7 +2199,7 @@ spec:
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: 'a size is a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
+                    - message: 'a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                       rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                   storageClassName:
                     description: Storage class. Defaults to the default class of the Kubernetes cluster.
@@ -2199,7 +2239,7 @@ spec:
                                 type: string
                               kind:
                                 default: Issuer
-                                description: 'Kind of the issuer: `Issuer`, `ClusterIssuer`, or that of an external issuer. Default: Issuer.'
+                                description: 'Kind of the issuer: `Issuer`, `ClusterIssuer`, or an external issuer''s kind. Default: Issuer.'
                                 maxLength: 63
                                 minLength: 1
                                 type: string
@@ -2212,7 +2252,7 @@ spec:
                             - name
                             type: object
                             x-kubernetes-validations:
-                            - message: 'issuerRef.kind is Issuer or ClusterIssuer: use one of them, or name the group of an external issuer'
+                            - message: 'issuerRef.kind must be Issuer or ClusterIssuer: use one of them, or name the group of an external issuer'
                               rule: self.group != 'cert-manager.io' || self.kind in ['Issuer', 'ClusterIssuer']
                         required:
                         - issuerRef
@@ -2246,7 +2286,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                           caValidity:
                             default: 43800h
@@ -2254,7 +2294,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                           renewBefore:
                             default: 2160h
@@ -2262,7 +2302,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                           validity:
                             default: 8760h
@@ -2270,7 +2310,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                         type: object
                         x-kubernetes-validations:
@@ -2278,7 +2318,7 @@ spec:
                           rule: duration(self.renewBefore) < duration(self.validity)
                         - message: 'rotation.caRenewBefore must be shorter than rotation.caValidity: shorten it, or lengthen caValidity'
                           rule: duration(self.caRenewBefore) < duration(self.caValidity)
-                        - message: 'rotation.validity must be at least 1m, and rotation.caValidity no shorter: increase them'
+                        - message: 'rotation.validity must be at least 1m, and rotation.caValidity must not be shorter: increase them'
                           rule: duration(self.validity) >= duration('1m') && duration(self.caValidity) >= duration(self.validity)
                       secretRef:
                         description: 'An externally managed Secret with `ca.crt`, `tls.crt` and `tls.key` for all members. The status shows the required DNS name: `*.<cluster>-<characters>-peers.<namespace>.svc.<domain>`, which depends on this object.'
@@ -2332,7 +2372,7 @@ spec:
                                 type: string
                               kind:
                                 default: Issuer
-                                description: 'Kind of the issuer: `Issuer`, `ClusterIssuer`, or that of an external issuer. Default: Issuer.'
+                                description: 'Kind of the issuer: `Issuer`, `ClusterIssuer`, or an external issuer''s kind. Default: Issuer.'
                                 maxLength: 63
                                 minLength: 1
                                 type: string
@@ -2345,7 +2385,7 @@ spec:
                             - name
                             type: object
                             x-kubernetes-validations:
-                            - message: 'issuerRef.kind is Issuer or ClusterIssuer: use one of them, or name the group of an external issuer'
+                            - message: 'issuerRef.kind must be Issuer or ClusterIssuer: use one of them, or name the group of an external issuer'
                               rule: self.group != 'cert-manager.io' || self.kind in ['Issuer', 'ClusterIssuer']
                         required:
                         - issuerRef
@@ -2379,7 +2419,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                           caValidity:
                             default: 43800h
@@ -2387,7 +2427,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                           renewBefore:
                             default: 2160h
@@ -2395,7 +2435,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                           validity:
                             default: 8760h
@@ -2403,7 +2443,7 @@ spec:
                             maxLength: 32
                             type: string
                             x-kubernetes-validations:
-                            - message: 'a duration consists of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                            - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                               rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                         type: object
                         x-kubernetes-validations:
@@ -2411,7 +2451,7 @@ spec:
                           rule: duration(self.renewBefore) < duration(self.validity)
                         - message: 'rotation.caRenewBefore must be shorter than rotation.caValidity: shorten it, or lengthen caValidity'
                           rule: duration(self.caRenewBefore) < duration(self.caValidity)
-                        - message: 'rotation.validity must be at least 1m, and rotation.caValidity no shorter: increase them'
+                        - message: 'rotation.validity must be at least 1m, and rotation.caValidity must not be shorter: increase them'
                           rule: duration(self.validity) >= duration('1m') && duration(self.caValidity) >= duration(self.validity)
                       secretRef:
                         description: 'An externally managed Secret with `ca.crt`, `tls.crt` and `tls.key` for all members. The status shows the required DNS name: `*.<cluster>-<characters>-peers.<namespace>.svc.<domain>`, which depends on this object.'
@@ -2466,7 +2506,7 @@ spec:
                 maxLength: 64
                 type: string
                 x-kubernetes-validations:
-                - message: 'version has three numbers: use a value such as 3.7.3'
+                - message: 'version must have three numbers: use a value such as 3.7.3'
                   rule: self.matches('^[0-9]{1,4}[.][0-9]{1,4}[.][0-9]{1,4}(-[0-9A-Za-z.]+)?$')
             type: object
             x-kubernetes-validations:
@@ -2484,6 +2524,10 @@ spec:
               rule: '(has(self.version) ? self.version : ''3.7.0'').split(''.'') == (has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'') || ((has(self.version) ? self.version : ''3.7.0'').split(''.'').size() >= 3 && (has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'').size() >= 3 && (has(self.version) ? self.version : ''3.7.0'').split(''.'')[0] == (has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'')[0] && int((has(self.version) ? self.version : ''3.7.0'').split(''.'')[1]) - int((has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'')[1]) in [-1, 0, 1] && (int((has(self.version) ? self.version : ''3.7.0'').split(''.'')[1]) >= int((has(oldSelf.version) ? oldSelf.version : ''3.7.0'').split(''.'')[1]) || int((has(self.version) ? self.version : ''3.7.0'').split(''.'')[1]) >= 5))'
             - message: 'a client without a password needs its own certificate: set its password, or use TLS with tls.client.clientCertAuth and selfSigned or certManager'
               rule: '!has(self.clients) || self.clients.all(c, has(c.password)) || (!self.tls.insecure && (!has(self.tls.client) || (self.tls.client.clientCertAuth && !has(self.tls.client.secretRef))))'
+            - message: 'etcd has neither limits of clients nor an audit log: remove clients[].limits and auditLog, or use engine quorate'
+              rule: self.engine == 'quorate' || (!has(self.auditLog) && (!has(self.clients) || !self.clients.exists(c, has(c.limits))))
+            - message: 'limits.storage counts the keys that a client may write: set auth.enabled and give it permissions, or remove the limit'
+              rule: '!has(self.clients) || self.clients.all(c, !has(c.limits) || !has(c.limits.storage) || (has(c.permissions) && c.permissions.exists(p, p.access != ''Read'')))'
             - message: 'a client''s password needs auth.enabled and secret.format Plain: set them, or remove the password'
               rule: '!has(self.clients) || self.clients.all(c, !has(c.password) || (has(self.auth) && self.auth.enabled && c.secret.format == ''Plain''))'
             - message: 'clients have permissions if, and only if, auth.enabled is true (prefix: "" means all keys); format Kamaji has none, because Kamaji manages the users of its tenants'
@@ -2964,6 +3008,32 @@ spec:
               leader:
                 description: Name of the leader. Unset without quorum.
                 type: string
+              limits:
+                description: How much of each limit in `spec.clients` is used. Unset while no member reports it.
+                items:
+                  description: The use of one limit of a client.
+                  properties:
+                    client:
+                      description: Name of the client.
+                      type: string
+                    limit:
+                      description: '`storage`, `writesPerSecond` or `readBytesPerSecond`.'
+                      type: string
+                    percent:
+                      description: Share of the limit, in percent.
+                      format: int32
+                      type: integer
+                    used:
+                      description: Bytes, or the rate of about the last 10 seconds.
+                      format: int64
+                      type: integer
+                  required:
+                  - client
+                  - limit
+                  - percent
+                  - used
+                  type: object
+                type: array
               members:
                 description: All members.
                 items:

@@ -33,7 +33,7 @@ fn limits_of(spec: &ClusterSpec) -> impl Iterator<Item = (&String, &Limits)> {
 impl LimitSync {
     /// Adds the use of the limits to `state`. Returns the events that are due.
     pub async fn sync(&mut self, observer: &impl Observer, state: &mut ClusterState) -> Vec<Event> {
-        let spec = observer.wanted();
+        let spec = observer.desired();
         if spec.paused || spec.is_external() {
             return Vec::new();
         }

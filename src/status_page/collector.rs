@@ -297,7 +297,7 @@ impl Collector {
         known.plan.refresh(|took| PLAN_INTERVAL.max(took), work);
     }
 
-    /// Counts the keys of a cluster in the background, unless its database is large.
+    /// Reads the load of a cluster in the background, and counts its keys unless its database is large.
     fn count(&self, cluster: &KnownCluster, known: &mut Known) {
         if cluster.status.ready_replicas > 0 && cluster.status.db_size_in_use.unwrap_or(0) <= COUNTED_BYTES_MAX {
             let (slots, platform, cluster) = (Arc::clone(&self.slots), Arc::clone(&self.platform), cluster.clone());
@@ -307,7 +307,7 @@ impl Collector {
             };
             known.usage.refresh(|took| (took * 100).max(USAGE_MIN_INTERVAL), work);
         }
-        if status.ready_replicas > 0 {
+        if cluster.status.ready_replicas > 0 {
             let (slots, platform, cluster) = (Arc::clone(&self.slots), Arc::clone(&self.platform), cluster.clone());
             let work = async move {
                 let _slot = slots.acquire().await?;

@@ -181,7 +181,7 @@ impl KubernetesRuntime {
             INSPECT_TIMEOUT
         } else {
             // The size of the data is unknown while no member runs. The default quota leaves this timeout as it is.
-            crate::clock::scaled_to_size(COPY_TIMEOUT, self.observer.wanted().options.quota_bytes / 2)
+            crate::clock::scaled_to_size(COPY_TIMEOUT, self.observer.desired().options.quota_bytes / 2)
         };
         let ended = self
             .wait_for_job(&self.job_pod(member, work, arguments, None), timeout)
