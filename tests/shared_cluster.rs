@@ -144,7 +144,7 @@ async fn share_cluster(engine: &str, server: Option<PathBuf>) {
         })
         .await;
 
-    let (_, top) = cluster.quorate(&["kubectl", "top", "--by=client"]);
+    let (_, top) = cluster.quorate(&["kubectl", "top", "--by=client", "--dir"]);
     assert_eq!(
         top.contains("etcd does not count requests by client"),
         cluster.server.is_some(),
@@ -214,7 +214,7 @@ async fn expect_top(cluster: &Arc<LocalCluster>, flood: impl AsyncFn(), expected
             let end = Instant::now() + TIMEOUT;
             loop {
                 let (cluster, by) = (cluster.clone(), format!("--by={by}"));
-                let top = move || cluster.quorate(&["kubectl", "top", &by]).1;
+                let top = move || cluster.quorate(&["kubectl", "top", &by, "--dir"]).1;
                 let output = tokio::task::spawn_blocking(top).await.expect("runs");
                 let first = output.lines().next().unwrap_or_default();
                 if expected.split('*').all(|part| first.contains(part)) {
@@ -256,6 +256,16 @@ async fn top_names_the_client_of_a_flood_and_limits_stop_it() {
         })
         .await;
     let cluster = Arc::new(cluster);
+    let log = cluster
+        .cluster()
+        .join("members")
+        .join(&status.members[0].name)
+        .join("log");
+    let has_users = |_: &EtcdClusterStatus| {
+        let log = std::fs::read_to_string(&log).unwrap_or_default();
+        log.contains(r#""operation":"AuthEnable""#) && cluster.cluster().join("clients/watcher/tls.key").exists()
+    };
+    cluster.wait_until("authentication is enabled", has_users).await;
     let connect = async |name: &str| {
         let access = read_access(
             &cluster.cluster().join("clients").join(name),
@@ -322,7 +332,7 @@ async fn top_names_the_client_of_a_flood_and_limits_stop_it() {
         ],
     )
     .await;
-    let (_, doctor) = cluster.quorate(&["kubectl", "doctor"]);
+    let (_, doctor) = cluster.quorate(&["kubectl", "doctor", "--dir"]);
     assert!(doctor.contains("watcher has a slow watcher"), "{doctor}");
     drop(watch);
 
