@@ -22,10 +22,10 @@ const TEAM_A: &str = "{name: team-a, permissions: [{prefix: /team-a/}], secret: 
 const TEAM_B: &str = "{name: team-b, permissions: [{prefix: /team-b/}], secret: {format: HyperShift, name: b}}";
 
 /// The files of a client certificate in a directory.
-fn read_access(directory: &Path, [authority, certificate, key]: [&str; 3]) -> Access {
+fn read_access(directory: &Path, [ca, certificate, key]: [&str; 3]) -> Access {
     let read = |name: &str| std::fs::read_to_string(directory.join(name)).expect("a file of the client");
     Access {
-        authorities: read(authority),
+        ca_bundle: read(ca),
         identity: Identity {
             certificate: read(certificate),
             key: read(key),
@@ -78,8 +78,8 @@ fn has_verified_backup(status: &EtcdClusterStatus) -> bool {
     conditions.any(|condition| condition.kind == "BackupReady" && condition.status == "True")
 }
 
-fn assert_refused<T>(answer: Result<T, etcd_client::Error>) {
-    let error = answer.err().expect("is refused").to_string();
+fn assert_refused<T>(response: Result<T, etcd_client::Error>) {
+    let error = response.err().expect("is refused").to_string();
     assert!(error.contains("permission denied"), "{error}");
 }
 
@@ -110,7 +110,7 @@ async fn use_as_apiserver(client: &mut Client, prefix: &str, others: &str) {
     assert_refused(client.delete(foreign, None).await);
     let denied = client.watch(others, Some(WatchOptions::new().with_prefix())).await;
     let refused = match denied {
-        Ok(mut watch) => !matches!(watch.message().await, Ok(Some(answer)) if !answer.canceled()),
+        Ok(mut watch) => !matches!(watch.message().await, Ok(Some(response)) if !response.canceled()),
         Err(_) => true,
     };
     assert!(refused, "{prefix} can watch {others}");
@@ -123,8 +123,8 @@ async fn wait_for_name(endpoint: &str, access: &Access) {
     connections.set_server_name(endpoint, OUTSIDE);
     let end = Instant::now() + TIMEOUT;
     loop {
-        let asked = async { connections.member(endpoint).await?.status().await };
-        match asked.await {
+        let requested = async { connections.member(endpoint).await?.status().await };
+        match requested.await {
             Ok(_) => return,
             Err(error) => assert!(Instant::now() < end, "{error}"),
         }
@@ -144,7 +144,7 @@ async fn share_cluster(engine: &str, server: Option<PathBuf>) {
         })
         .await;
 
-    let (_, top) = cluster.quorate(&["kubectl", "top", "--by=client"]);
+    let (_, top) = cluster.quorate(&["kubectl", "top", "--by=client", "--dir"]);
     assert_eq!(
         top.contains("etcd does not count requests by client"),
         cluster.server.is_some(),
@@ -214,7 +214,7 @@ async fn expect_top(cluster: &Arc<LocalCluster>, flood: impl AsyncFn(), expected
             let end = Instant::now() + TIMEOUT;
             loop {
                 let (cluster, by) = (cluster.clone(), format!("--by={by}"));
-                let top = move || cluster.quorate(&["kubectl", "top", &by]).1;
+                let top = move || cluster.quorate(&["kubectl", "top", &by, "--dir"]).1;
                 let output = tokio::task::spawn_blocking(top).await.expect("runs");
                 let first = output.lines().next().unwrap_or_default();
                 if expected.split('*').all(|part| first.contains(part)) {
@@ -256,6 +256,16 @@ async fn top_names_the_client_of_a_flood_and_limits_stop_it() {
         })
         .await;
     let cluster = Arc::new(cluster);
+    let log = cluster
+        .cluster()
+        .join("members")
+        .join(&status.members[0].name)
+        .join("log");
+    let has_users = |_: &EtcdClusterStatus| {
+        let log = std::fs::read_to_string(&log).unwrap_or_default();
+        log.contains(r#""operation":"AuthEnable""#) && cluster.cluster().join("clients/watcher/tls.key").exists()
+    };
+    cluster.wait_until("authentication is enabled", has_users).await;
     let connect = async |name: &str| {
         let access = read_access(
             &cluster.cluster().join("clients").join(name),
@@ -322,7 +332,7 @@ async fn top_names_the_client_of_a_flood_and_limits_stop_it() {
         ],
     )
     .await;
-    let (_, doctor) = cluster.quorate(&["kubectl", "doctor"]);
+    let (_, doctor) = cluster.quorate(&["kubectl", "doctor", "--dir"]);
     assert!(doctor.contains("watcher has a slow watcher"), "{doctor}");
     drop(watch);
 

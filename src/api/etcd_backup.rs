@@ -63,7 +63,7 @@ use super::status::Condition;
         .message("passwordSecretRef is valid only with endpoints: remove it, because the operator knows the passwords of its clusters"),
     validation = Rule::new(super::external::USER_RULE).message(super::external::USER_MESSAGE),
     validation = Rule::new("!has(self.endpoints) || self.endpoints.all(e, e.startsWith('https://') || (e.startsWith('http://') && !has(self.clientTLSSecretRef)))")
-        .message("endpoints are client URLs: start each with https://, or with http:// and no clientTLSSecretRef"),
+        .message("endpoints must be client URLs: start each with https://, or with http:// and no clientTLSSecretRef"),
 )]
 pub struct EtcdBackupSpec {
     /// The `EtcdCluster` in this namespace to back up.
@@ -329,7 +329,7 @@ pub struct EtcdBackupStatus {
     /// Generation of the spec that this status is based on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// `Pending`, `Running`, `Verifying`, `Completed`, `Unusable` (it cannot be restored any more) or `Failed`; for a
+    /// `Pending`, `Running`, `Verifying`, `Completed`, `Unusable` (it can no longer be restored) or `Failed`; for a
     /// policy `Scheduled` or `Suspended`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]

@@ -633,7 +633,7 @@ impl fmt::Display for Reason {
                     Rejected::Certificate => "the TLS handshake fails with",
 Rejected::Connection => "the operator cannot connect to the ready pods of",
                 };
-                write!(f, "{what} {} ({detail}), so the state of the cluster is unknown: {remedy}", members.join(", "))
+                write!(f, "{what} {} ({detail}), so the cluster's state is unknown: {remedy}", members.join(", "))
             }
             Reason::ClusterUnreachable => f.write_str("no member responds, and no member list was ever confirmed"),
             Reason::RecoveryRequired {
@@ -705,7 +705,7 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             Reason::DiskFull { member } => write!(
                 f,
                 "the disk of {member} is full, so it cannot write: raise spec.storage.size, or delete other files on \
-                 that disk; {member} then continues by itself"
+                 that disk; {member} then resumes automatically"
             ),
             Reason::VolumeNotGrown { member, size, quota } => write!(
                 f,

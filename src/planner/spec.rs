@@ -248,12 +248,12 @@ pub enum Issuer {
     /// An issuer of cert-manager.
     CertManager {
         name: String,
-        /// `Issuer`, `ClusterIssuer`, or that of an external issuer.
+        /// `Issuer`, `ClusterIssuer`, or an external issuer's kind.
         kind: String,
         /// API group of the kind.
         group: String,
-        /// A Secret with the authority, if the issuer does not provide it.
-        authority: Option<String>,
+        /// A Secret with the CA, if the issuer does not provide it.
+        ca: Option<String>,
     },
     /// An externally managed Secret; on the local runtime a directory with `ca.crt`, `tls.crt` and `tls.key`.
     Secret {

@@ -97,7 +97,10 @@ impl Kubernetes {
     }
 
     async fn observer(&self, cluster: &KnownCluster) -> anyhow::Result<KubernetesObserver> {
-        let object = cluster.object.clone().context("the EtcdCluster is not known")?;
+        let object = cluster
+            .object
+            .clone()
+            .context("the EtcdCluster object is not available")?;
         let environment: Arc<dyn Environment> = match self.is_in_pod_network {
             true => Arc::new(SystemEnvironment),
             false => Arc::new(ForwardingEnvironment::new(self.api(cluster))),
@@ -280,7 +283,7 @@ impl Platform for Kubernetes {
     }
 
     async fn ca(&self, cluster: &KnownCluster, side: Side) -> anyhow::Result<Option<CertificateAuthority>> {
-        let name = connect::names(self.namespace(cluster), cluster)?.authority(side.name);
+        let name = connect::names(self.namespace(cluster), cluster)?.ca(side.name);
         let secret = self.api::<Secret>(cluster).get_opt(&name).await;
         let secret = secret.with_context(|| format!("reading Secret {name}"))?;
         let stored = secret.and_then(|secret| secret.data?.remove(TRUST));

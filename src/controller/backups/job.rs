@@ -43,7 +43,7 @@ fn outcome(pod: &Pod) -> Option<Outcome> {
         return Some(outcome);
     }
     let why = match (status.reason.as_deref(), terminated) {
-        (Some("DeadlineExceeded"), _) => "it timed out: raise spec.timeout".to_owned(),
+        (Some("DeadlineExceeded"), _) => "the attempt timed out: raise spec.timeout".to_owned(),
         (Some(reason), _) => format!(
             "its pod was terminated ({reason}: {})",
             status.message.as_deref().unwrap_or_default()
@@ -79,7 +79,7 @@ fn pending_reason(pod: &Pod) -> String {
         .filter(|condition| condition.status == "False");
     match scheduled {
         Some(condition) => condition.message.clone().unwrap_or_default(),
-        None => "see the events of the pod".to_owned(),
+        None => "see the pod's events".to_owned(),
     }
 }
 

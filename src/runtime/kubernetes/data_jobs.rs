@@ -39,7 +39,7 @@ impl KubernetesRuntime {
         let result = self.run_job(member, "inspect", Vec::new()).await?;
         serde_json::from_str(&result).map_err(|error| {
             Failure::Other(format!(
-                "pod {member}-inspect returned no log position ({error}): {result}"
+                "pod {member}-inspect did not return a log position ({error}): {result}"
             ))
         })
     }
@@ -48,7 +48,7 @@ impl KubernetesRuntime {
         let arguments = vec![
             format!("--name={member}"),
             format!("--peer-url={}", self.observer.render.peer_url(member)),
-            format!("--token={}-{hash}", self.observer.render.wanted.uid),
+            format!("--token={}-{hash}", self.observer.render.desired.uid),
             format!("--above-revision={above_revision}"),
             format!("--mark={hash}"),
         ];
@@ -87,7 +87,7 @@ impl KubernetesRuntime {
         } else {
             let objects: Vec<_> = self.observer.backups.iter().map(Arc::as_ref).collect();
             let (cluster, found) = (
-                (render.wanted.name.as_str(), &render.object.spec),
+                (render.desired.name.as_str(), &render.object.spec),
                 found_in(&self.observer.found, expected.as_ref()),
             );
             let mut stores = source::locate(backup, (expected.as_ref(), *target), cluster, &objects, found)
@@ -118,8 +118,12 @@ impl KubernetesRuntime {
         (spec.volumes, spec.containers[0].volume_mounts) = (Some(vec![spool]), Some(vec![mount]));
         self.mount_damaged(&mut pod, member).await?;
         let result = self.poll_job(&pod).await?;
-        serde_json::from_str(&result)
-            .map_err(|error| Error::runtime(format!("pod {} returned no report ({error}): {result}", pod.name_any())))
+        serde_json::from_str(&result).map_err(|error| {
+            Error::runtime(format!(
+                "pod {} did not return a report ({error}): {result}",
+                pod.name_any()
+            ))
+        })
     }
 
     /// Mounts the volume of a damaged member read-only. The member's pod keeps trying to start, so the job must run on its node.
@@ -177,7 +181,7 @@ impl KubernetesRuntime {
             INSPECT_TIMEOUT
         } else {
             // The size of the data is unknown while no member runs. The default quota leaves this timeout as it is.
-            crate::clock::scaled_to_size(COPY_TIMEOUT, self.observer.wanted().options.quota_bytes / 2)
+            crate::clock::scaled_to_size(COPY_TIMEOUT, self.observer.desired().options.quota_bytes / 2)
         };
         let ended = self
             .wait_for_job(&self.job_pod(member, work, arguments, None), timeout)
