@@ -224,7 +224,7 @@ spec:
                         maxItems: 8
                         type: array
                       via:
-                        description: Versions of upstream etcd that the new members run on the way from an older cluster to the spec's version, one per minor version. Defaults to 3.5.37 and 3.6.8.
+                        description: Intermediate etcd versions for the upgrade from an older cluster to the spec's version, one per minor version. Defaults to 3.5.37 and 3.6.8.
                         items:
                           description: A version of upstream etcd that members run during an adoption.
                           properties:

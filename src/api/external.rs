@@ -73,7 +73,7 @@ pub struct Adopt {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), inner(length(min = 1, max = 63)))]
     pub services: Vec<String>,
-    /// Versions of upstream etcd that the new members run on the way from an older cluster to the spec's version, one per minor
+    /// Intermediate etcd versions for the upgrade from an older cluster to the spec's version, one per minor
     /// version. Defaults to 3.5.37 and 3.6.8.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]

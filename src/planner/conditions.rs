@@ -346,7 +346,7 @@ fn spread(view: &ClusterView<'_>) -> Option<Draft> {
             false,
             "NodeHoldsQuorum",
             format!(
-                "the loss of one node would cost the quorum: {}; a member moves once another node has room for it",
+                "the loss of one node would break the quorum: {}; a member moves once another node has room for it",
                 critical.join("; ")
             ),
         ),

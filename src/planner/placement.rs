@@ -32,7 +32,7 @@ fn voters_by_node<'a>(view: &'a ClusterView<'_>) -> BTreeMap<&'a str, Vec<&'a Li
     nodes
 }
 
-/// Nodes whose loss would cost the quorum, with the voters there. None for a cluster that tolerates no loss anyway.
+/// Nodes whose loss would break the quorum, with the voters there. None for a cluster that tolerates no loss anyway.
 pub(super) fn critical_nodes(view: &ClusterView<'_>) -> Vec<String> {
     let voters = view.voters().count();
     voters_by_node(view)

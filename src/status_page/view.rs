@@ -332,7 +332,7 @@ pub fn outdated(age: String, why: &str) -> Verdict {
     Verdict {
         level: Level::Warning,
         headline: "State unknown".to_owned(),
-        detail: format!("The operator could not update it for {age}"),
+        detail: format!("The operator has not updated the status for {age}"),
         problems: vec![sentence(&truncate(why))],
     }
 }

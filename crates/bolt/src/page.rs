@@ -99,7 +99,7 @@ impl Page {
             other => {
                 return Err(Error::corrupt(
                     id,
-                    format!("flags {other:#x} are not those of a branch or leaf"),
+                    format!("flags {other:#x} do not indicate a branch or leaf"),
                 ));
             }
         };

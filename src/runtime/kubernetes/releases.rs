@@ -85,7 +85,7 @@ impl KubernetesRuntime {
                 "this one takes over {} s after the other has stopped",
                 TAKEOVER_AFTER.as_secs()
             ),
-            Err(error) => format!("whether the other has stopped is unknown: {error}"),
+            Err(error) => format!("cannot determine whether the other release has stopped: {error}"),
         };
         Err(Failure::Other(format!(
             "this cluster is managed by another release of the operator, in namespace {namespace} (Lease {name}), so this release \

@@ -137,7 +137,7 @@ impl<'de> Visitor<'de> for Loader<'de> {
                 Value::Text(key) => key,
                 // No setting has such a name.
                 Value::Bool(_) | Value::Integer(_) | Value::Float(_) => continue,
-                _ => return Err(A::Error::custom("unsupported key of a map")),
+                _ => return Err(A::Error::custom("unsupported map key")),
             };
             match (key.as_str(), value) {
                 ("<<", Value::Map(entries)) => merged.extend(entries),

@@ -46,7 +46,7 @@ pub(crate) struct Managed {
     pub network_policy: bool,
     /// Type of the client Service.
     pub service: String,
-    /// The node whose loss would cost the quorum, as the operator reports it.
+    /// The node whose loss would break the quorum, as the operator reports it.
     pub critical_node: Option<String>,
 }
 

@@ -266,7 +266,7 @@ async fn lost_volume(live: &Live, old: &Change, metadata: Option<&Metadata>) -> 
     };
     if metadata.is_none() {
         let unknown = format!(
-            "claim {claim} is encrypted, so it is unknown whether its volume exists. The contents of a deleted volume do not come back"
+            "claim {claim} is encrypted, so it is unknown whether its volume exists. The contents of a deleted volume cannot be restored"
         );
         return Ok(kubernetes::is_encrypted(&old.value).then_some(unknown));
     }
@@ -282,7 +282,7 @@ async fn lost_volume(live: &Live, old: &Change, metadata: Option<&Metadata>) -> 
         .flatten();
     let volume = display::key(volume.as_bytes());
     let lost = format!(
-        "volume {volume} of claim {claim} was deleted, and its contents do not come back: restore them from a volume snapshot"
+        "volume {volume} of claim {claim} was deleted, and undelete cannot recover its contents: restore them from a volume snapshot"
     );
     Ok(found
         .is_none_or(|found| terminating_kind(&found).is_some())
