@@ -231,6 +231,8 @@ fn check_doctor(cluster: &LocalCluster) {
         let unseen = check.contains("alerts on");
         println!("doctor: {verdict} {check}: {}", finding["seen"]);
         match verdict {
+            // The policy only hashes its backups.
+            _ if check.contains("tested by restoring") => assert_eq!(verdict, "warn", "{finding}"),
             "pass" => {}
             "unseen" => assert!(unseen || timing, "{finding}"),
             _ => assert!(timing, "{finding}"),
