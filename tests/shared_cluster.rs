@@ -362,11 +362,6 @@ async fn top_names_the_client_of_a_flood_and_limits_stop_it() {
     put(&hot, "/hot/more", 10_000).await.expect("has no limit");
 
     hot.kv_client().get("/hot/a,$(b)c", None).await.expect("reads");
-    let log = cluster
-        .cluster()
-        .join("members")
-        .join(&status.members[0].name)
-        .join("log");
     let is_audited = |_: &EtcdClusterStatus| {
         std::fs::read_to_string(&log)
             .expect("a log")
