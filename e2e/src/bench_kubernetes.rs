@@ -8,6 +8,7 @@ pub mod load;
 use self::load::Figures;
 use crate::bench::{Options, Output, median};
 use crate::harness::process::Programs;
+use crate::harness::report::Report;
 use crate::harness::servers::{Servers, Tls};
 use std::path::Path;
 use std::time::Duration;
@@ -98,6 +99,14 @@ async fn measure(program: &Path, flags: &[&str], has_auth: bool, options: &Optio
     load::measure(&cluster.servers, TIME, true).await
 }
 
+/// A round whose measurements have returned has passed their checks.
+fn report_round(report: &mut Report, round: usize) {
+    report.check(
+        &format!("round {round}"),
+        Ok("no request failed, and every watcher has every event"),
+    );
+}
+
 fn ratio<T>(ours: &[T], theirs: &[T], figure: impl Fn(&T) -> f64) -> f64 {
     median(
         ours.iter()
@@ -142,11 +151,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
                 results.push(api_server::measure(&directory.join("kube-apiserver"), state.path(), servers, tls).await?);
             }
         }
-        report.check_that(
-            &format!("round {round}"),
-            true,
-            "no request failed, and every watcher has every event",
-        );
+        report_round(&mut report, round);
     }
     if options.output == Output::Json {
         let variants: serde_json::Map<_, _> = VARIANTS
@@ -219,9 +224,9 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
 
 /// The cost of statistics and of the audit log. Three clusters get the load at the same time, so that all have the same disturbances.
 pub async fn overhead(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
-    let report = options.output.report("bench, statistics and audit log");
+    let mut report = options.output.report("bench, statistics and audit log");
     let mut results: [Vec<f64>; 3] = Default::default();
-    for _ in 0..options.rounds.max(1) {
+    for round in 1..=options.rounds.max(1) {
         let start = |flags| Cluster::start(&programs.server, flags, false, options);
         let clusters = [
             start(&["--client-statistics=false"]).await?,
@@ -233,6 +238,7 @@ pub async fn overhead(programs: &Programs, options: &Options) -> anyhow::Result<
         for (results, figures) in results.iter_mut().zip(<[Figures; 3]>::from(figures)) {
             results.push(figures.cpu_us_per_write);
         }
+        report_round(&mut report, round);
     }
     for (name, pair) in ["statistics", "the audit log"].iter().zip(results.windows(2)) {
         let ratios: Vec<f64> = pair[1]
