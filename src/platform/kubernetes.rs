@@ -15,8 +15,8 @@ pub use forward::Forward;
 
 use super::report::Archive;
 use super::{
-    Alerting, ClusterEvent, Creation, KnownCluster, ManifestPlan, MemberConnections, MemberEndpoint, Operator,
-    Platform, Processes, Store,
+    Alerting, ClusterEvent, Creation, DatabaseSize, KnownCluster, ManifestPlan, MemberConnections, MemberEndpoint,
+    Operator, Platform, Processes, Store,
 };
 use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
@@ -37,7 +37,6 @@ use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::convert::identity;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,20 +154,33 @@ impl Platform for Kubernetes {
     }
 
     async fn clusters(&self, name: Option<&str>) -> anyhow::Result<Vec<KnownCluster>> {
-        let mut objects: Vec<EtcdCluster> = Vec::new();
+        let mut objects: Vec<KnownCluster> = Vec::new();
         if let Some(name) = name {
             let namespace = self.default_namespace();
             let api: Api<EtcdCluster> = Api::namespaced(self.client.clone(), namespace);
             let object = api.get_opt(name).await.context("reading the EtcdCluster")?;
-            objects
-                .push(object.with_context(|| format!("EtcdCluster {name} does not exist in namespace {namespace}"))?);
+            objects.push(
+                object
+                    .with_context(|| format!("EtcdCluster {name} does not exist in namespace {namespace}"))?
+                    .into(),
+            );
         } else {
-            for api in self.apis() {
-                let listed = pages::list(&api, ListParams::default(), identity).await;
+            for api in self.apis::<EtcdCluster>() {
+                let listed = pages::list(&api, ListParams::default(), KnownCluster::from).await;
                 objects.extend(listed.context("listing EtcdClusters")?);
             }
         }
-        Ok(objects.into_iter().map(KnownCluster::from).collect())
+        Ok(objects)
+    }
+
+    /// Keeps only the sizes of each page, because the operator calls this periodically.
+    async fn database_sizes(&self) -> anyhow::Result<Vec<DatabaseSize>> {
+        let mut sizes = Vec::new();
+        for api in self.apis::<EtcdCluster>() {
+            let listed = pages::list(&api, ListParams::default(), |object| DatabaseSize::of(&object.into())).await;
+            sizes.extend(listed.context("listing EtcdClusters")?);
+        }
+        Ok(sizes)
     }
 
     async fn backups(&self, cluster: &KnownCluster) -> anyhow::Result<Vec<EtcdBackup>> {
