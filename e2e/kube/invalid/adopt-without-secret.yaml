@@ -1,4 +1,4 @@
-# error: adopt.endpoints are client URLs
+# error: adopt.endpoints must be client URLs
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -1,4 +1,4 @@
-# error: external.endpoints are client URLs
+# error: external.endpoints must be client URLs
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:
