@@ -140,7 +140,8 @@ fn get(port: u16, path: &str) -> Option<String> {
 fn operator_metrics() -> BTreeSet<String> {
     let cluster: EtcdCluster = serde_yaml::from_str(
         "{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {name: db, namespace: n}, spec: {}, status: \
-         {readyReplicas: 2, quotaPercent: 1, revision: 5, clients: [{name: c, certNotAfter: '2026-01-01T00:00:00Z', \
+         {limits: [{client: c, limit: storage, used: 1, percent: 1}], \
+         readyReplicas: 2, quotaPercent: 1, revision: 5, clients: [{name: c, certNotAfter: '2026-01-01T00:00:00Z', \
          copiesNotAfter: '2026-01-01T00:00:00Z'}], plan: {nextAction: nothing, blockedBy: why}, conditions: \
          [{type: Progressing, status: 'False', reason: x, lastTransitionTime: '2026-01-01T00:00:00Z'}], members: \
          [{name: a, role: Voter, health: Healthy, healthSince: x, observedAt: x, certNotAfter: '2026-01-01T00:00:00Z'}]}}",

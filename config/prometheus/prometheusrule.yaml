@@ -71,6 +71,14 @@ spec:
         summary: 'etcd {{ $labels.namespace }}/{{ $labels.etcd_cluster }} will be full within four hours at its current growth'
         description: 'kubectl quorate top shows what fills it.'
         runbook: docs/runbooks/nospace.md
+    - alert: EtcdAuditLinesDropped
+      expr: sum by (namespace, etcd_cluster) (increase(quorate_server_audit_lines_dropped_total{etcd_cluster!=""}[10m])) > 0
+      for: 1m
+      labels: {severity: warning}
+      annotations:
+        summary: 'lines are missing from the audit log of etcd {{ $labels.namespace }}/{{ $labels.etcd_cluster }}'
+        description: 'The output of a member is too slow, or has failed. Check its log and its node.'
+        runbook: docs/runbooks/noisy-client.md
   - name: quorate
     rules:
     - alert: QuorateQuorumLost
@@ -112,6 +120,14 @@ spec:
         summary: 'a member of EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} has no space left on its disk'
         description: 'It writes nothing. kubectl quorate explain names the member and the remedy.'
         runbook: docs/runbooks/nospace.md
+    - alert: QuorateClientNearLimit
+      expr: max by (namespace, name, client, limit) (quorate_client_limit_used_ratio >= 0.80)
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: 'client {{ $labels.client }} of EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} uses {{ $value | humanizePercentage }} of limits.{{ $labels.limit }}'
+        description: 'At 100% its requests are rejected. kubectl quorate top --by client shows what it does.'
+        runbook: docs/runbooks/noisy-client.md
     # For external clusters, and all others whose members are not scraped.
     - alert: QuorateDatabaseNearQuota
       expr: max by (namespace, name) (quorate_cluster_quota_used_ratio > 0.80 unless on (namespace, name) label_replace(etcd_server_quota_backend_bytes{etcd_cluster!=""}, "name", "$1", "etcd_cluster", "(.*)"))

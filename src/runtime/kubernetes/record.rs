@@ -240,10 +240,9 @@ mod tests {
     fn writes_revisions_rarely_and_decisions_at_once() {
         let record = Record::default();
         let last_written = |age: Duration| Written {
-            accepted: None,
             resource_version: "1".into(),
-            journal: text(10),
-            volumes: BTreeMap::new(),
+            decisions: record.decisions(&text(10)),
+            revision_high_water: 10,
             at: Instant::now().checked_sub(age).unwrap(),
         };
         let fresh = last_written(Duration::ZERO);
