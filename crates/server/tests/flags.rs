@@ -508,6 +508,17 @@ fn help_lists_the_same_flags() {
     // etcd's help contains flags that etcd 3.7 rejects.
     assert_eq!(missing, ["discovery", "discovery-proxy"]);
     let extra: Vec<&String> = ours.difference(&theirs).collect();
-    // etcd describes the other two in its usage.
-    assert_eq!(extra, ["config-file", "thread-layout", "version"]);
+    // etcd describes --config-file and --version in its usage. The others are additions.
+    assert_eq!(
+        extra,
+        [
+            "audit-log-maxbackup",
+            "audit-log-output",
+            "audit-log-read-prefixes",
+            "client-statistics",
+            "config-file",
+            "thread-layout",
+            "version"
+        ]
+    );
 }
