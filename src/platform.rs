@@ -35,7 +35,7 @@ use crate::planner::Timestamp;
 use crate::process::Programs;
 use crate::reconciler::certificates::Side;
 use crate::reconciler::preview::ClusterPlan;
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use async_trait::async_trait;
 use kube::ResourceExt;
 use serde::Serialize;
@@ -168,6 +168,10 @@ pub struct KnownCluster {
 }
 
 impl KnownCluster {
+    fn require_object(&self) -> anyhow::Result<&EtcdCluster> {
+        self.object.as_ref().context("the EtcdCluster object is not available")
+    }
+
     /// Whether all members run outside the operator.
     pub fn is_external(&self) -> bool {
         let members = &self.status.members;

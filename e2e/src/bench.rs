@@ -7,12 +7,11 @@
 //!   a request is one write, the same number of revisions is created.
 //! - Both sides are durable, or the check fails: a write of a single client needs a sync of the log on a majority of the members.
 
-use crate::harness::process::{Programs, command_on, rss_mib, run, run_times};
+use crate::harness::process::{CpuTimer, Programs, command_on, rss_mib, run};
 use crate::harness::report::Report;
 use crate::harness::servers::{Servers, Tls};
 use anyhow::{Context, bail};
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -437,15 +436,11 @@ async fn measure(
         .arg(format!("--conns={}", clients.min(100).max(clients / 10).min(100)))
         .args(side.client_flags());
     let pids = side.pids();
-    let run_times = || pids.iter().flat_map(|pid| run_times(*pid)).collect::<BTreeMap<_, _>>();
     let access = side.access();
     let (revision, syncs) = (access.revision().await?, side.metric(SYNCS).await?);
-    let before = run_times();
+    let timer = CpuTimer::start(pids.clone());
     let output = run(command, Duration::from_secs(180)).await?;
-    let used = run_times()
-        .iter()
-        .map(|(thread, time)| time.saturating_sub(before.get(thread).copied().unwrap_or(0)))
-        .sum::<u64>();
+    let cpu_seconds = timer.seconds();
     let syncs = side.metric(SYNCS).await? - syncs;
     if let Some((_, errors)) = output.stdout.split_once("Error distribution") {
         bail!("errors: {}", errors.lines().take(4).collect::<Vec<_>>().join(" "));
@@ -476,7 +471,7 @@ async fn measure(
             per_second,
             p50_ms: last.p50 * 1e3,
             p99_ms: last.p99 * 1e3,
-            cpu_us_per_request: used as f64 / 1e3 / requests as f64,
+            cpu_us_per_request: cpu_seconds * 1e6 / requests as f64,
             rss_mib: pids.iter().filter_map(|pid| rss_mib(*pid)).sum(),
             fsyncs_per_request: syncs / requests as f64,
         },

@@ -4,9 +4,9 @@
 //! Invariants: times are printed, never asserted. Asserted is that all data is there afterwards.
 
 use crate::bench::{Output, median};
-use crate::bench_kubernetes::load::{CpuTimer, Values, quantile};
+use crate::bench_kubernetes::load::{Values, quantile};
 use crate::harness::access::Access;
-use crate::harness::process::{Programs, peak_memory_mib, reset_peak_memory, rss_mib, run};
+use crate::harness::process::{CpuTimer, Programs, peak_memory_mib, reset_peak_memory, rss_mib, run};
 use crate::harness::servers::Servers;
 use anyhow::{Context, bail, ensure};
 use etcd_client::{Client, CompactionOptions, DeleteOptions, GetOptions, MemberAddOptions, WatchOptions};

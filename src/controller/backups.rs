@@ -261,7 +261,7 @@ impl<'a> KubernetesBackups<'a> {
         }
     }
 
-    /// Whether a backup waits for a healthy member, as that of a hibernated cluster does, and its status says so.
+    /// Whether a due backup has no healthy member, for example during hibernation, and has already reported that.
     fn waits_for_member(&self, cached: &EtcdBackup) -> bool {
         let reported = cached.status.as_ref().and_then(|status| status.message.as_ref());
         self.is_due(cached) && matches!(self.origin(cached), Err(Obstacle::NoMember(why)) if reported == Some(&why))

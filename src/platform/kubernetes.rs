@@ -97,10 +97,7 @@ impl Kubernetes {
     }
 
     async fn observer(&self, cluster: &KnownCluster) -> anyhow::Result<KubernetesObserver> {
-        let object = cluster
-            .object
-            .clone()
-            .context("the EtcdCluster object is not available")?;
+        let object = cluster.require_object()?.clone();
         let environment: Arc<dyn Environment> = match self.is_in_pod_network {
             true => Arc::new(SystemEnvironment),
             false => Arc::new(ForwardingEnvironment::new(self.api(cluster))),

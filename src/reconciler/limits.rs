@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. Limits are not replicated. While the spec has any, every member that responds gets them with every reconciliation.
-//! 2. Without limits, each member is told so once, because it may have stored earlier ones.
+//! 2. Without limits, each member gets an empty list once, because it may have stored earlier ones.
 //! 3. A member that does not enforce the limits is reported as a problem.
 
 use super::runtime::{Event, Observer};

@@ -69,6 +69,7 @@ impl ReadAhead {
             return false;
         }
         self.first = first;
+        // Release the previous piece before the next one is allocated.
         self.piece = Bytes::new();
         self.piece = tree.shared.read_pages(first, end - first).unwrap_or_default().into();
         !self.piece.is_empty()

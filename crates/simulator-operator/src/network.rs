@@ -27,8 +27,8 @@ fn unavailable(message: &str) -> CallError {
 }
 
 fn host(endpoint: &str) -> &str {
-    let ca = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
-    ca.rsplit_once(':').map_or(ca, |(host, _)| host)
+    let authority = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
+    authority.rsplit_once(':').map_or(authority, |(host, _)| host)
 }
 
 impl Dialer for SimNetwork {

@@ -1,8 +1,8 @@
 //! Patches pods of 10 KiB through a real kube-apiserver, while clients watch them.
 
-use super::load::{CpuTimer, TIMEOUT, Values, quantile};
+use super::load::{TIMEOUT, Values, quantile};
 use crate::harness::ports::ReservedPort;
-use crate::harness::process::BackgroundProcess;
+use crate::harness::process::{BackgroundProcess, CpuTimer};
 use crate::harness::servers::{Servers, Tls};
 use anyhow::{Context, ensure};
 use kube::{Client, Config};

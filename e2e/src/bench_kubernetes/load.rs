@@ -2,7 +2,7 @@
 //!
 //! Invariant: a measurement fails if a request fails, or if a watcher misses an event.
 
-use crate::harness::process::run_times;
+use crate::harness::process::CpuTimer;
 use crate::harness::servers::Servers;
 use anyhow::{Context, bail, ensure};
 use etcd_client::{Client, Compare, CompareOp, GetOptions, KvClient, Txn, TxnOp, WatchOptions};
@@ -43,34 +43,6 @@ impl Values {
     /// A piece of the text, chosen by any number.
     pub fn get(&self, choice: usize, len: usize) -> &[u8] {
         &self.0[choice.wrapping_mul(2_654_435_761) % (self.0.len() - len)..][..len]
-    }
-}
-
-/// The run time of all threads of some processes.
-pub struct CpuTimer {
-    pids: Vec<i32>,
-    start: BTreeMap<String, u64>,
-}
-
-impl CpuTimer {
-    pub fn start(pids: Vec<i32>) -> CpuTimer {
-        let start = pids.iter().flat_map(|pid| run_times(*pid)).collect();
-        CpuTimer { pids, start }
-    }
-
-    /// Seconds by the name of the thread. Threads that have ended are missing.
-    pub fn by_thread(&self) -> BTreeMap<String, f64> {
-        let mut seconds = BTreeMap::new();
-        for (thread, time) in self.pids.iter().flat_map(|pid| run_times(*pid)) {
-            let name = std::fs::read_to_string(format!("/proc/{thread}/comm")).unwrap_or_default();
-            let used = time.saturating_sub(self.start.get(&thread).copied().unwrap_or(0));
-            *seconds.entry(name.trim().to_owned()).or_default() += used as f64 / 1e9;
-        }
-        seconds
-    }
-
-    pub fn seconds(&self) -> f64 {
-        self.by_thread().values().sum()
     }
 }
 

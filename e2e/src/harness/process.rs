@@ -191,7 +191,7 @@ pub fn command_on(cores: Option<&str>, program: &Path) -> Command {
 }
 
 /// The time that each thread of a process has run, in nanoseconds, by thread id.
-pub fn run_times(pid: i32) -> BTreeMap<String, u64> {
+fn run_times(pid: i32) -> BTreeMap<String, u64> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
         .into_iter()
         .flatten()
@@ -203,6 +203,34 @@ pub fn run_times(pid: i32) -> BTreeMap<String, u64> {
         Some((thread.file_name().to_string_lossy().into_owned(), nanoseconds))
     };
     threads.filter_map(run_time).collect()
+}
+
+/// The run time of all threads of some processes.
+pub struct CpuTimer {
+    pids: Vec<i32>,
+    start: BTreeMap<String, u64>,
+}
+
+impl CpuTimer {
+    pub fn start(pids: Vec<i32>) -> CpuTimer {
+        let start = pids.iter().flat_map(|pid| run_times(*pid)).collect();
+        CpuTimer { pids, start }
+    }
+
+    /// Seconds by the name of the thread. Threads that have ended are missing.
+    pub fn by_thread(&self) -> BTreeMap<String, f64> {
+        let mut seconds = BTreeMap::new();
+        for (thread, time) in self.pids.iter().flat_map(|pid| run_times(*pid)) {
+            let name = std::fs::read_to_string(format!("/proc/{thread}/comm")).unwrap_or_default();
+            let used = time.saturating_sub(self.start.get(&thread).copied().unwrap_or(0));
+            *seconds.entry(name.trim().to_owned()).or_default() += used as f64 / 1e9;
+        }
+        seconds
+    }
+
+    pub fn seconds(&self) -> f64 {
+        self.by_thread().values().sum()
+    }
 }
 
 /// CPU time that a process has used, user and system, in steps of 10 ms.

@@ -17,20 +17,14 @@ use kube::{Api, Client, ResourceExt};
 
 /// Names of a cluster's objects. The names that are used here do not contain the cluster domain.
 pub fn names(namespace: &str, known: &KnownCluster) -> anyhow::Result<Names> {
-    let object = known
-        .object
-        .as_ref()
-        .context("the EtcdCluster object is not available")?;
+    let object = known.require_object()?;
     let mut spec = ClusterSpec::new(&known.name, &object.uid().unwrap_or_default(), 1);
     spec.namespace = namespace.to_owned();
     Ok(Names::new(&spec, ""))
 }
 
 pub async fn connect(client: &Client, namespace: &str, known: &KnownCluster) -> anyhow::Result<MemberConnections> {
-    let object = known
-        .object
-        .as_ref()
-        .context("the EtcdCluster object is not available")?;
+    let object = known.require_object()?;
     if let Some(external) = &object.spec.external {
         return connect_external(client, namespace, known, external).await;
     }

@@ -114,8 +114,8 @@ fn end_of_word(text: &str) -> usize {
 /// Removes `user:password@` from URLs.
 fn without_credentials(line: &str) -> String {
     replace_matching(line, "://", |rest| {
-        let ca = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len()).min(end_of_word(rest))];
-        ca.rfind('@')
+        let authority = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len()).min(end_of_word(rest))];
+        authority.rfind('@')
     })
 }
 

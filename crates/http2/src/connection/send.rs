@@ -50,7 +50,7 @@ impl Connection {
     }
 
     /// Sends a whole response as the client's windows allow.
-    pub fn queue_response(
+    fn queue_response(
         &mut self,
         stream: u32,
         head: Fields<'_>,

@@ -1,7 +1,7 @@
 //! The audit log: one JSON line for each change that was requested from this member, and for reads under configured prefixes.
 //!
 //! Invariants:
-//! - A change is logged when it is applied, even if its client has disconnected. If the member does not learn the result, the line says so.
+//! - A change is logged when it is applied, even if its client has disconnected. If the member does not learn the result, the outcome is logged as unknown.
 //! - No line contains a value, a password or a token.
 //! - Requests only append to a buffer. If that is full, or the output fails, lines are dropped, counted, and marked by another line.
 
@@ -40,7 +40,7 @@ type Output = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
 #[derive(Debug)]
 pub struct AuditLog {
     /// Prefixes and their range ends.
-    read_ranges: Vec<(Vec<u8>, Vec<u8>)>,
+    read_ranges: Vec<(Vec<u8>, Bytes)>,
     buffer: Mutex<Buffer>,
     changed: Condvar,
     metrics: Arc<Metrics>,

@@ -46,7 +46,7 @@ pub struct Limits {
 struct Limited {
     storage_bytes: u64,
     /// Keys and range ends, without overlaps.
-    ranges: Vec<(Bytes, Vec<u8>)>,
+    ranges: Vec<(Bytes, Bytes)>,
     /// Kept when the limits change.
     rates: Arc<Mutex<Rates>>,
 }

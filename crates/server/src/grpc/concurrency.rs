@@ -24,6 +24,7 @@ use tonic::metadata::MetadataMap;
 
 use super::Api;
 use crate::auth::Caller;
+use crate::clients::operations::prefix_end;
 use crate::handle::Error;
 use crate::metadata::Metadata;
 
@@ -128,19 +129,6 @@ fn first_by_creation(prefix: &Bytes, order: SortOrder) -> RangeRequest {
         sort_order: order.into(),
         sort_target: SortTarget::Create.into(),
         ..RangeRequest::default()
-    }
-}
-
-/// The end of the range of all keys with a prefix.
-pub(super) fn prefix_end(prefix: &[u8]) -> Bytes {
-    let last = prefix.iter().rposition(|byte| *byte < 0xff);
-    match last {
-        None => Bytes::from_static(&[0]),
-        Some(at) => {
-            let mut end = prefix[..=at].to_vec();
-            end[at] += 1;
-            end.into()
-        }
     }
 }
 

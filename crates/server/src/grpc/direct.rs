@@ -276,11 +276,10 @@ impl Calls for DirectCalls {
         let metadata = Metadata::from(head);
         if method == Method::LeaseKeepAlive {
             // The service watches the leader for clients that require one.
-            let Some(caller) = self
-                .api
-                .check_now(method, &metadata)
-                .filter(|_| !metadata.requires_leader)
-            else {
+            if metadata.requires_leader {
+                return false;
+            }
+            let Some(caller) = self.api.check_now(method, &metadata) else {
                 return false;
             };
             self.streams

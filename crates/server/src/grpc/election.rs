@@ -23,10 +23,11 @@ use tonic::{Code, Request, Response, Status};
 use super::Api;
 use super::call::{Call, close_reason, status};
 use super::concurrency::{
-    KeyGuard, LocalClient, client_error, first_key, get, header_revision, key_prefix, lease_key, oldest_key, op,
-    prefix_end, put, was_created_at,
+    KeyGuard, LocalClient, client_error, first_key, get, header_revision, key_prefix, lease_key, oldest_key, op, put,
+    was_created_at,
 };
 use super::method::Method;
+use crate::clients::operations::prefix_end;
 use crate::handle::Error;
 
 const MISSING_LEADER: &str = "\"leader\" field must be provided";
