@@ -13,7 +13,7 @@ use disk::Disk;
 use crate::cursor::{Cursor, TreeCursor};
 use crate::db::Shared;
 use crate::error::{Error, lossy};
-use crate::page::{self, Kind, Page};
+use crate::page::{self, ELEMENT, HEADER, Kind, Page};
 use crate::read::MAX_DEPTH;
 
 /// Size of a bucket header.
@@ -101,8 +101,10 @@ impl<D: Disk> Tree<'_, D> {
         }
     }
 
-    /// Returns the leaf and index of a key.
-    pub fn find(&self, key: &[u8]) -> Result<Option<(Page, usize)>, Error> {
+    /// Returns the leaf and index of a key. See [`Bucket::get_sized`] for `value_bytes`.
+    pub fn find(&self, key: &[u8], value_bytes: usize) -> Result<Option<(Page, usize)>, Error> {
+        // A large value has a leaf of its own.
+        let span = (HEADER + ELEMENT + key.len() + value_bytes).div_ceil(self.shared.page_size) as u64;
         let mut page = self.root_page()?;
         let mut depth = 0;
         while page.kind == Kind::Branch {
@@ -110,7 +112,8 @@ impl<D: Disk> Tree<'_, D> {
             if depth > MAX_DEPTH {
                 return Err(Error::corrupt(page.id, "the tree is too deep, probably a cycle"));
             }
-            page = self.page(page.child(page.search_child(key)))?;
+            let child = page.child(page.search_child(key));
+            page = self.shared.page_of_span(child, self.high_water, span)?;
         }
         let (index, found) = page.search(key);
         Ok(found.then_some((page, index)))
@@ -144,11 +147,16 @@ impl<'tx, D: Disk> Bucket<'tx, D> {
     ///
     /// Errors: [`Error::IsBucket`] if the key is a nested bucket.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.get_sized(key, 0)
+    }
+
+    /// Like [`Bucket::get`]. If `value_bytes` is right, a value that is larger than a page takes one read instead of two.
+    pub fn get_sized(&self, key: &[u8], value_bytes: usize) -> Result<Option<Bytes>, Error> {
         if let Some(change) = self.overlay.and_then(|overlay| overlay.get(key)) {
             return Ok(change.clone());
         }
         let Some(tree) = &self.tree else { return Ok(None) };
-        match tree.find(key)? {
+        match tree.find(key, value_bytes)? {
             Some((page, index)) if page.is_bucket(index) => Err(Error::IsBucket { key: lossy(key) }),
             Some((page, index)) => Ok(Some(page.value_bytes(index))),
             None => Ok(None),
@@ -197,7 +205,7 @@ impl<'tx, D: Disk> Bucket<'tx, D> {
 
 /// The header of a bucket nested in `tree`.
 pub(crate) fn find_bucket<D: Disk>(tree: &Tree<'_, D>, name: &[u8]) -> Result<Option<BucketHeader>, Error> {
-    match tree.find(name)? {
+    match tree.find(name, 0)? {
         Some((page, index)) if page.is_bucket(index) => {
             Ok(Some(BucketHeader::read(page.id, &page.value_bytes(index))?))
         }

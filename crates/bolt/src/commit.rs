@@ -23,7 +23,7 @@ use crate::meta::{Meta, NO_FREELIST};
 use crate::node::Node;
 use crate::page::{Kind, Page};
 
-/// Adjacent pages are combined into writes of up to this size.
+/// Adjacent pages are combined into writes of about this size.
 const MAX_WRITE_BYTES: usize = 128 << 10;
 
 /// A commit that is being built.
@@ -36,11 +36,21 @@ pub(crate) struct CommitBuilder<'a, D: Disk> {
     high_water: u64,
     allocated: Vec<Extent>,
     freed: Vec<Extent>,
-    images: BTreeMap<u64, Bytes>,
-    pages: Vec<Page>,
+    /// The contents of the allocated pages, by their first id.
+    images: BTreeMap<u64, Image>,
     /// Whether to allocate the lowest suitable pages, even if finding them is slow.
     pub lowest: bool,
     finished: bool,
+}
+
+#[derive(Debug)]
+enum Image {
+    /// Encoded only when it is written, so that its values are copied once.
+    Node {
+        node: Node,
+        pages: u64,
+    },
+    Freelist(Vec<u8>),
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -77,7 +87,6 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
             allocated: Vec::new(),
             freed: Vec::new(),
             images: BTreeMap::new(),
-            pages: Vec::new(),
             lowest: false,
             finished: false,
         }
@@ -111,7 +120,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
     }
 
     /// Writes a node to new pages and returns the id of the first one.
-    pub fn write(&mut self, node: &Node) -> Result<u64, Error> {
+    pub fn write(&mut self, node: Node) -> Result<u64, Error> {
         let pages = node.size().div_ceil(self.shared.page_size) as u64;
         if node.len() >= 0xFFFF || pages > u64::from(u32::MAX) {
             return Err(Error::corrupt(
@@ -120,9 +129,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
             ));
         }
         let extent = self.allocate(pages);
-        let image = Bytes::from(node.encode(extent.start, pages, self.shared.page_size));
-        self.pages.push(Page::parse(extent.start, image.clone())?);
-        self.images.insert(extent.start, image);
+        self.images.insert(extent.start, Image::Node { node, pages });
         Ok(extent.start)
     }
 
@@ -147,7 +154,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
             ..self.base
         };
         self.grow()?;
-        self.write_images()?;
+        let branches = self.write_images()?;
         let shared = self.shared;
         if !mutant::planted(Bug::WriteMetaBeforePageSync) {
             shared
@@ -171,18 +178,14 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
                 .sync_data()
                 .map_err(|source| shared.poison("sync the meta page of", source))?;
         }
-        self.publish(meta, freelist_extent);
+        self.publish(meta, freelist_extent, branches);
         Ok(())
     }
 
-    fn publish(mut self, meta: Meta, freelist_extent: Option<Extent>) {
-        for page in self.pages.drain(..) {
-            match page.kind {
-                Kind::Branch => self.shared.cache.insert(page),
-                // Most leaves are not read again soon, and until then they are in the page cache of the system.
-                Kind::Leaf => self.shared.cache.remove(page.id),
-            }
-        }
+    fn publish(mut self, meta: Meta, freelist_extent: Option<Extent>, branches: Vec<Page>) {
+        // Most leaves are not read again soon, and until then they are in the page cache of the system.
+        self.images.keys().for_each(|id| self.shared.cache.remove(*id));
+        branches.into_iter().for_each(|page| self.shared.cache.insert(page));
         self.finished = true;
         let mut state = self.shared.state();
         let readers = !state.readers.is_empty();
@@ -230,7 +233,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
             .collect();
         all.sort_unstable();
         let image = freelist::encode(extent, &all, self.shared.page_size);
-        self.images.insert(extent.start, Bytes::from(image));
+        self.images.insert(extent.start, Image::Freelist(image));
         Ok(Some(extent))
     }
 
@@ -265,31 +268,41 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
         shared.file.set_len(len).map_err(shared.io("truncate"))
     }
 
-    fn write_images(&self) -> Result<(), Error> {
-        let mut buffer: Vec<u8> = Vec::with_capacity(MAX_WRITE_BYTES);
-        let mut start = 0;
-        let flush = |buffer: &[u8], start: u64| {
+    /// Returns the branches, for the cache.
+    fn write_images(&self) -> Result<Vec<Page>, Error> {
+        let (mut buffer, mut branches) = (Vec::new(), Vec::new());
+        let mut images = self.images.iter().peekable();
+        while let Some(&(&first, _)) = images.peek() {
+            let start = self.shared.offset(first);
+            let mut nodes = Vec::new();
+            while buffer.len() < MAX_WRITE_BYTES
+                && let Some((&id, image)) =
+                    images.next_if(|(id, _)| self.shared.offset(**id) == start + buffer.len() as u64)
+            {
+                let from = buffer.len();
+                match image {
+                    Image::Node { node, pages } => {
+                        node.encode(id, *pages, self.shared.page_size, &mut buffer);
+                        nodes.push((id, from..buffer.len()));
+                    }
+                    Image::Freelist(data) => buffer.extend_from_slice(data),
+                }
+            }
+            let data = Bytes::from(buffer);
+            for (id, range) in nodes {
+                if Page::parse(id, data.slice(range.clone()))?.kind == Kind::Branch {
+                    // A slice would keep the whole buffer in the cache.
+                    branches.push(Page::parse(id, Bytes::copy_from_slice(&data[range]))?);
+                }
+            }
             self.shared
                 .file
-                .write_all_at(buffer, self.shared.offset(start))
-                .map_err(|error| self.write_error("write", buffer.len() as u64, error))
-        };
-        for (&id, image) in &self.images {
-            let adjacent = self.shared.offset(start) + buffer.len() as u64 == self.shared.offset(id);
-            if !buffer.is_empty() && (!adjacent || buffer.len() + image.len() > MAX_WRITE_BYTES) {
-                flush(&buffer, start)?;
-                buffer.clear();
-            }
-            if buffer.is_empty() {
-                start = id;
-            }
-            buffer.extend_from_slice(image);
+                .write_all_at(&data, start)
+                .map_err(|error| self.write_error("write", data.len() as u64, error))?;
+            buffer = data.into();
+            buffer.clear();
         }
-        if buffer.is_empty() {
-            Ok(())
-        } else {
-            flush(&buffer, start)
-        }
+        Ok(branches)
     }
 
     fn write_error(&self, verb: &'static str, bytes: u64, error: io::Error) -> Error {

@@ -241,10 +241,15 @@ impl<D: Disk> Shared<D> {
 
     /// Returns the tree page `id` of a database with `high_water` pages.
     pub fn page(&self, id: u64, high_water: u64) -> Result<Page, Error> {
+        self.page_of_span(id, high_water, 1)
+    }
+
+    /// Like [`Shared::page`], with a single read if the page has the expected number of pages.
+    pub fn page_of_span(&self, id: u64, high_water: u64, span: u64) -> Result<Page, Error> {
         if let Some(page) = self.cache.get(id) {
             return Ok(page);
         }
-        let page = Page::parse(id, Bytes::from(self.run(id, high_water)?.1))?;
+        let page = Page::parse(id, Bytes::from(self.run(id, high_water, span)?.1))?;
         // A few large values would evict all branches, and they are in the page cache of the system.
         if page.kind == Kind::Branch || page.overflow == 0 {
             self.cache.insert(page.clone());
@@ -252,29 +257,32 @@ impl<D: Disk> Shared<D> {
         Ok(page)
     }
 
-    /// Reads page `id` and its overflow pages.
-    pub fn run(&self, id: u64, high_water: u64) -> Result<(Header, Vec<u8>), Error> {
+    /// Reads page `id` and its overflow pages. The first read takes `span` pages.
+    fn run(&self, id: u64, high_water: u64, span: u64) -> Result<(Header, Vec<u8>), Error> {
         if !(2..high_water).contains(&id) {
             return Err(Error::corrupt(
                 id,
                 format!("the page is outside the database of {high_water} pages"),
             ));
         }
-        let mut data = vec![0; self.page_size];
-        self.fill(id, &mut data, self.offset(id))?;
+        let file_pages = self.file_len.load(Ordering::Relaxed) / self.page_size as u64;
+        let span = span.min(high_water.min(file_pages).saturating_sub(id)).max(1);
+        let mut data = self.read_pages(id, span)?;
         let header = Header::read(&data);
         let end = id + 1 + u64::from(header.overflow);
-        if header.overflow > 0 {
-            // Check the length before allocating memory: a corrupt count can mean 16 TiB.
-            if header.id != id || end > high_water || self.offset(end) > self.file_len.load(Ordering::Relaxed) {
-                let reason = format!(
-                    "invalid number of overflow pages: {} in a database of {high_water} pages",
-                    header.overflow
-                );
-                return Err(Error::corrupt(id, reason));
-            }
-            data.resize((header.overflow as usize + 1) * self.page_size, 0);
-            self.fill(id, &mut data[self.page_size..], self.offset(id + 1))?;
+        // Check the length before allocating memory: a corrupt count can mean 16 TiB.
+        if header.overflow > 0 && (header.id != id || end > high_water.min(file_pages)) {
+            let reason = format!(
+                "invalid number of overflow pages: {} in a database of {high_water} pages",
+                header.overflow
+            );
+            return Err(Error::corrupt(id, reason));
+        }
+        let read = data.len();
+        data.resize((header.overflow as usize + 1) * self.page_size, 0);
+        match data.get_mut(read..) {
+            Some(rest) => self.fill(id, rest, self.offset(id + span))?,
+            None => data.shrink_to_fit(),
         }
         Ok((header, data))
     }
@@ -301,7 +309,7 @@ impl<D: Disk> Shared<D> {
 
     /// The stored freelist of a snapshot, and the pages that contain it.
     pub fn stored_freelist(&self, meta: &Meta) -> Result<(Extent, Extents), Error> {
-        let (header, data) = self.run(meta.freelist, meta.high_water)?;
+        let (header, data) = self.run(meta.freelist, meta.high_water, 1)?;
         let run = Extent {
             start: meta.freelist,
             len: u64::from(header.overflow) + 1,

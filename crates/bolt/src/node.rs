@@ -115,15 +115,11 @@ impl Node {
         }
     }
 
-    /// Encodes the node as the page (run) `id` with `pages` pages. If `pages` is 0, encodes an inline page without
-    /// padding.
-    pub fn encode(&self, id: u64, pages: u64, page_size: usize) -> Vec<u8> {
-        let len = if pages == 0 {
-            self.size()
-        } else {
-            pages as usize * page_size
-        };
-        let mut data = vec![0; len];
+    /// Appends the node as the page (run) `id` with `pages` pages. If `pages` is 0, it is an inline page without padding.
+    pub fn encode(&self, id: u64, pages: u64, page_size: usize, out: &mut Vec<u8>) {
+        let (start, len) = (out.len(), self.size().max(pages as usize * page_size));
+        out.reserve(len);
+        out.resize(start + HEADER + self.len() * ELEMENT, 0);
         let flags = if self.is_leaf() { LEAF } else { BRANCH };
         let overflow = pages.saturating_sub(1) as u32;
         Header {
@@ -132,12 +128,11 @@ impl Node {
             count: self.len() as u16,
             overflow,
         }
-        .write(&mut data);
-        let mut free = HEADER + self.len() * ELEMENT;
+        .write(&mut out[start..]);
         for index in 0..self.len() {
-            let at = HEADER + index * ELEMENT;
-            let pos = (free - at) as u32;
-            let element = &mut data[at..at + ELEMENT];
+            let at = start + HEADER + index * ELEMENT;
+            let pos = (out.len() - at) as u32;
+            let element = &mut out[at..at + ELEMENT];
             let (key, value) = match self {
                 Node::Leaf(items) => {
                     let item = &items[index];
@@ -155,12 +150,10 @@ impl Node {
                     (&item.key[..], &[][..])
                 }
             };
-            data[free..free + key.len()].copy_from_slice(key);
-            free += key.len();
-            data[free..free + value.len()].copy_from_slice(value);
-            free += value.len();
+            out.extend_from_slice(key);
+            out.extend_from_slice(value);
         }
-        data
+        out.resize(start + len, 0);
     }
 }
 
@@ -238,7 +231,10 @@ mod tests {
     fn encoded_node_round_trips() {
         let node = leaf(&[0, 5000, 3]);
         let pages = node.size().div_ceil(4096) as u64;
-        let page = Page::parse(9, Bytes::from(node.encode(9, pages, 4096))).unwrap();
+        let mut data = b"earlier pages".to_vec();
+        node.encode(9, pages, 4096, &mut data);
+        let page = Page::parse(9, Bytes::from(data).slice(13..)).unwrap();
+        assert_eq!(page.len(), 2 * 4096);
         let Node::Leaf(items) = Node::of(&page) else {
             panic!("a leaf")
         };

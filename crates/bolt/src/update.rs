@@ -115,7 +115,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
             };
             items.push(BranchItem {
                 key,
-                child: self.write(&piece)?,
+                child: self.write(piece)?,
             });
         }
         Ok(items)

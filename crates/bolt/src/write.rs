@@ -244,7 +244,7 @@ pub(crate) fn header(root: &NewRoot, sequence: u64) -> Option<Bytes> {
     match root {
         NewRoot::Unchanged => return None,
         NewRoot::Page(id) => value[0..8].copy_from_slice(&id.to_le_bytes()),
-        NewRoot::Inline(node) => value.extend(node.encode(0, 0, 0)),
+        NewRoot::Inline(node) => node.encode(0, 0, 0, &mut value),
     }
     Some(Bytes::from(value))
 }

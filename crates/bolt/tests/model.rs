@@ -117,3 +117,28 @@ fn sequential_inserts_fill_pages() {
         db.size_in_use()
     );
 }
+
+#[test]
+fn the_expected_size_of_a_value_does_not_change_the_result() {
+    let options = Options {
+        cache_bytes: 0,
+        growth_bytes: 0,
+        ..Options::default()
+    };
+    let db = Db::open(MemoryDisk::new(0), std::path::Path::new("/db"), options).unwrap();
+    let sizes = [0, 10, 4000, 4070, 9000, 40_000, 10, 13_000];
+    let mut tx = db.write().unwrap();
+    tx.create_bucket(b"b").unwrap();
+    for (n, size) in (0..).zip(sizes) {
+        tx.put(b"b", &[n], &vec![n; size]).unwrap();
+    }
+    tx.commit().unwrap();
+    let tx = db.read().unwrap();
+    let bucket = tx.bucket(b"b").unwrap().unwrap();
+    for expected in sizes.into_iter().chain([1 << 31]) {
+        for (n, size) in (0..).zip(sizes) {
+            assert_eq!(bucket.get_sized(&[n], expected).unwrap().unwrap(), vec![n; size]);
+        }
+        assert_eq!(bucket.get_sized(b"missing", expected).unwrap(), None);
+    }
+}

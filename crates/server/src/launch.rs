@@ -16,7 +16,7 @@ use crate::start;
 
 /// Runs a member until it is stopped. `arguments` are etcd's flags, without the program's name.
 pub fn run(arguments: &[String]) -> ExitCode {
-    restart_with_one_malloc_arena();
+    restart_with_few_malloc_arenas();
     let environment: Vec<(String, String)> = std::env::vars().collect();
     match config::load(arguments, &environment) {
         Ok(Invocation::Help) => {
@@ -41,13 +41,14 @@ pub fn run(arguments: &[String]) -> ExitCode {
     }
 }
 
-/// Executes this program again with a single glibc malloc arena, unless the user has configured the allocator.
+/// Executes this program again with one glibc malloc arena for every two cores, unless the user has configured the allocator.
 ///
 /// By default glibc uses eight arenas per core, and memory that a burst of requests has freed stays scattered over
-/// them: that is 10 % more memory after a load of 1000 clients, without being faster. glibc reads the number from the
+/// them: that is 10 % more memory after a load of 1000 clients. A single arena is as fast on two cores, but allocations
+/// take an eighth of the CPU time, and on many cores all threads would wait for its lock. glibc reads the number from the
 /// environment when the process starts; the alternative, mallopt, requires unsafe code. (Measured alternatives:
 /// mimalloc takes twice the memory, jemalloc about as much, with a C build.)
-fn restart_with_one_malloc_arena() {
+fn restart_with_few_malloc_arenas() {
     const VARIABLE: &str = "MALLOC_ARENA_MAX";
     let is_set = |name| std::env::var_os(name).is_some();
     if !cfg!(target_env = "gnu") || is_set(VARIABLE) || is_set("GLIBC_TUNABLES") {
@@ -59,8 +60,9 @@ fn restart_with_one_malloc_arena() {
     if let Some(name) = arguments.next() {
         command.arg0(name);
     }
+    let arenas = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
     // Returns only if it fails. The process then continues with the default arenas.
-    let _ = command.args(arguments).env(VARIABLE, "1").exec();
+    let _ = command.args(arguments).env(VARIABLE, arenas.to_string()).exec();
 }
 
 /// Unlike `println!`, does not panic if the pipe is closed.

@@ -13,6 +13,8 @@ type Fields<'a> = &'a [(&'a [u8], &'a [u8])];
 
 /// Beyond this much output, small responses take turns with the queued ones, which would otherwise never find room.
 const DIRECT_OUTPUT_BYTES_MAX: usize = 128 * 1024;
+/// Only the first queued parts count for the size of the output, so that many streams do not make each write slower.
+const RESERVED_PARTS_MAX: usize = 64;
 
 impl Connection {
     /// Sends a whole response with one message. `write` appends exactly `len` bytes.
@@ -115,6 +117,7 @@ impl Connection {
     pub fn fill_output(&mut self, limit: usize) {
         if !self.scheduled.is_empty() {
             self.send_delayed_ack();
+            self.reserve_output(limit);
         }
         // Streams that wait for the connection's window keep their turn.
         let mut blocked = 0;
@@ -171,6 +174,25 @@ impl Connection {
             if stream.is_scheduled {
                 self.scheduled.push_back(id);
             }
+        }
+    }
+
+    /// Makes room for the queued data. An output that grows frame by frame would copy it again.
+    fn reserve_output(&mut self, limit: usize) {
+        let room = limit
+            .saturating_sub(self.output.len())
+            .min(self.send_window.max(0) as usize);
+        let streams = self.scheduled.iter().filter_map(|id| self.streams.get(id));
+        let mut bytes = 0;
+        for part in streams.flat_map(|stream| &stream.queue).take(RESERVED_PARTS_MAX) {
+            if let Outgoing::Data { data, .. } = part {
+                bytes += data.len() + frame::HEAD_BYTES * data.len().div_ceil(frame::PAYLOAD_MAX);
+            }
+        }
+        if room > 0 {
+            // The last frame may exceed the limit.
+            self.output
+                .reserve(bytes.min(room + frame::HEAD_BYTES + frame::PAYLOAD_MAX));
         }
     }
 

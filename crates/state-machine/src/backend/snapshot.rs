@@ -39,6 +39,14 @@ impl<D: Disk> Snapshot<D> {
     /// # Errors
     /// [`Error::Storage`] if the file cannot be read.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.get_sized(key, 0)
+    }
+
+    /// Like [`Snapshot::get`], and faster for a large value whose size is known.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if the file cannot be read.
+    pub fn get_sized(&self, key: &[u8], value_bytes: usize) -> Result<Option<Bytes>, Error> {
         let upper = self
             .active
             .get(key)
@@ -47,7 +55,7 @@ impl<D: Disk> Snapshot<D> {
             return Ok(found.clone());
         }
         match self.file.bucket(self.bucket.name()).map_err(storage_error)? {
-            Some(bucket) => bucket.get(key).map_err(storage_error),
+            Some(bucket) => bucket.get_sized(key, value_bytes).map_err(storage_error),
             None => Ok(None),
         }
     }

@@ -97,8 +97,10 @@ fn field_len(record_len: usize) -> usize {
     1 + encoded_len_varint(record_len as u64) + record_len
 }
 
-fn read<D: Disk>(stored: &Snapshot<D>, revision: Revision) -> Result<Bytes, Error> {
-    stored.get(&revision.to_bytes())?.ok_or_else(|| missing(revision))
+fn read<D: Disk>(stored: &Snapshot<D>, revision: Revision, len: usize) -> Result<Bytes, Error> {
+    stored
+        .get_sized(&revision.to_bytes(), len)?
+        .ok_or_else(|| missing(revision))
 }
 
 impl<D: Disk> Records<D> {
@@ -106,7 +108,7 @@ impl<D: Disk> Records<D> {
         let mut rest = Vec::with_capacity(found.len());
         for IndexEntry { modification, .. } in found {
             let len = match modification.bytes {
-                0 => read(&view.records, modification.revision)?.len(),
+                0 => read(&view.records, modification.revision, 0)?.len(),
                 bytes => bytes as usize,
             };
             rest.push((modification.revision, len));
@@ -132,7 +134,7 @@ impl<D: Disk> Records<D> {
         }
         let mut part = Vec::with_capacity(total);
         for (revision, len) in self.rest.by_ref().take(count) {
-            let record = read(&self.stored, revision)?;
+            let record = read(&self.stored, revision, len)?;
             if record.len() != len {
                 return Err(missing(revision));
             }
@@ -149,7 +151,7 @@ impl<D: Disk> Records<D> {
     /// # Errors
     /// See [`Records::encode_next`].
     pub fn decode(self) -> Result<Vec<KeyValue>, Error> {
-        let decode = |(revision, _)| decode_record(revision, read(&self.stored, revision)?);
+        let decode = |(revision, len)| decode_record(revision, read(&self.stored, revision, len)?);
         self.rest.map(decode).collect()
     }
 }

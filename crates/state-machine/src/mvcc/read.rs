@@ -206,7 +206,7 @@ impl<D: Disk> ReadView<D> {
     pub fn get_at(&self, key: &[u8], revision: i64) -> Result<Option<KeyValue>, Error> {
         self.index
             .get(key, revision)
-            .map(|modification| self.load(modification.revision))
+            .map(|modification| self.load(&modification))
             .transpose()
     }
 
@@ -286,8 +286,8 @@ impl<D: Disk> ReadView<D> {
         Ok(RangeResponse { kvs, more, ..response })
     }
 
-    pub(super) fn load(&self, revision: Revision) -> Result<KeyValue, Error> {
-        match self.records.get(&revision.to_bytes())? {
+    fn load(&self, &Modification { revision, bytes, .. }: &Modification) -> Result<KeyValue, Error> {
+        match self.records.get_sized(&revision.to_bytes(), bytes as usize)? {
             Some(record) => decode_record(revision, record),
             None => Err(missing(revision)),
         }
@@ -297,7 +297,7 @@ impl<D: Disk> ReadView<D> {
     fn load_all(&self, found: &[IndexEntry]) -> Result<Vec<KeyValue>, Error> {
         match found {
             [] => return Ok(Vec::new()),
-            [only] => return Ok(vec![self.load(only.modification.revision)?]),
+            [only] => return Ok(vec![self.load(&only.modification)?]),
             _ => {}
         }
         let revision_of = |at: &usize| found[*at].modification.revision;
