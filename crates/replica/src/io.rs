@@ -54,7 +54,7 @@ pub enum Input<D: Disk> {
     TransferLeader(u64),
     /// The server versions of all members; `None` for those that did not answer.
     Versions(Vec<(u64, Option<String>)>),
-    /// Advances the election timer by several ticks, for a faster election after a start. At most one election timeout.
+    /// Advances the election timer by several ticks, for a faster election after a start. It expires at most once.
     AdvanceTicks(u64),
 }
 

@@ -200,7 +200,7 @@ impl<D: Disk> Replica<D> {
             Input::TransferLeader(id) => self.raft.transfer_leader(id)?,
             Input::Versions(servers) => self.propose_cluster_version(&servers, now),
             Input::AdvanceTicks(ticks) => {
-                for _ in 0..ticks.min(self.config.election_ticks) {
+                for _ in 0..ticks.min(2 * self.config.election_ticks - 1) {
                     self.raft.tick()?;
                 }
             }

@@ -43,6 +43,22 @@ fn run_offline(
 }
 
 #[test]
+fn advanced_ticks_elect_a_single_member_once_whatever_its_timeout() {
+    for seed in 0..40 {
+        let mut world = World::new(1, seed, defaults);
+        let id = world.elect();
+        world.must_put(id, "k", "v");
+        let term = world.node(id).replica.term();
+        world.crash(id);
+        world.restart(id);
+        world.pump();
+        world.feed(id, Input::AdvanceTicks(u64::MAX));
+        world.pump();
+        assert_eq!((world.leader(), world.node(id).replica.term()), (Some(id), term + 1));
+    }
+}
+
+#[test]
 fn single_member_survives_a_crash() {
     let mut world = World::new(1, 1, defaults);
     let id = world.ids()[0];

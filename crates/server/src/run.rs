@@ -328,7 +328,8 @@ impl RunLoop {
         if is_single || connected.count() > 1 {
             self.early_election = false;
             let ticks = self.replica.config().election_ticks;
-            let ticks = ticks.saturating_sub(if is_single { 1 } else { 2 });
+            // The timer expires at random, after one to two election timeouts.
+            let ticks = if is_single { 2 * ticks } else { ticks.saturating_sub(2) };
             if self.replica.leader() == 0 {
                 self.feed(Input::AdvanceTicks(ticks))?;
             }
