@@ -3,23 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::listener::stopped;
 use crate::member::Member;
 
 /// Longer than an election takes.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Runs until the member stops.
 pub(super) async fn report(member: Arc<Member>) {
-    let mut stop = member.stop.clone();
-    tokio::select! {
-        () = report_missing_leader(&member) => {}
-        () = stopped(&mut stop) => {}
-    }
-}
-
-async fn report_missing_leader(member: &Member) {
     let mut leadership = member.handle.leadership();
     loop {
         let Ok(since) = leadership.wait_for(|now| now.leader == 0).await.map(|now| now.since) else {

@@ -28,8 +28,9 @@ pub struct Server {
     ended: oneshot::Receiver<ExitReason>,
     /// Serve clients and metrics.
     client_tasks: JoinSet<()>,
-    /// Serve peers and monitor the cluster.
     peer_tasks: JoinSet<()>,
+    /// Endless tasks, which are cancelled when the member stops.
+    monitors: JoinSet<()>,
     client_ports: Vec<u16>,
     ready: watch::Receiver<bool>,
     removed: watch::Receiver<bool>,
@@ -53,10 +54,11 @@ impl Server {
             let (tls, transport) = (peer_tls.clone(), member.transport.clone());
             peer_tasks.spawn(serve::serve_peers(listener, tls, transport, stop_peers.subscribe()));
         }
-        peer_tasks.spawn(versions::monitor(member.clone()));
-        peer_tasks.spawn(corruption::monitor(member.clone()));
-        peer_tasks.spawn(leaderless::report(member.clone()));
-        peer_tasks.spawn(limits::share(member.clone()));
+        let mut monitors = JoinSet::new();
+        monitors.spawn(versions::monitor(member.clone()));
+        monitors.spawn(corruption::monitor(member.clone()));
+        monitors.spawn(leaderless::report(member.clone()));
+        monitors.spawn(limits::share(member.clone()));
         let mut client_tasks = JoinSet::new();
         for listener in sockets.metrics {
             let (tls, member) = (client_tls.clone(), member.clone());
@@ -79,6 +81,7 @@ impl Server {
             ended,
             client_tasks,
             peer_tasks,
+            monitors,
             client_ports,
             ready,
             removed,
@@ -114,6 +117,7 @@ impl Server {
         tracing::info!(name = member.config.name, "closing etcd server");
         transfer_leadership(&member).await;
         self.stop.send_replace(true);
+        self.monitors.shutdown().await;
         while self.client_tasks.join_next().await.is_some() {}
         member.handle.stop();
         let ended = match self.ended.is_terminated() {

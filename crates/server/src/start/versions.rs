@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::config::VERSION;
-use crate::listener::stopped;
 use crate::member::Member;
 
 /// etcd's monitorVersionInterval.
@@ -14,7 +13,6 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reports the versions to the run loop while this member is the leader, and immediately when it becomes leader.
 pub(super) async fn monitor(member: Arc<Member>) {
-    let mut stop = member.stop.clone();
     let mut leadership = member.handle.leadership();
     loop {
         if member.leader() == member.handle.member_id() {
@@ -24,7 +22,6 @@ pub(super) async fn monitor(member: Arc<Member>) {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             changed = leadership.changed() => if changed.is_err() { return },
-            () = stopped(&mut stop) => return,
         }
     }
 }

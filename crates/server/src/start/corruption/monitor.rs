@@ -11,7 +11,6 @@ use proto::etcdserverpb::{AlarmType, HashKvResponse};
 
 use super::compare::{self, Comparison, KvHash};
 use crate::handle::Error;
-use crate::listener::stopped;
 use crate::member::Member;
 
 /// Runs the configured checks until the member stops.
@@ -25,12 +24,10 @@ pub(in crate::start) async fn monitor(member: Arc<Member>) {
     if let Some(interval) = interval {
         tracing::info!(?interval, "enabled corruption checking");
     }
-    let mut stop = member.stop.clone();
-    tokio::select! {
-        () = monitor_data(&member, interval) => {}
-        () = monitor_compactions(&member, compaction_interval) => {}
-        () = stopped(&mut stop) => {}
-    }
+    tokio::join!(
+        monitor_data(&member, interval),
+        monitor_compactions(&member, compaction_interval)
+    );
 }
 
 /// Never returns.
