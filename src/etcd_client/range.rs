@@ -5,6 +5,7 @@
 //! 2. The page size follows the size of the previous entries. A page that exceeds a message is requested again in smaller ones.
 
 use super::{Error, Member};
+use proto::range::prefix_end;
 use std::time::Duration;
 
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,18 +76,6 @@ pub fn prefix_range(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (from, prefix_end(prefix))
 }
 
-/// The first key after those with `prefix`; a zero byte, which means the end of all keys, if there is none.
-fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < u8::MAX {
-            end.push(last + 1);
-            return end;
-        }
-    }
-    vec![0]
-}
-
 impl Member {
     /// The next page, from this member's own store. Empty at the end.
     pub async fn page(&self, reader: &mut RangeReader) -> Result<Vec<Entry>, Error> {
@@ -130,17 +119,4 @@ fn too_large(error: &Error) -> bool {
     error
         .server_message()
         .is_some_and(|message| message.contains("message length too large") || message.contains("larger than max"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn prefix_end_is_the_next_key_without_the_prefix() {
-        assert_eq!(prefix_end(b"/a"), b"/b");
-        assert_eq!(prefix_end(b"a\xff"), b"b");
-        assert_eq!(prefix_end(b"\xff\xff"), b"\0");
-        assert_eq!(prefix_end(b""), b"\0");
-    }
 }

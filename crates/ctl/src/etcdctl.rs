@@ -12,7 +12,6 @@ mod commands;
 mod concurrency;
 mod endpoint;
 mod json;
-mod keys;
 mod kv;
 mod lease;
 pub(crate) mod log;

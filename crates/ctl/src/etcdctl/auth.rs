@@ -4,9 +4,9 @@ use bytes::Bytes;
 use proto::authpb::permission::Type;
 use proto::authpb::{Permission, UserAddOptions};
 use proto::etcdserverpb as pb;
+use proto::range::prefix_end;
 
 use super::client::{Client, Failure, Policy};
-use super::keys::prefix_end;
 use super::print::{self, HeaderResponse, Printer};
 use super::{Exit, Session, prompt};
 use crate::command_line::Invocation;

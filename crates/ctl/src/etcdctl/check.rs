@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use proto::etcdserverpb as pb;
+use proto::range::prefix_end;
 use tokio::task::JoinSet;
 
 use super::client::{Client, Failure, Policy};
-use super::keys::prefix_end;
 use super::session::{put_key, range, revision};
 use super::{BAD_FEATURE, ERROR, Exit, INVALID_INPUT, Session, connect};
 use crate::gotext::quote;

@@ -10,11 +10,11 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
+use proto::range::prefix_end;
 use tokio::process::Command as Process;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::client::{Client, Failure, Policy};
-use super::keys::prefix_end;
 use super::print::{self, Printer};
 use super::session::{
     LeaseSession, by_creation, created_at, get_key, op, put_key, range, revision, transact, wait_deletes,

@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use proto::range::prefix_end;
 
 use super::client::Policy;
-use super::keys::prefix_end;
 use super::print::{self, Format};
 use super::{BAD_FEATURE, ERROR, Exit, Session};
 use crate::command_line::Invocation;

@@ -9,9 +9,9 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
+use proto::range::prefix_end;
 
 use super::client::{Client, Config, Failure, Policy, TlsOptions};
-use super::keys::prefix_end;
 use super::session::{op, put_key, range, revision, transact};
 use super::{ERROR, Exit, Session, connect, prompt};
 

@@ -7,11 +7,11 @@ use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request;
 use proto::mvccpb::event::EventType;
+use proto::range::prefix_end;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::client::{Client, Failure, Policy};
-use super::keys::prefix_end;
 use super::lease::Renewal;
 
 /// A lease that is renewed in the background.

@@ -4,11 +4,11 @@ use std::process::Stdio;
 
 use proto::etcdserverpb as pb;
 use proto::mvccpb::Event;
+use proto::range::prefix_end;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command as Process;
 
 use super::client::{Client, Failure, WatchStream};
-use super::keys::prefix_end;
 use super::print::{self, Printer};
 use super::{BAD_ARGUMENTS, ERROR, Exit, INTERRUPTED, INVALID_INPUT, Session, commands, txn};
 use crate::command_line::{self, Command, Invocation};

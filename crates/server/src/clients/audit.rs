@@ -18,12 +18,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use proto::etcdserverpb::InternalRaftRequest;
+use proto::range::prefix_end;
 use replica::state_machine::{Error as Refusal, Response};
 
 pub use self::lines::Line;
 use self::lines::Outcome;
 use super::ClientName;
-use super::operations::{Operation, prefix_end};
+use super::operations::Operation;
 use crate::config::Config;
 use crate::handle::Error;
 use crate::logging::RotatingFile;
@@ -74,7 +75,7 @@ impl AuditLog {
         let log = Arc::new(AuditLog {
             read_ranges: read_prefixes
                 .iter()
-                .map(|prefix| (prefix.clone(), prefix_end(prefix)))
+                .map(|prefix| (prefix.clone(), prefix_end(prefix).into()))
                 .collect(),
             buffer: Mutex::default(),
             changed: Condvar::new(),

@@ -16,12 +16,13 @@ use bytes::Bytes;
 use disk::RealDisk;
 use prost::Message as _;
 use proto::quoratepb as pb;
+use proto::range::prefix_end;
 use replica::state_machine::mvcc::{KeyRange, KvReader};
 use tokio::sync::Notify;
 
 use super::ClientName;
 use super::bucket::Bucket;
-use super::operations::{Operation, prefix_end};
+use super::operations::Operation;
 use crate::files::replace_file;
 use crate::handle::{Error, Limit};
 use crate::member::Member;
@@ -144,7 +145,7 @@ impl Limits {
                 storage_bytes: client.storage_bytes,
                 ranges: prefixes
                     .iter()
-                    .map(|prefix| (prefix.clone(), prefix_end(prefix)))
+                    .map(|prefix| (prefix.clone(), prefix_end(prefix).into()))
                     .collect(),
                 rates: before
                     .get(&client.name)

@@ -73,11 +73,3 @@ pub struct Subject {
     /// `None` unless it writes.
     pub written_bytes: Option<u64>,
 }
-
-/// The `range_end` of all keys with a prefix.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    match prefix.iter().rposition(|byte| *byte < u8::MAX) {
-        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),
-        None => Bytes::from_static(&[0]),
-    }
-}

@@ -18,13 +18,13 @@ use proto::etcdserverpb::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse,
     RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
 };
+use proto::range::prefix_end;
 use replica::state_machine::Error as Refusal;
 use replica::state_machine::mvcc::{Delivery, Event, Notify, StreamOptions, WatchStream};
 use tonic::metadata::MetadataMap;
 
 use super::Api;
 use crate::auth::Caller;
-use crate::clients::operations::prefix_end;
 use crate::handle::Error;
 use crate::metadata::Metadata;
 
@@ -124,7 +124,7 @@ pub(super) fn oldest_key(prefix: &Bytes) -> RangeRequest {
 fn first_by_creation(prefix: &Bytes, order: SortOrder) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
-        range_end: prefix_end(prefix),
+        range_end: prefix_end(prefix).into(),
         limit: 1,
         sort_order: order.into(),
         sort_target: SortTarget::Create.into(),
@@ -279,8 +279,5 @@ mod tests {
     fn keys_match_etcds_client() {
         assert_eq!(lease_key(&key_prefix(b"job"), 0x694d_7a1f), "job/694d7a1f");
         assert_eq!(lease_key(b"job/", -1), "job/-1");
-        assert_eq!(prefix_end(b"job/"), "job0");
-        assert_eq!(prefix_end(b"a\xff\xff"), "b");
-        assert_eq!(prefix_end(b"\xff"), "\0");
     }
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{DeleteRangeRequest, ResponseHeader, TxnRequest};
 use proto::mvccpb::KeyValue;
+use proto::range::prefix_end;
 use proto::v3electionpb::election_server::Election;
 use proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
@@ -27,7 +28,6 @@ use super::concurrency::{
     was_created_at,
 };
 use super::method::Method;
-use crate::clients::operations::prefix_end;
 use crate::handle::Error;
 
 const MISSING_LEADER: &str = "\"leader\" field must be provided";
@@ -199,7 +199,7 @@ async fn observe(
         let (revision, leader) = match first.kvs.into_iter().next() {
             Some(leader) => (current, leader),
             None => {
-                let mut watcher = client.watch(prefix.clone(), prefix_end(prefix), current).await?;
+                let mut watcher = client.watch(prefix.clone(), prefix_end(prefix).into(), current).await?;
                 loop {
                     let (_, events) = watcher.next().await?;
                     if let Some(event) = events.iter().find(|event| !event.deleted) {

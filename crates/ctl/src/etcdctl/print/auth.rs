@@ -4,10 +4,10 @@ use prost::Message;
 use proto::authpb::Permission;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb as pb;
+use proto::range::prefix_end;
 
 use super::{Render, Style, header_json, header_lines};
 use crate::etcdctl::json::{Json, Object};
-use crate::etcdctl::keys::prefix_end;
 use crate::gotext::quote;
 
 /// A response that consists only of a header, with its text in the simple format.

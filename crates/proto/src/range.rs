@@ -1,7 +1,7 @@
-//! Key ranges.
+//! Ranges of keys, as requests state them.
 
 /// The end of the range of all keys with a prefix; a zero byte, which means no end, if no key can follow them.
-pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < 0xff {
