@@ -15,7 +15,7 @@ KUBE_SHORT = crds invalid-manifests samples kustomize install quick-start pod-de
   all-pods-deleted flag-changed scale certificates no-space plugin operator-killed hibernate bad-specs acknowledged quorum-lost rbac
 
 .PHONY: help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-fleet mutants fuzz powercuts \
-  e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bench bench-size conformance
+  e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bench bench-size large conformance
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:[^#]*## /\t/' | expand -t 24
@@ -116,6 +116,9 @@ bench-size: ## lists, watchers, defragmentation, restarts and new members with 2
 	e2e/tools/build.sh $(TOOLS) etcd
 	cargo build --profile dist -p quorate-server -p e2e --bins
 	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench-size
+
+large: release ## back up, repair, defragment and restore a large database (GIB=8 MEMBERS=3; needs disk for MEMBERS + 2 of them)
+	$(E2E) large --gib $(or $(GIB),8) --members $(or $(MEMBERS),3)
 
 conformance: release tools ## run etcd's own tests against our server, with its etcdctl and with ours (REFERENCE=all: against etcd too)
 	e2e/tools/build.sh $(TOOLS) suite previous

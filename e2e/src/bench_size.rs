@@ -39,7 +39,7 @@ pub struct Options {
     pub output: Output,
 }
 
-const VALUE_BYTES: usize = 10 * 1024;
+pub const VALUE_BYTES: usize = 10 * 1024;
 const WRITERS: usize = 64;
 /// A response is limited to 2 GiB.
 const LISTED_KEYS_MAX: usize = 100_000;
@@ -181,7 +181,7 @@ async fn measure(
     ])
 }
 
-fn key(n: usize) -> String {
+pub fn key(n: usize) -> String {
     format!("data/{n:09}")
 }
 
@@ -196,7 +196,7 @@ async fn put(client: &mut Client, key: &str, value: &[u8]) -> Result<(), etcd_cl
     }
 }
 
-async fn fill(access: &Access, keys: usize) -> anyhow::Result<()> {
+pub async fn fill(access: &Access, keys: usize) -> anyhow::Result<()> {
     let (mut writers, values) = (JoinSet::new(), Arc::new(Values::new()));
     for writer in 0..WRITERS {
         let (mut client, values) = (access.client().await?, values.clone());

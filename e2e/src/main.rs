@@ -18,6 +18,7 @@ mod external;
 mod harness;
 mod kube;
 mod kubernetes_store;
+mod large;
 mod mixed;
 mod overload;
 mod power_cuts;
@@ -94,6 +95,8 @@ enum Suite {
     Bench(bench::Options),
     /// Lists, watchers, defragmentation, restarts and new members with much data, on real etcd and ours
     BenchSize(bench_size::Options),
+    /// Backup, replacement, defragmentation and restore of a large database, with the operator's defaults
+    Large(large::Options),
     /// etcd's own tests on our server
     Conformance(conformance::Options),
     /// Most suites, as far as the time allows
@@ -171,6 +174,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::KubernetesStore(options) => kubernetes_store::suite(&programs, &options).await,
         Suite::Bench(options) => benchmarks(&programs, &options).await,
         Suite::BenchSize(options) => bench_size::suite(&programs, &options).await,
+        Suite::Large(options) => large::suite(&programs, &options).await,
         Suite::Conformance(options) => conformance::suite(&programs, &options).await,
         Suite::All { seconds } => all(&programs, seconds).await,
     }

@@ -1,8 +1,8 @@
-//! Recovery of a lost quorum, and of a cluster that lost all data: unless the loss is proven, a plan is wait_for_plan, and only
+//! Recovery of a lost quorum, and of a cluster that lost all data: unless the loss is proven, a plan is published, and only
 //! the acknowledgement of exactly this plan starts it.
 
 use crate::harness::load::{Load, Summary};
-use crate::harness::local::{LocalCluster, Status, StatusRecovery};
+use crate::harness::local::{LocalCluster, Status, StatusRecovery, backup_document};
 use crate::harness::process::Programs;
 use crate::harness::report::Report;
 use anyhow::{Context, bail, ensure};
@@ -36,7 +36,7 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
     Ok(report.finish())
 }
 
-/// Records every wait_for_plan status, to check that the cluster was never reported as available.
+/// Records every published status, to check that the cluster was never reported as available.
 struct AvailabilityMonitor {
     stop: Arc<AtomicBool>,
     task: tokio::task::JoinHandle<Vec<Status>>,
@@ -129,7 +129,7 @@ async fn write(local: &LocalCluster) -> anyhow::Result<Summary> {
     Ok(summary)
 }
 
-/// Waits for a wait_for_plan plan that requires approval, and checks that it is complete.
+/// Waits for a published plan that requires approval, and checks that it is complete.
 async fn wait_for_plan(local: &LocalCluster) -> anyhow::Result<StatusRecovery> {
     local
         .wait_until("a recovery plan", TIMEOUT, |status| {
@@ -339,14 +339,6 @@ async fn engine_etcd(programs: &Programs) -> anyhow::Result<String> {
         summary.check_latest_values(&local.access()?).await?,
         tail.unwrap_or("no uncommitted entries")
     ))
-}
-
-/// An EtcdBackup into a directory next to the manifest.
-fn backup_document(name: &str) -> String {
-    format!(
-        "---\napiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\nmetadata:\n  name: {name}\nspec:\n  clusterRef:\n    \
-         name: db\n  destination:\n    directory:\n      path: backups\n"
-    )
 }
 
 /// Creates a cluster with a verified backup and later writes. Returns the revision of the backup.

@@ -17,6 +17,7 @@ const WRITERS: usize = 20;
 const PODS_PER_WRITER: usize = 25;
 const PATCHES_PER_WRITER: usize = 100;
 const WATCHERS: usize = 3;
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, serde::Serialize)]
 pub struct Figures {
@@ -57,7 +58,9 @@ async fn start(
 ) -> anyhow::Result<(BackgroundProcess, Client)> {
     let (key, tokens) = (directory.join("accounts.key"), directory.join("tokens.csv"));
     let token = format!("{:032x}", rand::random::<u128>());
-    std::fs::write(&key, rcgen::KeyPair::generate()?.serialize_pem())?;
+    // The API server cannot derive the public key from this format.
+    let pair = rcgen::KeyPair::generate()?;
+    std::fs::write(&key, pair.serialize_pem() + &pair.public_key_pem())?;
     std::fs::write(&tokens, format!("{token},admin,1,system:masters\n"))?;
     let [ca, certificate, client_key] = tls.client_files();
     let files = [
@@ -93,7 +96,7 @@ async fn start(
     let (client, started) = (Client::try_from(config)?, Instant::now());
     while send(&client, "POST", PODS, pod("first", b"")).await.is_err() {
         ensure!(
-            started.elapsed() < TIMEOUT,
+            started.elapsed() < START_TIMEOUT,
             "the API server does not start: {}",
             process.log_tail(3)
         );

@@ -134,6 +134,14 @@ pub fn manifest(spec: &str) -> String {
     )
 }
 
+/// A single backup into the directory `backups`, for [`LocalCluster::extra_documents`].
+pub fn backup_document(name: &str) -> String {
+    format!(
+        "---\napiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\nmetadata:\n  name: {name}\nspec:\n  clusterRef:\n    \
+         name: db\n  destination:\n    directory:\n      path: backups\n"
+    )
+}
+
 impl LocalCluster {
     /// Writes the manifest, but does not start the operator.
     pub fn prepare(programs: &Programs, spec: &str) -> anyhow::Result<LocalCluster> {
