@@ -62,7 +62,7 @@ pub enum Error {
     #[error("{uri} is not a usable manifest: {reason}")]
     Manifest { uri: String, reason: String },
     #[error(
-        "add key {key_id} to the Secret in encryptionSecretRef, as an entry such as key.old: {uri} is encrypted with it, {found}"
+        "add key {key_id} to the Secret in encryptionSecretRef, as an entry such as key.old: {uri} is encrypted with that key, {found}"
     )]
     Sealed { uri: String, key_id: String, found: String },
     #[error("{uri} is not the expected backup: it holds {found} instead of {expected}")]

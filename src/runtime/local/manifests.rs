@@ -136,7 +136,7 @@ impl Manifests {
             .ok_or_else(|| format!("the manifest has no Secret {name}: add it, with {needs}"))?;
         let bytes = secret
             .get(entry)
-            .ok_or_else(|| format!("Secret {name} has no {entry}: it needs {needs}"))?;
+            .ok_or_else(|| format!("Secret {name} has no entry {entry}: set {needs}"))?;
         Ok(String::from_utf8_lossy(bytes).into_owned())
     }
 

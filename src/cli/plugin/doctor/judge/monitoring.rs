@@ -29,7 +29,7 @@ pub(super) fn scraped(facts: &Facts) -> Finding {
 
 pub(super) fn leader_changes(facts: &Facts) -> Finding {
     let check = "etcd_server_leader_changes_seen_total stays near 0";
-    let fix = "check the leader's disk and network (next checks), then --election-timeout";
+    let fix = "check the latency of the leader's disk and network; if both are fine, raise --election-timeout";
     let rates: Vec<(f64, f64, &str)> = facts
         .members
         .iter()
