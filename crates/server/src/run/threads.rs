@@ -214,16 +214,13 @@ impl WatchThread {
         hub.set_driver(Arc::new(WakeSender(wake)));
         let thread = spawn("watches", move || {
             loop {
-                match hub.step(clock.elapsed(), watch::StepBudget::default()) {
-                    Ok(watch::CatchUpStatus::More) => {}
-                    Ok(watch::CatchUpStatus::Done | watch::CatchUpStatus::Blocked) => {
-                        woken.recv_timeout(watch::STEP_PERIOD).ok();
-                    }
-                    Err(error) => {
-                        // The next commit to the same file fails and stops the member. Until then, watchers must not skip events.
-                        tracing::error!(%error, "cannot read events for watchers that are behind");
-                        woken.recv_timeout(watch::STEP_PERIOD).ok();
-                    }
+                let status = hub.step(clock.elapsed(), watch::StepBudget::default());
+                if let Err(error) = &status {
+                    // The next commit to the same file fails and stops the member. Until then, watchers must not skip events.
+                    tracing::error!(%error, "cannot read events for watchers that are behind");
+                }
+                if !matches!(status, Ok(watch::CatchUpStatus::More)) {
+                    woken.recv_timeout(hub.time_to_step(clock.elapsed())).ok();
                 }
                 if matches!(stopped.try_recv(), Err(mpsc::TryRecvError::Disconnected)) {
                     return;

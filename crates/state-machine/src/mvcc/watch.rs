@@ -44,7 +44,9 @@ use crate::lease::Uptime;
 use queue::Queue;
 
 /// Interval of [`WatchHub::step`] if there is no other reason to call it; the same as etcd's.
-pub const STEP_PERIOD: Uptime = Uptime::from_millis(100);
+const STEP_PERIOD: Uptime = Uptime::from_millis(100);
+/// The progress notifications of many streams share a step.
+const STEP_PERIOD_MIN: Uptime = Uptime::from_millis(10);
 
 const PAGE_BYTES: usize = 4096;
 
@@ -67,7 +69,7 @@ impl<D: Disk> WatchHub<D> {
         WatchHub { shared }
     }
 
-    /// Sets the callback for work that should not wait for the next [`STEP_PERIOD`].
+    /// Sets the callback for work that should not wait for the next step.
     pub fn set_driver(&self, driver: Arc<dyn Notify>) {
         self.shared.watchers().set_driver(driver);
     }
@@ -83,8 +85,8 @@ impl<D: Disk> WatchHub<D> {
     }
 
     /// Sends missed events to unsynced watchers, and progress notifications that are due. This reads the file, so do
-    /// not call it on the thread that applies entries. Call it every [`STEP_PERIOD`], when the driver is notified, and
-    /// again while it returns [`CatchUpStatus::More`].
+    /// not call it on the thread that applies entries. Call it after [`WatchHub::time_to_step`], when the driver is
+    /// notified, and again while it returns [`CatchUpStatus::More`].
     ///
     /// # Errors
     /// [`Error::Storage`]: the member must stop.
@@ -92,6 +94,14 @@ impl<D: Disk> WatchHub<D> {
         self.shared.watchers().send_progress(now);
         let _one_at_a_time = self.shared.catching_up.lock().unwrap_or_else(PoisonError::into_inner);
         catch_up::step(&self.shared, budget)
+    }
+
+    /// The time until the next [`WatchHub::step`], unless the driver is notified sooner.
+    pub fn time_to_step(&self, now: Uptime) -> Uptime {
+        let due = self.shared.watchers().next_progress();
+        due.map_or(STEP_PERIOD, |due| {
+            due.saturating_sub(now).clamp(STEP_PERIOD_MIN, STEP_PERIOD)
+        })
     }
 
     pub fn stats(&self) -> WatchStats {

@@ -349,6 +349,28 @@ fn periodic_progress_skips_watchers_with_events() {
 }
 
 #[test]
+fn periodic_progress_is_not_rounded_up_to_the_next_step() {
+    let f = Fixture::new();
+    let options = StreamOptions {
+        progress_interval: Uptime::from_millis(130),
+        ..StreamOptions::default()
+    };
+    let stream = f.hub.open(options, Arc::new(Count::default()), START);
+    stream.create(&WatchCreateRequest {
+        progress_notify: true,
+        ..watch("a", 0)
+    });
+    read(&stream);
+    let (mut now, mut sent) = (START, Vec::new());
+    while sent.len() < 3 {
+        now += f.hub.time_to_step(now);
+        f.hub.step(now, StepBudget::default()).unwrap();
+        sent.extend(read(&stream).iter().map(|_| now.as_millis()));
+    }
+    assert_eq!(sent, [130, 260, 390]);
+}
+
+#[test]
 fn slow_client_misses_no_events() {
     let mut f = Fixture::new();
     let options = StreamOptions {

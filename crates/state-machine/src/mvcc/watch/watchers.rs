@@ -299,6 +299,10 @@ impl Watchers {
         }
     }
 
+    pub(super) fn next_progress(&self) -> Option<Uptime> {
+        self.timers.first().map(|(due, _)| *due)
+    }
+
     pub(super) fn send_progress(&mut self, now: Uptime) {
         while let Some((due, stream_id)) = self.timers.first().copied()
             && due <= now
