@@ -25,7 +25,12 @@ struct Bench<'a> {
     cluster: LocalCluster,
 }
 
-impl Bench<'_> {
+impl<'a> Bench<'a> {
+    async fn create(programs: &'a Programs) -> anyhow::Result<Bench<'a>> {
+        let cluster = LocalCluster::create(programs, SPEC, 3).await?;
+        Ok(Bench { programs, cluster })
+    }
+
     /// Writes 256 bytes to 10,000 keys. `rate` 0 is unlimited.
     async fn write(&self, total: i64, rate: u32) -> anyhow::Result<()> {
         let mut command = Command::new(self.programs.upstream("benchmark")?);
@@ -116,12 +121,22 @@ async fn api_rate(programs: &Programs) -> anyhow::Result<f64> {
     Ok(f64::from(API_REVISIONS) / start.elapsed().as_secs_f64())
 }
 
+/// The ratio of the members' CPU time. Both clusters get the load at the same time, because the speed of a machine varies by more than
+/// a recorder costs.
+async fn recorder_cost(recorded: &Bench<'_>, control: &Bench<'_>, total: i64, rate: u32) -> anyhow::Result<f64> {
+    tokio::try_join!(recorded.record(true), control.record(false))?;
+    let before = (recorded.members_cpu(), control.members_cpu());
+    tokio::try_join!(recorded.write(total, rate), control.write(total, rate))?;
+    // The status shows only later that the recorder has everything.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let ratio = (recorded.members_cpu() - before.0) / (control.members_cpu() - before.1);
+    recorded.record(true).await?;
+    Ok(ratio)
+}
+
 pub async fn suite(programs: &Programs, rounds: usize) -> anyhow::Result<bool> {
     let mut report = Report::new("bench, continuous backup");
-    let bench = Bench {
-        programs,
-        cluster: LocalCluster::create(programs, SPEC, 3).await?,
-    };
+    let bench = Bench::create(programs).await?;
     let [directory, into] =
         [bench.cluster.directory(), bench.cluster.scratch("restored.db")].map(|path| path.display().to_string());
     let backups = bench.cluster.manifest_path().with_file_name("backups");
@@ -174,29 +189,21 @@ pub async fn suite(programs: &Programs, rounds: usize) -> anyhow::Result<bool> {
             format!("{:.0}x: {ours:.0} and {theirs:.0} revisions/s", ours / theirs),
         );
     }
-    for (name, total, rate) in [("at full rate", 150_000, 0), ("at 1,000 writes/s", 5000, 1000)] {
+    report.check(
+        "all members have the same hash",
+        bench.cluster.access()?.check_equal_hashes().await,
+    );
+    drop(bench);
+    let pair = [Bench::create(programs).await?, Bench::create(programs).await?];
+    for (name, total, rate) in [("at full rate", 75_000, 0), ("at 1,000 writes/s", 5000, 1000)] {
         let mut ratios = Vec::new();
-        for _ in 0..rounds {
-            let mut used = Vec::new();
-            for on in [false, true] {
-                bench.record(on).await?;
-                let before = bench.members_cpu();
-                bench.write(total, rate).await?;
-                // Both sides wait equally long. The status shows only later that the recorder has everything.
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                used.push(bench.members_cpu() - before);
-                bench.record(on).await?;
-            }
-            ratios.push(used[1] / used[0]);
+        for round in 0..rounds {
+            ratios.push(recorder_cost(&pair[round % 2], &pair[1 - round % 2], total, rate).await?);
         }
         report.figure(
             &format!("members' CPU time with a recorder, {name}"),
             format!("{:.2}x, of {ratios:.2?}", median(ratios.iter().copied())),
         );
     }
-    report.check(
-        "all members have the same hash",
-        bench.cluster.access()?.check_equal_hashes().await,
-    );
     Ok(report.finish())
 }

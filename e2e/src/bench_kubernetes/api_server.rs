@@ -105,6 +105,16 @@ async fn start(
     Ok((process, client))
 }
 
+/// Runs until it fails. The API server ends a watch that falls behind, and clients then open another.
+async fn watch(client: Client) -> anyhow::Result<()> {
+    let path = format!("{PODS}?watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan");
+    loop {
+        let request = http::Request::get(&path).header("accept", "application/vnd.kubernetes.protobuf");
+        let events = client.request_stream(request.body(Vec::new())?).await?;
+        futures_util::io::copy_buf(events, &mut futures_util::io::sink()).await?;
+    }
+}
+
 pub async fn measure(program: &Path, directory: &Path, servers: &Servers, tls: &Tls) -> anyhow::Result<Figures> {
     let port = ReservedPort::local()?;
     let (_process, client) = start(program, directory, servers, tls, port.number).await?;
@@ -114,9 +124,7 @@ pub async fn measure(program: &Path, directory: &Path, servers: &Servers, tls: &
     }
     let mut watchers = JoinSet::new();
     for _ in 0..WATCHERS {
-        let request = http::Request::get(format!("{PODS}?watch=true")).body(Vec::new())?;
-        let mut events = Box::pin(client.request_stream(request).await?);
-        watchers.spawn(async move { futures_util::io::copy_buf(&mut events, &mut futures_util::io::sink()).await });
+        watchers.spawn(watch(client.clone()));
     }
     let timer = CpuTimer::start(servers.pids());
     let mut writers = JoinSet::new();
@@ -143,7 +151,9 @@ pub async fn measure(program: &Path, directory: &Path, servers: &Servers, tls: &
         .await
         .context("the patches do not end")?;
     let mut times = times.into_iter().collect::<anyhow::Result<Vec<_>>>()?.concat();
-    ensure!(watchers.try_join_next().is_none(), "a watch has ended");
+    if let Some(ended) = watchers.try_join_next() {
+        ended?.context("a watch has failed")?;
+    }
     Ok(Figures {
         store_cpu_us_per_patch: timer.seconds() * 1e6 / times.len() as f64,
         p50_ms: quantile(&mut times, 0.5),
