@@ -1,21 +1,38 @@
-# Two images without a shell, a package manager, or anything else that is not the program itself.
-#   make images           builds both with buildah, podman or docker from static binaries that cargo made
-# The context is target/images/context, which images/build.sh fills: a folder per image that holds its whole file system.
-# There is no builder stage: the binaries need nothing of an image, not even a C library (docs/decisions/0008).
-# No instruction runs a program, so any machine builds for amd64 and arm64 without emulation: BINARIES=DIR images/build.sh
+# Two images without a shell, a package manager or a C library (docs/decisions/0008).
+#   docker build -t quorate .                                   the operator
+#   docker build -t quorate-server --target quorate-server .    a member; reuses the builder stage of the first command
+# `make images` compiles with the cargo of this machine instead, or takes prebuilt binaries (images/build.sh).
 
-# The operator.
-FROM scratch AS quorate
-COPY quorate/ /
-USER 65532:65532
-ENTRYPOINT ["/usr/local/bin/quorate"]
-CMD ["operator"]
+# Needs Rust, a C compiler with static glibc, binutils, bash, and the public CA certificates.
+ARG BUILDER_IMAGE=rust:1.95-bookworm
+# `builder`: the context is the source tree. `prebuilt`: it is the output of images/assemble.sh. Then no instruction runs a binary, so any
+# machine builds for amd64 and arm64 without emulation.
+ARG FILES_FROM=builder
+
+FROM ${BUILDER_IMAGE} AS builder
+# The cargo profile. `release` builds sooner.
+ARG PROFILE=dist
+WORKDIR /src
+COPY . .
+RUN PROFILE=${PROFILE} images/assemble.sh /files
+
+FROM scratch AS prebuilt
+COPY . /files/
+
+FROM ${FILES_FROM} AS files
 
 # A member. Called as etcd, etcdctl or etcdutl it is that program, at the paths of etcd's own image.
 FROM scratch AS quorate-server
-COPY quorate-server/ /
+COPY --from=files /files/quorate-server/ /
 ENV PATH=/usr/local/bin
 USER 65532:65532
 WORKDIR /var/lib/etcd
 EXPOSE 2379 2380 2381
 ENTRYPOINT ["/usr/local/bin/quorate-server"]
+
+# The operator.
+FROM scratch AS quorate
+COPY --from=files /files/quorate/ /
+USER 65532:65532
+ENTRYPOINT ["/usr/local/bin/quorate"]
+CMD ["operator"]
