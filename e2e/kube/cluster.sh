@@ -15,6 +15,7 @@
 #   BIN              directory of the programs, built by e2e/tools/build.sh DIR etcd kube in DIR/bin
 #   ETCD_SERVER      binary of the etcd that is started (default: BIN/etcd). Secrets are encrypted in it
 #   ETCD_SERVERS     URLs of an etcd to use instead of starting one; ETCD_TLS: directory of its ca.pem, cert.pem and key.pem
+#   APISERVER        binary of the API server (default: BIN/kube-apiserver)
 #   APISERVERS       number of API servers (1), on ports 6443, 6444, ...; controllers and nodes use the first one
 #   APISERVER_FLAGS  further flags for them
 # Needs root and Debian's containerd runc containernetworking-plugins buildah nftables busybox-static iproute2 gcc openssl.
@@ -30,6 +31,7 @@ STATE=$(mkdir -p "${STATE:-/tmp/quorate-kube}" && cd "${STATE:-/tmp/quorate-kube
 PREFIX=${PREFIX:-qe} NET=${NET:-10.91.0} PODS=${PODS:-10.245} SERVICES=${SERVICES:-10.97}
 API=$NET.1 DNS=$SERVICES.0.10
 BIN=$(cd "$BIN" && pwd)
+APISERVER=${APISERVER:-$BIN/kube-apiserver}
 cd "$STATE"
 
 netns() { local name=$1; shift; nsenter --net="/var/run/netns/$PREFIX-$name" "$@"; }
@@ -45,6 +47,7 @@ stop() { # name: with SIGTERM, and after 5 s with SIGKILL
   kill -9 "$pid" 2> /dev/null || true
   rm -f "$file"
 }
+minor_version() { "$1" --version | cut -d. -f2; } # binary
 nodes() { for dir in "$STATE"/n[0-9]*; do [ -d "$dir" ] && basename "$dir" | tr -d n; done; }
 
 # --- certificates -----------------------------------------------------------------------------------------------------
@@ -187,7 +190,6 @@ authentication: {anonymous: {enabled: false}, webhook: {enabled: true}, x509: {c
 authorization: {mode: Webhook}
 cgroupDriver: cgroupfs
 cgroupRoot: /$PREFIX-$name
-failCgroupV1: false
 failSwapOn: false
 clusterDNS: ["$DNS"]
 clusterDomain: cluster.local
@@ -210,6 +212,11 @@ clusterCIDR: $PODS.0.0/16
 hostnameOverride: $name
 conntrack: {maxPerCore: 0, min: 0}
 Y
+  if [ "$(minor_version "$BIN/kubelet")" -ge 31 ]; then
+    echo 'failCgroupV1: false' >> "$dir/kubelet.yaml"
+  else
+    echo 'featureGates: {NFTablesProxyMode: true}' >> "$dir/proxy.yaml"
+  fi
 }
 start_node() {
   local n=$1 dir=$STATE/n$1 name=n$1 tar
@@ -253,14 +260,15 @@ net() {
 apiserver() { # N: sets $server to its command line, without flags for etcd
   local log=audit
   [ "$1" = 1 ] || log=audit-$1
-  server=("$BIN/kube-apiserver" --secure-port=$((6442 + $1))
+  server=("$APISERVER" --secure-port=$((6442 + $1))
     --service-cluster-ip-range="$SERVICES.0.0/16" --service-account-issuer=https://kubernetes.default.svc
     --service-account-key-file=pki/sa.pub --service-account-signing-key-file=pki/sa.key --client-ca-file=pki/ca.crt
     --tls-cert-file=pki/apiserver.crt --tls-private-key-file=pki/apiserver.key --authorization-mode=Node,RBAC
-    --feature-gates=MutatingAdmissionPolicy=true --runtime-config=admissionregistration.k8s.io/v1beta1=true
     --enable-admission-plugins=NodeRestriction --allow-privileged=true --advertise-address="$API" --bind-address=0.0.0.0
     --audit-policy-file=audit.yaml --audit-log-path="log/$log.log"
     --kubelet-client-certificate=pki/admin.crt --kubelet-client-key=pki/admin.key --kubelet-preferred-address-types=InternalIP)
+  [ "$(minor_version "$APISERVER")" -lt 34 ] ||
+    server+=(--feature-gates=MutatingAdmissionPolicy=true --runtime-config=admissionregistration.k8s.io/v1beta1=true)
 }
 start_apiserver() { # N flags-for-etcd
   local name=apiserver server

@@ -6,33 +6,45 @@
 #   suite       etcd's own tests as bin/common.test and bin/e2e.test; DIR/etcd-fixtures names the directory of their certificates
 #   benchmark   etcd's benchmark tool
 #   previous    the servers of etcd's previous minor versions, as bin/etcd-3.6 and bin/etcd-3.5
-#   kube        Kubernetes, CoreDNS and local-path-provisioner
-#   kubeadm     kubeadm, whose certificates and manifests the adoption suite uses
+#   kube        Kubernetes with kubeadm, CoreDNS and local-path-provisioner. KUBERNETES selects the version: oldest (the default) or
+#               newest of those that Quorate supports, or one such as 1.34.3
+#   newest      the newest supported API server, as bin/kube-apiserver-newest
 #   clouds      fake-gcs-server and Azurite (needs Node.js 20, so it is not part of all)
-#   helm, s3 (versitygw), prom (promtool), all
-# Without caches on two cores, kube takes about 6 minutes, prom 4, the others 1 each. Go's caches make later calls quick, and a stamp of
-# the versions skips a target that is up to date.
+#   helm, s3 (versitygw), prom (promtool), deny (cargo-deny), all
+# If micromamba is installed, binaries that conda-forge has are taken from there. Go's caches make later calls quick, and a stamp of the
+# versions skips a target that is up to date.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|suite|benchmark|previous|kube|kubeadm|helm|s3|clouds|prom|all]...}" && cd "$1" && pwd)
+dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|suite|benchmark|previous|kube|newest|helm|s3|clouds|prom|deny|all]...}" && cd "$1" && pwd)
 shift
 bin=$dir/bin
 mkdir -p "$bin"
 export CGO_ENABLED=0
+# The compiler is faster if it collects garbage less often.
+export GOGC=400
+# Compiles sooner. It is not used for etcd, which the benchmarks measure.
+QUICK='-gcflags=all=-l -dwarf=false'
 
 # The version of etcd is in etcd/go.mod.
 PREVIOUS=v3.6.8
 OLDEST=v3.5.37
 BENCHMARK=$PREVIOUS # the module of the benchmark tool has no installable 3.7 release
-KUBE=1.35.4
+KUBE_OLDEST=1.30.3
+KUBE_NEWEST=1.37.2
+case ${KUBERNETES:-oldest} in
+  oldest) KUBE=$KUBE_OLDEST ;;
+  newest) KUBE=$KUBE_NEWEST ;;
+  *) KUBE=$KUBERNETES ;;
+esac
 COREDNS=v1.14.7
 LOCAL_PATH=v0.0.30
-HELM=v3.22.0
+HELM=3.19.0
 VERSITYGW=v1.8.0
 FAKE_GCS=v1.56.1
 AZURITE=3.35.0
 AZURE_CLIENT=12.26.0
 PROMETHEUS=v0.316.0
+CARGO_DENY=0.19.0
 
 up_to_date() { # target versions
   [ "$(cat "$dir/stamp-$1" 2> /dev/null)" = "$2" ] && return 0
@@ -41,19 +53,11 @@ up_to_date() { # target versions
 }
 finished() { echo "$2" > "$dir/stamp-$1"; } # target versions
 
-# A scratch module that imports the programs: `go install` refuses modules with replace directives.
-scratch() { # name import-path...
+# Builds in a scratch module, because `go install` refuses modules with replace directives.
+program() { # name import-path module@version flag...
   mkdir -p "$dir/$1" && cd "$dir/$1"
-  shift
-  [ -f go.mod ] || printf 'module tools\n\ngo 1.26\n' > go.mod
-  { printf '//go:build tools\n\npackage tools\n\nimport (\n'; printf '\t_ "%s"\n' "$@"; printf ')\n'; } > tools.go
-}
-
-program() { # name import-path module@version
-  scratch "$1" "$2"
-  go get "$3"
-  go mod tidy
-  go build -trimpath -ldflags '-s -w' -o "$bin/$1" "$2"
+  printf 'module tools\n\ngo 1.26\n\nrequire %s\n' "${3/@/ }" > go.mod
+  go build -mod=mod -trimpath -buildvcs=false -ldflags '-s -w' "${@:4}" -o "$bin/$1" "$2"
 }
 
 # The module in etcd/ has its go.sum, so nothing needs to be resolved.
@@ -99,45 +103,59 @@ build_previous() {
   finished previous "$PREVIOUS $OLDEST"
 }
 
-build_kube() {
-  local versions="kubernetes $KUBE coredns $COREDNS local-path $LOCAL_PATH"
-  up_to_date kube "$versions" && return
-  local names=(kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy kubectl) source
-  scratch kube "${names[@]/#/k8s.io/kubernetes/cmd/}"
+# Copies binaries from conda-forge packages. Fails if micromamba or a package is not available.
+from_conda() { # packages binary...
+  local prefix=$dir/conda name
+  command -v micromamba > /dev/null || return 1
+  rm -rf "$prefix"
+  # shellcheck disable=SC2086 # several packages
+  micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge $1 > "$dir/conda.log" 2>&1 ||
+    { echo "build.sh: conda-forge does not provide $1 (see $dir/conda.log); building from source" >&2; return 1; }
+  for name in "${@:2}"; do install "$prefix/bin/$name" "$bin/" || return 1; done
+  rm -rf "$prefix"
+}
+
+kubernetes_from_source() { # version output command...
+  local release=$1 output=$2 source
+  shift 2
+  mkdir -p "$dir/kube-$release" && cd "$dir/kube-$release"
   if [ ! -f go.sum ]; then
     # Kubernetes replaces its own libraries with directories of its repository; their released modules are the same.
-    source=$(go mod download -json "k8s.io/kubernetes@v$KUBE" | sed -n 's/.*"Dir": "\(.*\)".*/\1/p')
+    source=$(go mod download -json "k8s.io/kubernetes@v$release" | sed -n 's/.*"Dir": "\(.*\)".*/\1/p')
     {
-      printf 'module tools\n\ngo 1.26\n\nrequire k8s.io/kubernetes v%s\n\nreplace (\n' "$KUBE"
-      grep -oE 'k8s\.io/[a-z-]+ v0\.0\.0( |$)' "$source/go.mod" | cut -d' ' -f1 | sort -u |
-        sed "s#.*#\t& => & v0.${KUBE#1.}#"
+      printf 'module tools\n\ngo 1.26\n\nrequire k8s.io/kubernetes v%s\n\nreplace (\n' "$release"
+      grep -oE 'k8s\.io/[a-z-]+ => \./staging' "$source/go.mod" | cut -d' ' -f1 | sort -u |
+        sed "s#.*#\t& => & v0.${release#1.}#"
       printf ')\n'
     } > go.mod
   fi
-  go mod tidy
-  local version=k8s.io/component-base/version client=k8s.io/client-go/pkg/version minor=${KUBE#1.}
-  go build -trimpath -o "$bin/" -ldflags "-s -w -X $version.gitVersion=v$KUBE -X $client.gitVersion=v$KUBE \
-    -X $version.gitMajor=1 -X $version.gitMinor=${minor%%.*}" "${names[@]/#/k8s.io/kubernetes/cmd/}"
-  build_coredns
-  program local-path-provisioner github.com/rancher/local-path-provisioner \
-    "github.com/rancher/local-path-provisioner@$LOCAL_PATH"
-  finished kube "$versions"
+  local version=k8s.io/component-base/version client=k8s.io/client-go/pkg/version minor=${release#1.}
+  go build -mod=mod -trimpath -buildvcs=false "$QUICK" -o "$output" -ldflags "-s -w -X $version.gitVersion=v$release \
+    -X $client.gitVersion=v$release -X $version.gitMajor=1 -X $version.gitMinor=${minor%%.*}" "${@/#/k8s.io/kubernetes/cmd/}"
 }
 
-# Uses the module of build_kube.
-build_kubeadm() {
-  up_to_date kubeadm "$KUBE" && return
-  build_kube
-  cd "$dir/kube"
-  go build -mod=mod -trimpath -o "$bin/kubeadm" -ldflags "-s -w -X k8s.io/component-base/version.gitVersion=v$KUBE" \
-    k8s.io/kubernetes/cmd/kubeadm
-  finished kubeadm "$KUBE"
+build_kube() {
+  local names=(kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy kubectl kubeadm)
+  if ! up_to_date kube "$KUBE"; then
+    from_conda "kubernetes-server=$KUBE kubernetes-client=$KUBE" "${names[@]}" || kubernetes_from_source "$KUBE" "$bin/" "${names[@]}"
+    finished kube "$KUBE"
+  fi
+  up_to_date add-ons "$COREDNS $LOCAL_PATH" && return
+  build_coredns
+  program local-path-provisioner github.com/rancher/local-path-provisioner \
+    "github.com/rancher/local-path-provisioner@$LOCAL_PATH" "$QUICK"
+  finished add-ons "$COREDNS $LOCAL_PATH"
+}
+
+build_newest() {
+  up_to_date newest "$KUBE_NEWEST" && return
+  kubernetes_from_source "$KUBE_NEWEST" "$bin/kube-apiserver-newest" kube-apiserver
+  finished newest "$KUBE_NEWEST"
 }
 
 # CoreDNS with the plugins that e2e/kube/services.yaml configures. The others need the clients of three clouds.
 build_coredns() {
   mkdir -p "$dir/coredns" && cd "$dir/coredns"
-  rm -f tools.go
   [ -f go.mod ] || printf 'module tools\n\ngo 1.26\n' > go.mod
   cat > main.go << 'GO'
 package main
@@ -153,19 +171,18 @@ import (
 func main() { coremain.Run() }
 GO
   go get "github.com/coredns/coredns@$COREDNS"
-  go mod tidy
-  go build -trimpath -buildvcs=false -ldflags '-s -w' -o "$bin/coredns" .
+  go build -mod=mod -trimpath -buildvcs=false "$QUICK" -ldflags '-s -w' -o "$bin/coredns" .
 }
 
 build_helm() {
   up_to_date helm "$HELM" && return
-  program helm helm.sh/helm/v3/cmd/helm "helm.sh/helm/v3@$HELM"
+  from_conda "kubernetes-helm=$HELM" helm || program helm helm.sh/helm/v3/cmd/helm "helm.sh/helm/v3@v$HELM" "$QUICK"
   finished helm "$HELM"
 }
 
 build_s3() {
   up_to_date s3 "$VERSITYGW" && return
-  program versitygw github.com/versity/versitygw/cmd/versitygw "github.com/versity/versitygw@$VERSITYGW"
+  program versitygw github.com/versity/versitygw/cmd/versitygw "github.com/versity/versitygw@$VERSITYGW" "$QUICK"
   finished s3 "$VERSITYGW"
 }
 
@@ -187,17 +204,26 @@ build_clouds() {
 build_prom() {
   up_to_date prom "$PROMETHEUS" && return
   # Without service discovery, which promtool does not need: its cloud clients are most of the build.
-  GOFLAGS="${GOFLAGS:+$GOFLAGS }-tags=remove_all_sd" program promtool github.com/prometheus/prometheus/cmd/promtool \
-    "github.com/prometheus/prometheus@$PROMETHEUS"
+  program promtool github.com/prometheus/prometheus/cmd/promtool "github.com/prometheus/prometheus@$PROMETHEUS" \
+    -tags=remove_all_sd "$QUICK"
   finished prom "$PROMETHEUS"
 }
 
+build_deny() {
+  up_to_date deny "$CARGO_DENY" && return
+  # Without optimisation, because it runs for seconds.
+  from_conda "cargo-deny=$CARGO_DENY" cargo-deny ||
+    env -u RUSTC_WRAPPER -u RUSTC_WORKSPACE_WRAPPER cargo install --quiet --locked --debug --force --root "$dir" "cargo-deny@$CARGO_DENY"
+  finished deny "$CARGO_DENY"
+}
+
 [ $# -gt 0 ] || set -- etcd
-[ "$*" != all ] || set -- etcd suite benchmark previous kube kubeadm helm s3 prom
+[ "$*" != all ] || set -- etcd suite benchmark previous kube newest helm s3 prom deny
 for target in "$@"; do
   case $target in
-    etcd | suite | benchmark | previous | kube | kubeadm | helm | s3 | clouds | prom) "build_$target" ;;
-    *) echo "build.sh: unknown target $target: use etcd, suite, benchmark, previous, kube, kubeadm, helm, s3, clouds, prom or all" >&2; exit 2 ;;
+    etcd | suite | benchmark | previous | kube | newest | helm | s3 | clouds | prom | deny) "build_$target" ;;
+    kubeadm) build_kube ;;
+    *) echo "build.sh: unknown target $target: use etcd, suite, benchmark, previous, kube, newest, helm, s3, clouds, prom, deny or all" >&2; exit 2 ;;
   esac
 done
 ls "$bin"
