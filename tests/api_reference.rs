@@ -106,7 +106,9 @@ fn describe(field: &JSONSchemaProps) -> String {
         _ => description,
     };
     let mut parts = vec![description.replace("\n\n", "<br>").replace('\n', " ")];
-    parts.extend(match (field.minimum, field.maximum) {
+    // The bounds of the type itself are left out.
+    let is_own = |bound: &f64| bound.abs() < f64::from(i32::MAX);
+    parts.extend(match (field.minimum.filter(is_own), field.maximum.filter(is_own)) {
         (Some(minimum), Some(maximum)) => Some(format!("**Range:** {minimum} to {maximum}.")),
         (Some(minimum), None) if minimum != 0.0 => Some(format!("**Minimum:** {minimum}.")),
         (None, Some(maximum)) => Some(format!("**Maximum:** {maximum}.")),

@@ -154,6 +154,7 @@ spec:
                       attempt:
                         description: Increment it to continue an adoption that has stopped, once the cause in its status is removed.
                         format: int32
+                        maximum: 2147483647.0
                         minimum: 0.0
                         type: integer
                       caSecretRef:
@@ -605,28 +606,29 @@ spec:
                         readBytesPerSecond:
                           description: Size of its responses per second, e.g. `20Mi`. Events of watches do not count.
                           maxLength: 32
+                          pattern: ^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                           x-kubernetes-int-or-string: true
                           x-kubernetes-validations:
                           - message: 'a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
-                            rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
+                            rule: 'type(self) in [int] || [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31].all(i, i >= size(self) || (self.charAt(i) >= ''0'' && self.charAt(i) <= ''9'') || (i > 0 && self.charAt(i) in (i == size(self) - 1 ? [''k'', ''M'', ''G'', ''T'', ''P'', ''i''] : i == size(self) - 2 && self.endsWith(''i'') ? [''K'', ''M'', ''G'', ''T'', ''P''] : [''.''])))'
+                          - message: 'a limit must be more than 0: raise it, or remove it for no limit'
+                            rule: 'type(self) in [int] ? self > 0 : [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31].exists(i, i < size(self) && self.charAt(i) >= ''1'' && self.charAt(i) <= ''9'')'
                         storage:
                           description: Size of the current keys and values under the prefixes that it may write, e.g. `1Gi`. Their history does not count.
                           maxLength: 32
+                          pattern: ^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                           x-kubernetes-int-or-string: true
                           x-kubernetes-validations:
                           - message: 'a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
-                            rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
+                            rule: 'type(self) in [int] || [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31].all(i, i >= size(self) || (self.charAt(i) >= ''0'' && self.charAt(i) <= ''9'') || (i > 0 && self.charAt(i) in (i == size(self) - 1 ? [''k'', ''M'', ''G'', ''T'', ''P'', ''i''] : i == size(self) - 2 && self.endsWith(''i'') ? [''K'', ''M'', ''G'', ''T'', ''P''] : [''.''])))'
+                          - message: 'a limit must be more than 0: raise it, or remove it for no limit'
+                            rule: 'type(self) in [int] ? self > 0 : [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31].exists(i, i < size(self) && self.charAt(i) >= ''1'' && self.charAt(i) <= ''9'')'
                         writesPerSecond:
                           description: Puts and new leases per second.
                           format: int64
                           minimum: 1.0
                           type: integer
                       type: object
-                      x-kubernetes-validations:
-                      - message: 'a limit must be more than 0: raise it, or remove it for no limit'
-                        rule: '!has(self.storage) || quantity(string(self.storage)).isGreaterThan(quantity(''0''))'
-                      - message: 'a limit must be more than 0: raise it, or remove it for no limit'
-                        rule: '!has(self.readBytesPerSecond) || quantity(string(self.readBytesPerSecond)).isGreaterThan(quantity(''0''))'
                     name:
                       description: 'Name of the client: the common name of its certificate, and its user in etcd.'
                       maxLength: 63
@@ -1104,8 +1106,9 @@ spec:
                     - Error
                     type: string
                   maxConcurrentStreams:
-                    description: Maximum number of concurrent streams per client connection. Defaults to etcd's default.
+                    description: Maximum number of concurrent streams per client connection. Omit it for etcd's default, which is no limit.
                     format: int32
+                    maximum: 2147483647.0
                     minimum: 1.0
                     type: integer
                   maxRequestBytes:
@@ -1254,6 +1257,8 @@ spec:
                                     weight:
                                       description: Weight associated with matching the corresponding nodeSelectorTerm, in the range 1-100.
                                       format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
                                       type: integer
                                   required:
                                   - preference
@@ -1411,6 +1416,8 @@ spec:
                                     weight:
                                       description: weight associated with matching the corresponding podAffinityTerm, in the range 1-100.
                                       format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
                                       type: integer
                                   required:
                                   - podAffinityTerm
@@ -1600,6 +1607,8 @@ spec:
                                     weight:
                                       description: weight associated with matching the corresponding podAffinityTerm, in the range 1-100.
                                       format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
                                       type: integer
                                   required:
                                   - podAffinityTerm
@@ -1908,6 +1917,8 @@ spec:
                             maxSkew:
                               description: 'MaxSkew describes the degree to which pods may be unevenly distributed. When `whenUnsatisfiable=DoNotSchedule`, it is the maximum permitted difference between the number of matching pods in the target topology and the global minimum. The global minimum is the minimum number of matching pods in an eligible domain or zero if the number of eligible domains is less than MinDomains. For example, in a 3-zone cluster, MaxSkew is set to 1, and pods with the same labelSelector spread as 2/2/1: In this case, the global minimum is 1. | zone1 | zone2 | zone3 | |  P P  |  P P  |   P   | - if MaxSkew is 1, incoming pod can only be scheduled to zone3 to become 2/2/2; scheduling it onto zone1(zone2) would make the ActualSkew(3-1) on zone1(zone2) violate MaxSkew(1). - if MaxSkew is 2, incoming pod can be scheduled onto any zone. When `whenUnsatisfiable=ScheduleAnyway`, it is used to give higher precedence to topologies that satisfy it. It''s a required field. Default value is 1 and 0 is not allowed.'
                               format: int32
+                              maximum: 2147483647.0
+                              minimum: -2147483648.0
                               type: integer
                             minDomains:
                               description: |-
@@ -1915,6 +1926,8 @@ spec:
 
                                 For example, in a 3-zone cluster, MaxSkew is set to 2, MinDomains is set to 5 and pods with the same labelSelector spread as 2/2/2: | zone1 | zone2 | zone3 | |  P P  |  P P  |  P P  | The number of domains is less than 5(MinDomains), so "global minimum" is treated as 0. In this situation, new pod with the same labelSelector cannot be scheduled, because computed skew will be 3(3 - 0) if new Pod is scheduled to any of the three zones, it will violate MaxSkew.
                               format: int32
+                              maximum: 2147483647.0
+                              minimum: -2147483648.0
                               type: integer
                             nodeAffinityPolicy:
                               description: |-
@@ -1946,6 +1959,7 @@ spec:
                 default: 600
                 description: 'Seconds after which a step is reported as stuck. Default: 600.'
                 format: int32
+                maximum: 2147483647.0
                 minimum: 60.0
                 type: integer
               recovery:
@@ -2491,6 +2505,7 @@ spec:
                     default: 10
                     description: 'Seconds that all members must have been healthy before the next one is restarted. Default: 10.'
                     format: int32
+                    maximum: 2147483647.0
                     minimum: 0.0
                     type: integer
                   type:
@@ -2741,6 +2756,8 @@ spec:
                           type: integer
                         count:
                           format: int32
+                          maximum: 2147483647.0
+                          minimum: -2147483648.0
                           type: integer
                         error:
                           type: string
@@ -3022,6 +3039,8 @@ spec:
                     percent:
                       description: Share of the limit, in percent.
                       format: int32
+                      maximum: 2147483647.0
+                      minimum: -2147483648.0
                       type: integer
                     used:
                       description: Bytes, or the rate of about the last 10 seconds.
@@ -3187,11 +3206,15 @@ spec:
               quotaPercent:
                 description: Share of the quota in use, in percent.
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 type: integer
               readyReplicas:
                 default: 0
                 description: 'Number of healthy voting members. Default: 0.'
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 type: integer
               recovery:
                 description: The current recovery plan.
@@ -3218,6 +3241,8 @@ spec:
                 default: 0
                 description: 'Number of voting members. Default: 0.'
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 type: integer
               revision:
                 description: Revision of the key space.

@@ -118,15 +118,12 @@ pub struct ClusterClient {
 }
 
 /// Limits of a client, for the whole cluster. Beyond them it can still delete keys and renew leases.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(
-    validation = Rule::new("!has(self.storage) || quantity(string(self.storage)).isGreaterThan(quantity('0'))").message(ZERO_LIMIT_MESSAGE),
-    validation = Rule::new("!has(self.readBytesPerSecond) || quantity(string(self.readBytesPerSecond)).isGreaterThan(quantity('0'))").message(ZERO_LIMIT_MESSAGE),
-)]
 pub struct ClientLimits {
     /// Size of the current keys and values under the prefixes that it may write, e.g. `1Gi`. Their history does not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "super::schema::client_limit")]
     pub storage: Option<Quantity>,
     /// Puts and new leases per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -134,6 +131,7 @@ pub struct ClientLimits {
     pub writes_per_second: Option<i64>,
     /// Size of its responses per second, e.g. `20Mi`. Events of watches do not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "super::schema::client_limit")]
     pub read_bytes_per_second: Option<Quantity>,
 }
 

@@ -37,6 +37,11 @@ fn for_kubectl(mut crd: CustomResourceDefinition) -> CustomResourceDefinition {
 
 fn normalize(schema: &mut JSONSchemaProps, path: &str) {
     schema.nullable = None;
+    // Before 1.36, Kubernetes does not enforce the format. Every version rejects an integer with more than 64 bits.
+    if schema.format.as_deref() == Some("int32") {
+        schema.minimum.get_or_insert(i32::MIN.into());
+        schema.maximum.get_or_insert(i32::MAX.into());
+    }
     if let Some(values) = &mut schema.enum_ {
         values.retain(|value| !value.0.is_null());
         for value in values.iter_mut() {

@@ -421,7 +421,7 @@ pub struct Options {
     /// Maximum size of a request.
     #[serde(default = "defaults::max_request")]
     pub max_request_bytes: Quantity,
-    /// Maximum number of concurrent streams per client connection. Defaults to etcd's default.
+    /// Maximum number of concurrent streams per client connection. Omit it for etcd's default, which is no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub max_concurrent_streams: Option<i32>,

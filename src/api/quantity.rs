@@ -27,7 +27,10 @@ pub enum ParseError {
     Duration(String),
 }
 
-const QUANTITY_PATTERN: &str = "^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$";
+pub(super) const QUANTITY_LENGTH_MAX: usize = 32;
+pub(super) const QUANTITY_MESSAGE: &str =
+    "a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G";
+pub(super) const QUANTITY_PATTERN: &str = "^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$";
 pub(super) const DURATION_PATTERN: &str = "^([0-9]+([.][0-9]+)?(ms|s|m|h))+$";
 
 impl Quantity {
@@ -178,10 +181,10 @@ impl JsonSchema for Quantity {
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
             "x-kubernetes-int-or-string": true,
-            "maxLength": 32,
+            "maxLength": QUANTITY_LENGTH_MAX,
             "x-kubernetes-validations": [{
                 "rule": format!("string(self).matches('{QUANTITY_PATTERN}')"),
-                "message": "a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G",
+                "message": QUANTITY_MESSAGE,
             }],
         })
     }

@@ -531,6 +531,8 @@ spec:
                                     weight:
                                       description: Weight associated with matching the corresponding nodeSelectorTerm, in the range 1-100.
                                       format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
                                       type: integer
                                   required:
                                   - preference
@@ -688,6 +690,8 @@ spec:
                                     weight:
                                       description: weight associated with matching the corresponding podAffinityTerm, in the range 1-100.
                                       format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
                                       type: integer
                                   required:
                                   - podAffinityTerm
@@ -877,6 +881,8 @@ spec:
                                     weight:
                                       description: weight associated with matching the corresponding podAffinityTerm, in the range 1-100.
                                       format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
                                       type: integer
                                   required:
                                   - podAffinityTerm
@@ -1185,6 +1191,8 @@ spec:
                             maxSkew:
                               description: 'MaxSkew describes the degree to which pods may be unevenly distributed. When `whenUnsatisfiable=DoNotSchedule`, it is the maximum permitted difference between the number of matching pods in the target topology and the global minimum. The global minimum is the minimum number of matching pods in an eligible domain or zero if the number of eligible domains is less than MinDomains. For example, in a 3-zone cluster, MaxSkew is set to 1, and pods with the same labelSelector spread as 2/2/1: In this case, the global minimum is 1. | zone1 | zone2 | zone3 | |  P P  |  P P  |   P   | - if MaxSkew is 1, incoming pod can only be scheduled to zone3 to become 2/2/2; scheduling it onto zone1(zone2) would make the ActualSkew(3-1) on zone1(zone2) violate MaxSkew(1). - if MaxSkew is 2, incoming pod can be scheduled onto any zone. When `whenUnsatisfiable=ScheduleAnyway`, it is used to give higher precedence to topologies that satisfy it. It''s a required field. Default value is 1 and 0 is not allowed.'
                               format: int32
+                              maximum: 2147483647.0
+                              minimum: -2147483648.0
                               type: integer
                             minDomains:
                               description: |-
@@ -1192,6 +1200,8 @@ spec:
 
                                 For example, in a 3-zone cluster, MaxSkew is set to 2, MinDomains is set to 5 and pods with the same labelSelector spread as 2/2/2: | zone1 | zone2 | zone3 | |  P P  |  P P  |  P P  | The number of domains is less than 5(MinDomains), so "global minimum" is treated as 0. In this situation, new pod with the same labelSelector cannot be scheduled, because computed skew will be 3(3 - 0) if new Pod is scheduled to any of the three zones, it will violate MaxSkew.
                               format: int32
+                              maximum: 2147483647.0
+                              minimum: -2147483648.0
                               type: integer
                             nodeAffinityPolicy:
                               description: |-
@@ -1262,6 +1272,7 @@ spec:
                     default: 7
                     description: 'Maximum number of backups. Default: 7.'
                     format: int32
+                    maximum: 2147483647.0
                     minimum: 1.0
                     type: integer
                   maxAge:
@@ -1275,6 +1286,7 @@ spec:
                     default: 1
                     description: 'Minimum number of backups, regardless of their age. Default: 1.'
                     format: int32
+                    maximum: 2147483647.0
                     minimum: 1.0
                     type: integer
                 type: object
@@ -1607,6 +1619,8 @@ spec:
                 default: 0
                 description: 'Number of consecutive failed attempts. Default: 0.'
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 type: integer
               lastScheduleTime:
                 description: 'For a policy: the last tick for which a backup was started.'
