@@ -10,6 +10,7 @@ pub mod cloud_storage;
 pub mod continuous;
 pub mod convert;
 pub mod crds;
+pub mod decode;
 pub mod etcd_backup;
 pub mod etcd_cluster;
 pub mod external;

@@ -241,7 +241,7 @@ pub async fn run_in(
         context.watchdog.clone(),
     );
     triggers::watch(&mut watches, &context, &controllers.clusters, &controllers.backups);
-    let _server = serve(&options, &context, watches.not_synced(), &dedicated).await?;
+    let _server = serve(&options, &context, watches.problems(), &dedicated).await?;
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         identity,
@@ -347,7 +347,7 @@ impl Controllers {
 async fn serve(
     options: &Options,
     context: &Context,
-    not_synced: impl Fn() -> Option<String> + Send + Sync + 'static,
+    watch_problems: impl Fn() -> Option<String> + Send + Sync + 'static,
     runtime: &DedicatedRuntime,
 ) -> anyhow::Result<Option<AbortOnDrop>> {
     if options.metrics_address.is_empty() {
@@ -373,7 +373,7 @@ async fn serve(
             let watchdog = context.watchdog.clone();
             Box::new(move || watchdog.stuck())
         },
-        not_ready: Box::new(not_synced),
+        not_ready: Box::new(watch_problems),
     };
     let task = runtime.spawn_task(http::serve(listener, Arc::new(endpoints)));
     Ok(Some(AbortOnDrop(task.abort_handle())))

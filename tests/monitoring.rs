@@ -170,6 +170,7 @@ fn operator_metrics() -> BTreeSet<String> {
     metrics.api_request("get".to_owned(), "pods".to_owned(), "200".to_owned());
     metrics.relisted("Pod");
     metrics.watch_failed("Pod");
+    metrics.watches_failing("Pod").inc();
     metrics.backup("completed");
     metrics.set_leader(true);
     let mut text = String::new();

@@ -269,6 +269,21 @@ tests:
         description: 'Clusters keep serving, but nothing is repaired and no backup is taken.'
         runbook: docs/runbooks/README.md
 
+- name: failing watch
+  interval: 1m
+  input_series:
+  - {series: 'quorate_watches_failing{kind="EtcdBackup"}', values: '1x10'}
+  - {series: 'quorate_watches_failing{kind="Pod"}', values: '0x10'}
+  alert_rule_test:
+  - eval_time: 6m
+    alertname: QuorateWatchFailing
+    exp_alerts:
+    - exp_labels: {severity: critical, kind: EtcdBackup}
+      exp_annotations:
+        summary: 'Quorate operator cannot watch objects of kind EtcdBackup'
+        description: 'It may miss changes and failures. Its log and /readyz show the error.'
+        runbook: docs/runbooks/README.md
+
 - name: overdue, failed and missing backups
   interval: 4m
   input_series:

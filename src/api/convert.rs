@@ -33,7 +33,7 @@ pub use cluster::{
 pub use continuous::{continuous, restore_target};
 pub(super) use options::{EXTRA_ARGS_MESSAGE, EXTRA_ARGS_RULE};
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct FieldError {
     /// Path of the field, such as `spec.storage.size`.
     pub path: String,
@@ -69,6 +69,13 @@ struct Checker {
 }
 
 impl Checker {
+    /// Starts with the fields of the spec that could not be decoded.
+    fn of(object: &impl kube::ResourceExt) -> Checker {
+        Checker {
+            errors: super::decode::errors_in(object, "spec"),
+        }
+    }
+
     fn reject(&mut self, path: &str, problem: impl Into<String>) {
         self.errors.push(FieldError {
             path: path.into(),

@@ -2,6 +2,7 @@
 //!
 //! Invariant: it succeeds only once the objects are gone. Their finalizers need the operator, which Helm deletes next.
 
+use crate::api::decode::Decoded;
 use crate::api::{EtcdBackup, EtcdCluster};
 use crate::clock;
 use anyhow::Context;
@@ -26,12 +27,12 @@ pub struct Options {
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let client = Client::try_default().await.context("connecting to the API server")?;
     delete(
-        &Api::<EtcdCluster>::default_namespaced(client.clone()),
+        &Api::<Decoded<EtcdCluster>>::default_namespaced(client.clone()),
         &options.cluster,
     )
     .await?;
     match &options.backup {
-        Some(name) => delete(&Api::<EtcdBackup>::default_namespaced(client), name).await,
+        Some(name) => delete(&Api::<Decoded<EtcdBackup>>::default_namespaced(client), name).await,
         None => Ok(()),
     }
 }

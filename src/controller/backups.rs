@@ -19,6 +19,7 @@ pub use pod::BACKUP_LABEL;
 use super::Context;
 use super::workers::{Queued, Requeue, WakeReason, Work};
 use crate::address;
+use crate::api::decode::{self, Decoded};
 use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, PRUNE};
 use crate::api::parts::NameRef;
 use crate::api::schedule::{Schedule, parse_rfc3339};
@@ -197,7 +198,7 @@ struct KubernetesBackups<'a> {
     context: &'a Context,
     name: &'a str,
     namespace: &'a str,
-    api: Api<EtcdBackup>,
+    api: Api<Decoded<EtcdBackup>>,
     pods: Api<Pod>,
     /// This reconciliation has found or started a pod that counts against the limit on concurrent backups.
     is_taking: AtomicBool,
@@ -273,7 +274,10 @@ impl<'a> KubernetesBackups<'a> {
         cached: &EtcdBackup,
         permit: &mut Option<SemaphorePermit<'a>>,
     ) -> Result<Option<Duration>, Error> {
-        if is_managed_elsewhere(self.context, cached) || self.waits_for_member(cached) {
+        if is_managed_elsewhere(self.context, cached)
+            || self.skips_undecodable(cached).await
+            || self.waits_for_member(cached)
+        {
             return Ok(Some(RESYNC));
         }
         if cached.spec.schedule.is_none() {
@@ -290,7 +294,8 @@ impl<'a> KubernetesBackups<'a> {
             }
             // Read from the API server, not from the cache: the decision creates and deletes objects.
             return match self.api.get_opt(self.name).await? {
-                Some(live) => backups::reconcile(self, &live).await,
+                Some(Decoded(live)) if self.skips_undecodable(&live).await => Ok(Some(RESYNC)),
+                Some(Decoded(live)) => backups::reconcile(self, &live).await,
                 None => Ok(None),
             };
         }
@@ -477,6 +482,17 @@ impl<'a> KubernetesBackups<'a> {
         cluster.map_or_else(|| own.clone(), |cluster| cluster.spec.image_pull_secrets.clone())
     }
 
+    /// Reports the fields that cannot be decoded. Returns whether the object must be left as it is: without those fields, a stored backup
+    /// might be deleted or taken again. Policies and new backups report an invalid spec in their status instead.
+    async fn skips_undecodable(&self, object: &EtcdBackup) -> bool {
+        let Some(why) = decode::describe_errors(object) else {
+            return false;
+        };
+        self.emit(object, &Event::warning("Undecodable", why)).await;
+        let may_be_stored = object.artifact().is_some() || !decode::errors_in(object, "status").is_empty();
+        object.spec.schedule.is_none() && may_be_stored
+    }
+
     async fn put_finalizers(&self, object: &EtcdBackup, finalizers: &[String]) -> Result<(), Error> {
         let patch = json!({ "metadata": {
             "resourceVersion": object.resource_version(),
@@ -553,7 +569,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
         written.status = Some(status);
         written.metadata.managed_fields = None;
         self.api
-            .replace_status(self.name, &PostParams::default(), &written)
+            .replace_status(self.name, &PostParams::default(), &Decoded(written))
             .await?;
         Ok(())
     }

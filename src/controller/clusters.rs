@@ -12,7 +12,7 @@ use super::workers::{Queued, Requeue, WakeReason, Work};
 use crate::api::schedule::rfc3339;
 use crate::api::status::Condition;
 use crate::api::status::{EtcdClusterStatus, PlanStatus};
-use crate::api::{EtcdBackup, EtcdCluster};
+use crate::api::{EtcdBackup, EtcdCluster, decode};
 use crate::clock;
 use crate::reconciler::pace::Pace;
 use crate::reconciler::runtime::{Event, Runtime};
@@ -168,8 +168,12 @@ impl ClusterWorker {
             .update(Arc::clone(&object), backups.clone())
             .err()
             .map(|invalid| invalid.to_string());
+        // A status that cannot be decoded is only reported, because the next one replaces it.
+        let problem = rejected.clone().or_else(|| decode::describe_errors(object.as_ref()));
+        if let Some(problem) = &problem {
+            self.report(problem).await;
+        }
         if let Some(why) = &rejected {
-            self.report(why).await;
             let is_kept = self.runtime.keep_accepted(&object, backups, why).await;
             if !is_kept.map_err(|error| error.to_string())? {
                 return refuse(context, &object, why).await.map(|()| None);
@@ -181,7 +185,7 @@ impl ClusterWorker {
         if let Some(step) = &outcome.step {
             context.metrics.step(step.kind, step.succeeded);
         }
-        self.last_error = rejected.unwrap_or_default();
+        self.last_error = problem.unwrap_or_default();
         Ok(Some(outcome))
     }
 

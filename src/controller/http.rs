@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - `/healthz` fails only for conditions that a restart of the operator fixes, never for an unhealthy cluster.
-//! - `/readyz` reports whether all watches are synchronized, not whether this process is the leader: a rollout of the operator must
+//! - `/readyz` reports whether all watches are synchronized and working, not whether this process is the leader: a rollout of the operator must
 //!   not wait for a second leader.
 
 use crate::http_server::{self, TextResponse, text};

@@ -38,6 +38,7 @@ pub struct Metrics {
     requests: Family<Labels<3>, Counter>,
     relists: Family<Labels<1>, Counter>,
     watch_errors: Family<Labels<1>, Counter>,
+    watches_failing: Family<Labels<1>, Gauge>,
     backups: Family<Labels<1>, Counter>,
     leader: Gauge,
 }
@@ -55,6 +56,7 @@ impl Default for Metrics {
             requests: Family::default(),
             relists: Family::default(),
             watch_errors: Family::default(),
+            watches_failing: Family::default(),
             backups: Family::default(),
             leader: Gauge::default(),
         }
@@ -89,6 +91,11 @@ impl Metrics {
         self.watch_errors.get_or_create(&[("kind", kind.to_owned())]).inc();
     }
 
+    /// The number of watches of a kind that keep failing. There is one watch for each managed namespace.
+    pub fn watches_failing(&self, kind: &str) -> Gauge {
+        self.watches_failing.get_or_create_owned(&[("kind", kind.to_owned())])
+    }
+
     /// Records an attempt: `completed`, `retried` or `failed`.
     pub fn backup(&self, result: &str) {
         self.backups.get_or_create(&[("result", result.to_owned())]).inc();
@@ -112,6 +119,11 @@ impl Metrics {
         r.register("api_requests", "Requests to the API server", self.requests.clone());
         r.register("relists", "Full lists of a watched kind", self.relists.clone());
         r.register("watch_errors", "Watch errors", self.watch_errors.clone());
+        r.register(
+            "watches_failing",
+            "Watches that keep failing",
+            self.watches_failing.clone(),
+        );
         r.register("backup_attempts", "Backup attempts by result", self.backups.clone());
         r.register("leader", "1 while this process is the leader", self.leader.clone());
         r.register_collector(Box::new(objects));

@@ -5,22 +5,28 @@
 //! 2. A silent watch is not trusted: the server ends it after [`WATCH_SECONDS`], the client drops a connection on which not even
 //!    that arrives, and everything is listed again after [`RELIST_INTERVAL`].
 //! 3. A relist reports only the objects that have changed.
+//! 4. No object fails a list or a watch (see [`crate::api::decode`]).
+
+mod health;
 
 use super::metrics::Metrics;
 use super::watchdog::Watchdog;
+use crate::api::decode::Decoded;
 use crate::clock;
 use crate::planner::resources::short_hash;
 use crate::runtime::kubernetes::cache::{Cache, Key};
 use crate::runtime::kubernetes::watched::{trim, trim_node};
+use health::{Health, WatchHealth};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Node;
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
+use prometheus_client::metrics::gauge::Gauge;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
@@ -33,6 +39,9 @@ const RELIST_INTERVAL: Duration = Duration::from_secs(600);
 const RELIST_JITTER: Duration = Duration::from_secs(60);
 /// Longer than the longest pause before a failed watch is retried.
 const RETRY_MAX: Duration = Duration::from_secs(180);
+/// A watch that resumes may have no event to deliver, so it counts as recovered after this long without an error. The client's timeout
+/// for connecting is shorter.
+const RECOVERED_AFTER: Duration = Duration::from_secs(35);
 /// The first pause after a failure, and the longest.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(800), Duration::from_secs(30));
 
@@ -54,7 +63,7 @@ pub struct Watches {
     namespaces: Vec<String>,
     metrics: Arc<Metrics>,
     watchdog: Watchdog,
-    not_synced: Arc<Mutex<BTreeSet<String>>>,
+    health: Health,
     tasks: JoinSet<()>,
 }
 
@@ -66,25 +75,20 @@ impl Watches {
             namespaces: namespaces.to_vec(),
             metrics,
             watchdog,
-            not_synced: Arc::default(),
+            health: Health::default(),
             tasks: JoinSet::new(),
         }
     }
 
-    /// Describes which kinds have not been listed yet.
-    pub fn not_synced(&self) -> impl Fn() -> Option<String> + Send + Sync + use<> {
-        let not_synced = Arc::clone(&self.not_synced);
-        move || {
-            let not_synced = not_synced.lock().unwrap_or_else(PoisonError::into_inner);
-            let names: Vec<&str> = not_synced.iter().map(String::as_str).collect();
-            (!names.is_empty()).then(|| format!("waiting for the first list of {}", names.join(", ")))
-        }
+    /// Describes the watches that have not listed their objects yet, or keep failing.
+    pub fn problems(&self) -> impl Fn() -> Option<String> + Send + Sync + use<> {
+        let health = self.health.clone();
+        move || health.describe()
     }
 
     /// Waits until every kind was listed once.
     pub async fn synced(&self) {
-        let not_synced = self.not_synced();
-        while not_synced().is_some() {
+        while !self.health.are_all_listed() {
             clock::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -94,8 +98,8 @@ impl Watches {
     where
         K: Kind<Scope = NamespaceResourceScope>,
     {
-        for api in self.apis() {
-            self.start(api, watcher::Config::default(), cache, trim, changed.clone());
+        for target in self.targets() {
+            self.start(target, watcher::Config::default(), cache, trim, changed.clone());
         }
     }
 
@@ -111,20 +115,25 @@ impl Watches {
         V: Send + Sync + 'static,
     {
         let config = watcher::Config::default().labels(selector);
-        for api in self.apis() {
-            self.start(api, config.clone(), cache, keep, changed.clone());
+        for target in self.targets() {
+            self.start(target, config.clone(), cache, keep, changed.clone());
         }
     }
 
-    /// Caches the nodes. The operator does not wait for them: without the permission to watch nodes, it reads them one by one.
+    /// Caches the nodes. This watch is optional: without the permission for it, the operator reads nodes one by one.
     pub fn nodes(&mut self, cache: &Cache<Node>, changed: impl Fn(Change<'_, Node>) + Send + 'static) {
-        let api = (None, Api::all(self.client.clone()), "Node".to_owned());
-        self.start(api, watcher::Config::default(), cache, trim_node, changed);
+        let target = Target {
+            scope: None,
+            api: Api::all(self.client.clone()),
+            name: "Node".to_owned(),
+            health: Health::default().register("Node", Gauge::default()),
+        };
+        self.start(target, watcher::Config::default(), cache, trim_node, changed);
     }
 
     fn start<K: Kind, V: Send + Sync + 'static>(
         &mut self,
-        (scope, api, name): (Option<String>, Api<K>, String),
+        target: Target<K>,
         config: watcher::Config,
         cache: &Cache<V>,
         keep: fn(K) -> V,
@@ -132,38 +141,47 @@ impl Watches {
     ) {
         let watch = Watch {
             kind: K::kind(&()).into_owned(),
-            name,
-            scope,
+            name: target.name,
+            scope: target.scope,
             cache: cache.clone(),
             keep,
             changed,
             metrics: Arc::clone(&self.metrics),
             watchdog: self.watchdog.clone(),
-            not_synced: Arc::clone(&self.not_synced),
+            health: target.health,
         };
-        self.tasks.spawn(watch.run(api, config));
+        self.tasks.spawn(watch.run(target.api, config));
     }
 
-    /// One API per namespace, or one for all: its scope, the API, and its name in `not_synced`.
-    fn apis<K>(&self) -> Vec<(Option<String>, Api<K>, String)>
-    where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
-    {
+    /// One target per namespace, or one for all.
+    fn targets<K: Kind<Scope = NamespaceResourceScope>>(&self) -> Vec<Target<K>> {
         let kind = K::kind(&());
-        let apis = match self.namespaces.as_slice() {
-            [] => vec![(None, Api::all(self.client.clone()), kind.to_string())],
+        let target = |scope, api, name: String| Target {
+            health: self.health.register(&name, self.metrics.watches_failing(&kind)),
+            scope,
+            api,
+            name,
+        };
+        match self.namespaces.as_slice() {
+            [] => vec![target(None, Api::all(self.client.clone()), kind.to_string())],
             namespaces => namespaces
                 .iter()
                 .map(|namespace| {
                     let api = Api::namespaced(self.client.clone(), namespace);
-                    (Some(namespace.clone()), api, format!("{kind} of {namespace}"))
+                    target(Some(namespace.clone()), api, format!("{kind} of {namespace}"))
                 })
                 .collect(),
-        };
-        let mut not_synced = self.not_synced.lock().unwrap_or_else(PoisonError::into_inner);
-        not_synced.extend(apis.iter().map(|(_, _, name)| name.clone()));
-        apis
+        }
     }
+}
+
+/// The objects that one watch covers.
+struct Target<K> {
+    /// A namespace, or `None` for all.
+    scope: Option<String>,
+    api: Api<Decoded<K>>,
+    name: String,
+    health: WatchHealth,
 }
 
 struct Watch<K, V, F> {
@@ -175,14 +193,13 @@ struct Watch<K, V, F> {
     changed: F,
     metrics: Arc<Metrics>,
     watchdog: Watchdog,
-    not_synced: Arc<Mutex<BTreeSet<String>>>,
+    health: WatchHealth,
 }
 
 impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
-    async fn run(self, api: Api<K>, config: watcher::Config) {
+    async fn run(mut self, api: Api<Decoded<K>>, config: watcher::Config) {
         let config = config.timeout(WATCH_SECONDS).page_size(100);
-        let mut last_error = String::new();
-        let mut pause = RETRY_BACKOFF.0;
+        let mut failure: Option<Failure> = None;
         let task = format!("watch of {}", self.name);
         // A relist comes in any case, and either succeeds or fails.
         let handle = self.watchdog.watch(task, RELIST_INTERVAL + RELIST_JITTER + RETRY_MAX);
@@ -197,30 +214,23 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
                     biased;
                     () = &mut relist => break,
                     event = events.next() => event,
+                    () = clock::sleep(RECOVERED_AFTER), if failure.as_ref().is_some_and(|failure| !failure.needs_list) => {
+                        failure = None;
+                        self.health.recovered();
+                        continue;
+                    }
                 };
                 handle.ping();
                 match event {
                     Some(Ok(event)) => {
-                        last_error.clear();
-                        pause = RETRY_BACKOFF.0;
+                        if failure.take_if(|failure| failure.is_ended_by(&event)).is_some() {
+                            self.health.recovered();
+                        }
                         self.take(event, &mut seen);
                     }
                     Some(Err(error)) => {
-                        self.metrics.watch_failed(&self.kind);
-                        // After any other error, the watch resumes and catches up.
-                        if is_forbidden(&error) {
-                            self.cache.set_synced(false);
-                        }
-                        let text = error.to_string();
-                        // Logged once: an unreachable API server affects every kind.
-                        if text == last_error {
-                            tracing::debug!(kind = self.kind, %error, "watch failed again");
-                        } else {
-                            tracing::warn!(kind = self.kind, %error, "watch failed, restarting");
-                            last_error = text;
-                        }
-                        clock::sleep(pause).await;
-                        pause = (pause * 2).min(RETRY_BACKOFF.1);
+                        let next = self.record_failure(&error, failure.as_ref());
+                        clock::sleep(failure.insert(next).pause).await;
                     }
                     None => break,
                 }
@@ -228,10 +238,31 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
         }
     }
 
-    fn take(&self, event: Event<K>, seen: &mut BTreeSet<Key>) {
+    fn record_failure(&mut self, error: &watcher::Error, previous: Option<&Failure>) -> Failure {
+        let message = error.to_string();
+        self.metrics.watch_failed(&self.kind);
+        self.health.failed(&message);
+        // After any other error, the watch resumes and catches up.
+        if status_code(error) == Some(403) {
+            self.cache.set_synced(false);
+        }
+        // Logged once: an unreachable API server affects every kind.
+        if previous.is_some_and(|previous| previous.message == message) {
+            tracing::debug!(kind = self.kind, %error, "watch failed again");
+        } else {
+            tracing::warn!(kind = self.kind, %error, "watch failed, restarting");
+        }
+        Failure {
+            message,
+            needs_list: matches!(error, watcher::Error::InitialListFailed(_)) || status_code(error) == Some(410),
+            pause: previous.map_or(RETRY_BACKOFF.0, |previous| (previous.pause * 2).min(RETRY_BACKOFF.1)),
+        }
+    }
+
+    fn take(&self, event: Event<Decoded<K>>, seen: &mut BTreeSet<Key>) {
         match event {
             Event::Init => seen.clear(),
-            Event::InitApply(object) => {
+            Event::InitApply(Decoded(object)) => {
                 seen.insert(Key::of(&object));
                 self.put(object);
             }
@@ -242,13 +273,10 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
                 }
                 self.cache.set_synced(true);
                 seen.clear();
-                self.not_synced
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .remove(&self.name);
+                self.health.listed();
             }
-            Event::Apply(object) => self.put(object),
-            Event::Delete(object) => {
+            Event::Apply(Decoded(object)) => self.put(object),
+            Event::Delete(Decoded(object)) => {
                 let key = Key::of(&object);
                 self.cache.remove(&key);
                 self.report(&key, Some(&(self.keep)(object)), None);
@@ -271,6 +299,32 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
     }
 }
 
-fn is_forbidden(error: &watcher::Error) -> bool {
-    matches!(error, watcher::Error::WatchStartFailed(kube::Error::Api(status)) | watcher::Error::WatchFailed(kube::Error::Api(status)) | watcher::Error::WatchError(status) if status.code == 403)
+/// The last of consecutive failures of a watch.
+struct Failure {
+    message: String,
+    /// A list has failed, or the resource version has expired.
+    needs_list: bool,
+    /// The pause before the next attempt.
+    pause: Duration,
+}
+
+impl Failure {
+    fn is_ended_by<K>(&self, event: &Event<K>) -> bool {
+        match event {
+            // `Init` precedes every attempt to list, and a later page may still fail.
+            Event::Init | Event::InitApply(_) => false,
+            Event::InitDone => self.needs_list,
+            Event::Apply(_) | Event::Delete(_) => true,
+        }
+    }
+}
+
+/// The HTTP status with which the API server has refused or ended a watch.
+fn status_code(error: &watcher::Error) -> Option<u16> {
+    match error {
+        watcher::Error::WatchStartFailed(kube::Error::Api(status))
+        | watcher::Error::WatchFailed(kube::Error::Api(status))
+        | watcher::Error::WatchError(status) => Some(status.code),
+        _ => None,
+    }
 }

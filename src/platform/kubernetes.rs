@@ -18,6 +18,7 @@ use super::{
     Alerting, ClusterEvent, Creation, DatabaseSize, KnownCluster, ManifestPlan, MemberConnections, MemberEndpoint,
     Operator, Platform, Processes, Store,
 };
+use crate::api::decode::Decoded;
 use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::certificates::CertificateAuthority;
@@ -154,15 +155,16 @@ impl Platform for Kubernetes {
         let mut objects: Vec<KnownCluster> = Vec::new();
         if let Some(name) = name {
             let namespace = self.default_namespace();
-            let api: Api<EtcdCluster> = Api::namespaced(self.client.clone(), namespace);
+            let api: Api<Decoded<EtcdCluster>> = Api::namespaced(self.client.clone(), namespace);
             let object = api.get_opt(name).await.context("reading the EtcdCluster")?;
             objects.push(
                 object
                     .with_context(|| format!("EtcdCluster {name} does not exist in namespace {namespace}"))?
+                    .0
                     .into(),
             );
         } else {
-            for api in self.apis::<EtcdCluster>() {
+            for api in self.apis::<Decoded<EtcdCluster>>() {
                 let listed = pages::list(&api, ListParams::default(), KnownCluster::from).await;
                 objects.extend(listed.context("listing EtcdClusters")?);
             }
@@ -173,7 +175,7 @@ impl Platform for Kubernetes {
     /// Keeps only the sizes of each page, because the operator calls this periodically.
     async fn database_sizes(&self) -> anyhow::Result<Vec<DatabaseSize>> {
         let mut sizes = Vec::new();
-        for api in self.apis::<EtcdCluster>() {
+        for api in self.apis::<Decoded<EtcdCluster>>() {
             let listed = pages::list(&api, ListParams::default(), |object| DatabaseSize::of(&object.into())).await;
             sizes.extend(listed.context("listing EtcdClusters")?);
         }
@@ -181,8 +183,9 @@ impl Platform for Kubernetes {
     }
 
     async fn backups(&self, cluster: &KnownCluster) -> anyhow::Result<Vec<EtcdBackup>> {
-        let api: Api<EtcdBackup> = self.api(cluster);
-        let all = api.list(&ListParams::default()).await.context("listing EtcdBackups")?;
+        let all = pages::list(&self.api(cluster), ListParams::default(), |backup: EtcdBackup| backup)
+            .await
+            .context("listing EtcdBackups")?;
         Ok(all.into_iter().filter(|backup| backup.is_of(&cluster.name)).collect())
     }
 
@@ -316,7 +319,7 @@ impl Platform for Kubernetes {
     }
 
     async fn annotate(&self, cluster: &KnownCluster, annotation: &str, value: &str) -> anyhow::Result<()> {
-        self.api::<EtcdCluster>(cluster)
+        self.api::<Decoded<EtcdCluster>>(cluster)
             .patch(
                 &cluster.name,
                 &PatchParams::default(),
@@ -344,7 +347,7 @@ impl Platform for Kubernetes {
         annotation: &str,
         value: &str,
     ) -> anyhow::Result<()> {
-        self.api::<EtcdBackup>(cluster)
+        self.api::<Decoded<EtcdBackup>>(cluster)
             .patch(backup, &PatchParams::default(), &annotation_patch(annotation, value))
             .await
             .with_context(|| format!("annotating EtcdBackup {backup}"))?;

@@ -74,6 +74,7 @@ mod volumes;
 pub mod watched;
 
 use self::apply::Creation;
+use crate::api::decode::Decoded;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::clock::{self, Instant};
 use crate::environment::Environment;
@@ -258,7 +259,7 @@ impl KubernetesRuntime {
     /// Adds or removes the finalizer, which keeps the object until its deletion policy was carried out. Not by server-side apply,
     /// which would keep a finalizer that came with an exported manifest.
     async fn set_finalizer(&self, keep: bool) -> Result<(), Failure> {
-        let (api, desired) = (self.api::<EtcdCluster>(), &self.observer.render.desired);
+        let (api, desired) = (self.api::<Decoded<EtcdCluster>>(), &self.observer.render.desired);
         let live = api.get_metadata_opt(&desired.name).await?;
         let Some(live) = live.filter(|live| live.uid().as_ref() == Some(&desired.uid)) else {
             return Ok(());

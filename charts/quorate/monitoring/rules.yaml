@@ -213,6 +213,14 @@ groups:
       summary: 'The continuous backup {{ $labels.namespace }}/{{ $labels.name }} has a new gap'
       description: 'Some times cannot be restored. status.archive.gaps shows the cause.'
       runbook: docs/continuous-backup.md
+  - alert: QuorateWatchFailing
+    expr: quorate_watches_failing > 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: 'Quorate operator cannot watch objects of kind {{ $labels.kind }}'
+      description: 'It may miss changes and failures. Its log and /readyz show the error.'
+      runbook: docs/runbooks/README.md
   - alert: QuorateNoOperator
     expr: absent(quorate_leader == 1)
     for: 5m

@@ -1,8 +1,8 @@
 //! The last spec that the operator has accepted. Repair and deletion continue with it while the current one is rejected.
 
 use super::{HANDOVER_ANNOTATION, cluster_spec};
-use crate::api::EtcdCluster;
 use crate::api::etcd_cluster::EtcdClusterSpec;
+use crate::api::{EtcdCluster, decode};
 use crate::planner::Timestamp;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,7 @@ impl Accepted {
     pub fn apply_to(&self, rejected: &EtcdCluster) -> EtcdCluster {
         let mut object = rejected.clone();
         object.spec = self.spec.clone();
+        decode::clear_errors(&mut object);
         object.annotations_mut().remove(HANDOVER_ANNOTATION);
         object
             .annotations_mut()
@@ -54,7 +55,9 @@ impl Accepted {
             }
         };
         with(&|spec| spec.deletion_policy = rejected.spec.deletion_policy);
-        with(&|spec| spec.recovery = rejected.spec.recovery.clone());
+        if decode::errors_in(rejected, "spec.recovery").is_empty() {
+            with(&|spec| spec.recovery = rejected.spec.recovery.clone());
+        }
         object
     }
 }

@@ -17,7 +17,7 @@ pub const SCHEDULED_AT_ANNOTATION: &str = "quorate.dev/scheduled-at";
 
 /// All errors in a backup.
 pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
-    let mut check = Checker::default();
+    let mut check = Checker::of(backup);
     let spec = &backup.spec;
     let name = backup.name_any();
     check.require(

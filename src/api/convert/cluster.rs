@@ -41,7 +41,7 @@ pub fn cluster_spec<'a>(
     backups: impl IntoIterator<Item = &'a EtcdBackup>,
     now: Timestamp,
 ) -> Result<plan::ClusterSpec, Invalid> {
-    let mut check = Checker::default();
+    let mut check = Checker::of(cluster);
     let name = cluster.name_any();
     cluster_name(&mut check, &name);
     let mut result = convert_spec(&mut check, &cluster.spec);

@@ -1,6 +1,7 @@
 //! The events of clusters, from events.k8s.io.
 
 use super::pages;
+use crate::api::decode::Decoded;
 use crate::api::schedule::parse_rfc3339;
 use crate::platform::ClusterEvent;
 use crate::runtime::kubernetes::cache::Key;
@@ -13,18 +14,18 @@ use kube::api::ListParams;
 const ABOUT_CLUSTERS: &str = "regarding.kind=EtcdCluster";
 
 /// The recent events of a cluster, the newest last.
-pub async fn list(api: &Api<Event>, cluster: &str) -> anyhow::Result<Vec<ClusterEvent>> {
+pub async fn list(api: &Api<Decoded<Event>>, cluster: &str) -> anyhow::Result<Vec<ClusterEvent>> {
     let events = list_selected(api, &format!("{ABOUT_CLUSTERS},regarding.name={cluster}")).await?;
     Ok(events.into_iter().map(|(_, event)| event).collect())
 }
 
 /// The recent events of all clusters, each with its cluster.
-pub async fn list_all(api: &Api<Event>) -> anyhow::Result<Vec<(Key, ClusterEvent)>> {
+pub async fn list_all(api: &Api<Decoded<Event>>) -> anyhow::Result<Vec<(Key, ClusterEvent)>> {
     list_selected(api, ABOUT_CLUSTERS).await
 }
 
 /// Sorted by time.
-async fn list_selected(api: &Api<Event>, fields: &str) -> anyhow::Result<Vec<(Key, ClusterEvent)>> {
+async fn list_selected(api: &Api<Decoded<Event>>, fields: &str) -> anyhow::Result<Vec<(Key, ClusterEvent)>> {
     let keep = |event: Event| {
         let about = event.regarding.clone().unwrap_or_default();
         let cluster = Key::new(&about.namespace.unwrap_or_default(), &about.name.unwrap_or_default());

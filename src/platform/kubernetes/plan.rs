@@ -3,6 +3,7 @@
 //! Invariant: all writes are dry runs.
 
 use super::forward::ForwardingEnvironment;
+use crate::api::decode::{self, Decoded};
 use crate::api::{EtcdBackup, EtcdCluster, manifest};
 use crate::environment::{Environment, SystemEnvironment};
 use crate::platform::{BackupPlan, ManifestPlan};
@@ -41,14 +42,14 @@ pub async fn plan(
     let mut backup_plans = Vec::new();
     for written in &manifests.backups {
         let namespace = written.namespace().unwrap_or_else(|| namespace.to_owned());
-        let api: Api<EtcdBackup> = Api::namespaced(client.clone(), &namespace);
+        let api: Api<Decoded<EtcdBackup>> = Api::namespaced(client.clone(), &namespace);
         let existing = api
             .get_opt(&written.name_any())
             .await
             .context("reading the EtcdBackup")?;
         backup_plans.extend(BackupPlan::new(
             written,
-            existing.as_ref(),
+            existing.as_ref().map(|Decoded(existing)| existing),
             SystemEnvironment.timestamp(),
         ));
     }
@@ -115,15 +116,16 @@ async fn open(
 
 /// The backups of the namespace as they are after `kubectl apply`.
 async fn backups(client: &Client, namespace: &str, manifests: &[EtcdBackup]) -> anyhow::Result<Vec<Arc<EtcdBackup>>> {
-    let api: Api<EtcdBackup> = Api::namespaced(client.clone(), namespace);
-    let mut backups = api
-        .list(&ListParams::default())
+    let api: Api<Decoded<EtcdBackup>> = Api::namespaced(client.clone(), namespace);
+    let mut backups = super::pages::list(&api, ListParams::default(), |backup| backup)
         .await
-        .context("listing EtcdBackups")?
-        .items;
+        .context("listing EtcdBackups")?;
     for written in manifests {
         match backups.iter_mut().find(|live| live.name_any() == written.name_any()) {
-            Some(live) => live.spec = written.spec.clone(),
+            Some(live) => {
+                live.spec = written.spec.clone();
+                decode::clear_errors(live);
+            }
             None => {
                 let mut created = written.clone();
                 created.metadata.creation_timestamp = Some(Time(jiff::Timestamp::now()));
@@ -140,7 +142,7 @@ async fn apply_dry(
     namespace: &str,
     written: &Value,
 ) -> anyhow::Result<(Option<EtcdCluster>, EtcdCluster)> {
-    let api: Api<EtcdCluster> = Api::namespaced(client.clone(), namespace);
+    let api: Api<Decoded<EtcdCluster>> = Api::namespaced(client.clone(), namespace);
     let typed: EtcdCluster = serde_json::from_value(written.clone())?;
     let name = typed.name_any();
     let refused = |error: kube::Error| match error {
@@ -154,13 +156,13 @@ async fn apply_dry(
         ),
         other => anyhow!(other).context("calling the API server"),
     };
-    let Some(live) = api.get_opt(&name).await.map_err(refused)? else {
+    let Some(Decoded(live)) = api.get_opt(&name).await.map_err(refused)? else {
         let dry = PostParams {
             dry_run: true,
             field_manager: Some(CLIENT_SIDE_APPLY.to_owned()),
         };
-        return match api.create(&dry, &typed).await {
-            Ok(created) => Ok((None, created)),
+        return match api.create(&dry, &Decoded(typed.clone())).await {
+            Ok(Decoded(created)) => Ok((None, created)),
             // The namespace may be in the same manifest.
             Err(kube::Error::Api(status)) if status.code == 404 && status.message.starts_with("namespaces") => {
                 Ok((None, typed))
@@ -193,7 +195,7 @@ async fn apply_dry(
             api.patch(&name, &params, &Patch::Merge(patch)).await
         }
     };
-    Ok((Some(live), applied.map_err(refused)?))
+    Ok((Some(live), applied.map_err(refused)?.0))
 }
 
 /// Who applied the object on the server's side, if somebody did.

@@ -1,6 +1,7 @@
 //! Creates the `EtcdBackup`s of policies.
 
 use super::events::Recorder;
+use crate::api::decode::Decoded;
 use crate::api::etcd_backup::BackupOwnerReference;
 use crate::api::schedule::rfc3339;
 use crate::api::{EtcdBackup, convert};
@@ -14,7 +15,7 @@ pub const LAST_BACKUP_FINALIZER: &str = "quorate.dev/last-backup";
 
 /// Creates a backup unless it exists. The last backup of a cluster is kept when its policy is deleted.
 pub async fn create(
-    api: &Api<EtcdBackup>,
+    api: &Api<Decoded<EtcdBackup>>,
     events: &Recorder,
     policy: &EtcdBackup,
     request: &Request,
@@ -28,7 +29,7 @@ pub async fn create(
     if policy.spec.backup_owner_reference == Some(BackupOwnerReference::Policy) && !is_last {
         child.metadata.owner_references = policy.controller_owner_ref(&()).map(|owner| vec![owner]);
     }
-    match api.create(&PostParams::default(), &child).await {
+    match api.create(&PostParams::default(), &Decoded(child)).await {
         Ok(_) => {
             let message = format!(
                 "backup {} has been due since {}",

@@ -14,6 +14,7 @@ use super::external_addresses::ExternalAddresses;
 use super::names::FIELD_MANAGER;
 use super::render::Render;
 use crate::api::EtcdCluster;
+use crate::api::decode::Decoded;
 use crate::api::status::EtcdClusterStatus;
 use crate::clock::{self, Instant};
 use crate::planner::Plan;
@@ -33,7 +34,7 @@ const ATTEMPTS_MAX: u32 = 5;
 /// removes outdated fields.
 pub async fn apply(client: &Client, object: &EtcdCluster, status: &EtcdClusterStatus) -> Result<(), kube::Error> {
     let name = &object.name_any();
-    let api: Api<EtcdCluster> = Api::namespaced(client.clone(), &object.namespace().unwrap_or_default());
+    let api: Api<Decoded<EtcdCluster>> = Api::namespaced(client.clone(), &object.namespace().unwrap_or_default());
     let params = PatchParams::apply(FIELD_MANAGER).force();
     let mut left = ATTEMPTS_MAX;
     loop {
