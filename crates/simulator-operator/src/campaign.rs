@@ -37,11 +37,10 @@ pub struct CampaignConfig {
     pub fault_kinds: String,
 }
 
-impl CampaignConfig {
-    fn includes(&self, fault: &Fault) -> bool {
-        let fault = fault.to_string();
-        self.fault_kinds.split(',').any(|kind| fault.starts_with(kind))
-    }
+/// Whether a fault starts with one of these comma-separated words.
+fn is_of_kind(fault: &Fault, kinds: &str) -> bool {
+    let fault = fault.to_string();
+    kinds.split(',').any(|kind| fault.starts_with(kind))
 }
 
 #[derive(Debug, Clone)]
@@ -157,12 +156,17 @@ impl RandomRuns {
         RandomRuns { scripts }
     }
 
-    /// `None` without scripts.
-    pub fn select(&self, seed: u64) -> Option<(Script, Fault)> {
+    /// Selects among the faults of some kinds, as in [`CampaignConfig::fault_kinds`]. Returns `None` without scripts.
+    pub fn select(&self, seed: u64, kinds: &str) -> Option<(Script, Fault)> {
         let mut random = Random::new(seed);
         let (script, faults) = self.scripts.get(random.index(self.scripts.len()))?;
         let faults =
             faults.get_or_init(|| possible_faults(&run(script, script.seed, Fault::None, IdleCheck::Short), 1));
+        let faults: Vec<Fault> = faults
+            .iter()
+            .copied()
+            .filter(|fault| is_of_kind(fault, kinds))
+            .collect();
         let fault = faults.get(random.index(faults.len())).copied().unwrap_or(Fault::None);
         let script = Script {
             seed,
@@ -189,7 +193,7 @@ fn prepare<'a>(script: &'a Script, config: &CampaignConfig, failures: &mut Vec<F
     };
     let baseline = run(script, script.seed, Fault::None, idle_check);
     let mut faults = possible_faults(&baseline, config.every);
-    faults.retain(|fault| config.includes(fault));
+    faults.retain(|fault| is_of_kind(fault, &config.fault_kinds));
     let stats = ScenarioStats {
         name: script.name.clone(),
         effects: baseline.effects.len(),

@@ -23,6 +23,9 @@ struct Arguments {
     /// Run this many seeds and print statistics
     #[arg(long)]
     seeds: Option<u64>,
+    /// Let seeds select only faults that start with one of these, such as: crash,stale
+    #[arg(long, default_value = "")]
+    faults: String,
     /// First seed
     #[arg(long, default_value_t = 1)]
     from: u64,
@@ -98,7 +101,7 @@ fn main() {
             fault_kinds: kinds.clone(),
         }),
         None => match arguments.seed {
-            Some(seed) => run_seed(seed, arguments.quiet),
+            Some(seed) => run_seed(seed, &arguments),
             None if arguments.seeds.is_some() || arguments.minutes.is_some() => run_seeds(&arguments, threads),
             None => usage_error("one of --seed, --seeds and --minutes is required"),
         },
@@ -146,12 +149,12 @@ fn run_named(name: &str, fault: Fault) -> bool {
     results.into_iter().all(|passed| passed)
 }
 
-fn run_seed(seed: u64, quiet: bool) -> bool {
-    let Some((script, fault)) = RandomRuns::new(scenarios()).select(seed) else {
+fn run_seed(seed: u64, arguments: &Arguments) -> bool {
+    let Some((script, fault)) = RandomRuns::new(scenarios()).select(seed, &arguments.faults) else {
         return usage_error("no scenarios in testdata/scenarios");
     };
     println!("# seed {seed}: {}\n{}", script.name, script.text());
-    run_script(&script, fault, !quiet)
+    run_script(&script, fault, !arguments.quiet)
 }
 
 /// Runs between two lines of progress.
@@ -182,7 +185,7 @@ fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
                         return;
                     }
                     let seed = arguments.from + index;
-                    let Some((script, fault)) = runs.select(seed) else {
+                    let Some((script, fault)) = runs.select(seed, &arguments.faults) else {
                         return;
                     };
                     let outcome = run(&script, seed, fault, IdleCheck::Short);
@@ -214,7 +217,8 @@ fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
         stats.failed_seeds.len(),
         stats.failed_seeds
     );
-    stats.failed_seeds.is_empty()
+    // A sample in which no fault occurred has tested nothing.
+    stats.failed_seeds.is_empty() && stats.triggered > 0
 }
 
 fn run_script(script: &Script, fault: Fault, verbose: bool) -> bool {
