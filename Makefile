@@ -11,14 +11,27 @@ SEEDS ?= 2000
 SECONDS ?= 60
 COUNT ?= 2000
 
-KUBE_SHORT = crds invalid-manifests samples kustomize install quick-start pod-deleted container-killed volume-deleted \
-  all-pods-deleted flag-changed scale certificates no-space plugin operator-killed hibernate bad-specs acknowledged quorum-lost rbac
+# The main job: install, create, lose a volume, scale, lose quorum, back up continuously to S3, restore.
+KUBE_SHORT = install quick-start volume-deleted scale acknowledged quorum-lost continuous rbac
+SUITES ?= ci simulate-operator mutants fuzz powercuts e2e-local e2e-stores e2e-kube e2e-gitops e2e-kubernetes-store e2e-dockerfile \
+  overload chaos conformance
 
-.PHONY: help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-fleet mutants fuzz powercuts \
+.PHONY: ci test-all list-suites e2e-dockerfile \
+  help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-fleet mutants fuzz powercuts \
   e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bench bench-size large conformance
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:[^#]*## /\t/' | expand -t 24
+
+ci: ## run what every change must pass (needs root and Go)
+	.ci/run
+
+test-all: ## run every suite, one after the other; takes hours (needs root, Go and Node.js; SUITES= selects)
+	e2e/tools/packages.sh mkfs.xfs:xfsprogs redis-server:redis-server g++:g++ curl:curl git:git
+	$(MAKE) -j1 --keep-going LIMIT=$(or $(LIMIT),3600) $(SUITES)
+
+list-suites:
+	@echo $(SUITES)
 
 release: ## build all programs into target/release
 ifeq ($(PROGRAMS),target/release)
@@ -42,8 +55,8 @@ package: ## package the programs and their crates into target/package, and build
 tools: ## build etcd, etcdctl and etcdutl (needs Go)
 	e2e/tools/build.sh $(TOOLS)
 
-kube-tools: ## build Kubernetes, CoreDNS, helm and versitygw (needs Go, about 10 minutes)
-	e2e/tools/build.sh $(TOOLS) etcd previous kube helm s3
+kube-tools: ## build Kubernetes, CoreDNS, helm and versitygw (needs Go; KUBERNETES=oldest or 1.34.3 selects another version than the newest)
+	KUBERNETES=$(or $(KUBERNETES),newest) e2e/tools/build.sh $(TOOLS) etcd previous kube helm s3
 
 simulate: ## run the server simulator (SEEDS=2000, or MINUTES=480)
 	cargo run --profile simulate -p simulator --bin simulate -- $(if $(MINUTES),--minutes $(MINUTES),--seeds $(SEEDS))
@@ -66,6 +79,7 @@ powercuts: release ## cut the power of a disk under load (COUNT=2000; needs root
 	$(E2E) power-cuts --cuts $(COUNT)
 
 e2e-local: release tools ## run the functional suites that need only local processes
+	e2e/tools/build.sh $(TOOLS) previous kube
 	$(E2E) etcdctl
 	$(E2E) exchange
 	$(E2E) mixed
@@ -90,9 +104,12 @@ test-images: release
 e2e-kube: kube-tools test-images ## run the suite on a local three-node Kubernetes (needs root; CASES= selects, TIMES=10 repeats, KILL=1 kills the operator during each case)
 	$(KUBE) kube --images target/test-images $(if $(TIMES),--times $(TIMES)) $(if $(KILL),--kill-operator) $(CASES)
 
-e2e-kube-short: test-images ## smoke subset of e2e-kube
-	e2e/tools/build.sh $(TOOLS) etcd kube helm
+e2e-kube-short: test-images ## run the main job on the oldest supported Kubernetes (KUBERNETES=newest selects another one)
+	e2e/tools/build.sh $(TOOLS) etcd kube helm s3
 	$(KUBE) kube --images target/test-images $(KUBE_SHORT)
+
+e2e-dockerfile: ## build both images from a fresh clone with the Dockerfile's builder stage (needs root and buildah)
+	e2e/dockerfile.sh
 
 e2e-gitops: kube-tools test-images ## let Argo CD, Flux and cert-manager manage clusters (needs root, git and redis-server; MINUTES=60)
 	e2e/tools/gitops.sh $(TOOLS)

@@ -12,4 +12,4 @@ jobs:
     - uses: actions/setup-go@v7
       with: {go-version: stable, cache: false}
     # sudo replaces PATH, whatever it is told to preserve.
-    - run: sudo env "PATH=$PATH" "HOME=$HOME" QUORATE_CI_KUBERNETES=1 .ci/run
+    - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run

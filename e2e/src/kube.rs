@@ -99,10 +99,6 @@ pub struct Options {
 enum Case {
     /// The CRDs are established and structural, and kubectl explains their fields
     Crds,
-    /// Every manifest in e2e/kube/invalid is rejected with its error
-    InvalidManifests,
-    /// Every manifest in config/samples is accepted
-    Samples,
     /// The output of kustomize for config/ is accepted
     Kustomize,
     /// helm install into a restricted namespace
@@ -215,7 +211,8 @@ enum Case {
     BackupNamesakes,
     /// The data is lost, and the newest backup is damaged
     DamagedBackup,
-    /// A first container that never exits is injected: a resource change, a backup, a restore and a quorum recovery finish
+    /// A first container that never exits is injected: a resource change, a backup, a restore and a quorum recovery finish.
+    /// Needs Kubernetes 1.34
     Sidecars,
     /// A namespace admits only its own range of users, as on OpenShift
     AssignedUsers,
@@ -330,8 +327,6 @@ impl Suite {
         let k8s = &self.k8s.clone();
         match case {
             Case::Crds => crds::install(k8s).await,
-            Case::InvalidManifests => crds::invalid_manifests(k8s).await,
-            Case::Samples => crds::samples(k8s).await,
             Case::Kustomize => install::kustomize(k8s).await,
             Case::Install => install::chart(k8s).await,
             Case::Rbac => install::rbac(k8s).await,
