@@ -2,63 +2,37 @@
 
 #![cfg(feature = "local")]
 
-mod ports;
-
-use ports::ReservedPort;
 use quorate::api::EtcdBackup;
 use quorate::api::etcd_backup::BackupPhase;
 use quorate::backup::pod::Outcome;
 use quorate::etcd_client::connect;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output};
+use test_support::{Identity, Process, ReservedPort, eventually, initial_cluster};
 
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
 struct Member {
-    child: Child,
+    _process: Process,
     url: String,
-    _ports: [ReservedPort; 2],
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
+    _identity: Identity,
 }
 
 /// Starts a member and writes 300 keys, one of which is deleted.
 async fn start_member(dir: &Path) -> Member {
-    let ports = [ReservedPort::new(), ReservedPort::new()];
-    let (url, peer) = (ports[0].url(), ports[1].url());
-    let child = Command::new(QUORATE)
-        .arg("server")
-        .arg("--data-dir")
-        .arg(dir.join("data"))
-        .args(["--listen-client-urls", &url, "--advertise-client-urls", &url])
-        .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-        .args(["--initial-cluster", &format!("default={peer}")])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
+    let identity = Identity::new("default");
+    let cluster = initial_cluster([&identity]);
     let member = Member {
-        child,
-        url,
-        _ports: ports,
+        _process: identity.start(Command::new(QUORATE).arg("server"), &dir.join("data"), &cluster, &[]),
+        url: identity.client.url(),
+        _identity: identity,
     };
-    let end = Instant::now() + Duration::from_secs(60);
-    let mut client = loop {
-        if let Ok(mut client) = connect(&[&member.url], None).await
-            && client.get("ready", None).await.is_ok()
-        {
-            break client;
-        }
-        assert!(Instant::now() < end, "the member does not serve");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
+    let mut client = eventually("the member serves reads", async || {
+        let mut client = connect(&[&member.url], None).await.ok()?;
+        client.get("ready", None).await.is_ok().then_some(client)
+    })
+    .await;
     for n in 0..300 {
         client.put(format!("key-{n:03}"), "v".repeat(n), None).await.unwrap();
     }

@@ -2,9 +2,6 @@
 
 #![cfg(feature = "local")]
 
-mod ports;
-
-use ports::ReservedPort;
 use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::mpsc;
@@ -15,6 +12,7 @@ use quorate::backup::identity::CloudIdentity;
 use quorate::backup::s3::{Location, static_credentials};
 use quorate::backup::store::{Destination, Error, Store};
 use quorate::object_store::{ACCESS_KEY, ObjectStore, SECRET_KEY};
+use test_support::ReservedPort;
 use tokio::io::AsyncReadExt;
 
 /// For one upload, on a busy machine.

@@ -14,10 +14,9 @@ use rand::{Rng, SeedableRng};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use test_support::{eventually, tool};
 
-/// Detects a hang, not a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(300);
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 const DESTINATION: &str = "{directory: {path: backups}, encryptionSecretRef: {name: seal}}";
 const KEY: &str = "0123456789abcdef0123456789abcdef";
@@ -33,19 +32,6 @@ fn manifest(fields: &str) -> String {
     object("EtcdCluster", "db", &format!("tls: {{insecure: true}}, {fields}"))
         + &object("EtcdBackup", "policy", &policy)
         + &format!("apiVersion: v1\nkind: Secret\nmetadata: {{name: seal}}\nstringData: {{key: {KEY}}}\n---\n")
-}
-
-fn upstream(name: &str) -> Option<PathBuf> {
-    Some(Path::new(&std::env::var_os("QUORATE_ETCD_BIN_DIR")?).join(name))
-}
-
-/// Runs upstream's etcdutl if it is there, and ours otherwise.
-fn etcdutl(arguments: &[&str]) -> String {
-    let mut command = Command::new(upstream("etcdutl").unwrap_or(QUORATE.into()));
-    command.args(upstream("etcdutl").is_none().then_some("etcdutl"));
-    let output = command.args(arguments).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
 }
 
 fn now() -> String {
@@ -83,25 +69,11 @@ impl LocalCluster {
         self.directory.path().join(name)
     }
 
-    fn kill_operator(&mut self) {
-        let mut operator = self.operator.take().unwrap();
-        operator.kill().unwrap();
-        operator.wait().unwrap();
-    }
-
-    async fn eventually<T>(&self, what: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
-        let end = Instant::now() + TIMEOUT;
-        loop {
-            if let Ok(Some(result)) = tokio::time::timeout(Duration::from_secs(30), attempt()).await {
-                return result;
-            }
-            assert!(
-                Instant::now() < end,
-                "timed out: {what}\n{}\n{}",
-                self.status(),
-                self.log()
-            );
-            tokio::time::sleep(Duration::from_millis(200)).await;
+    /// Runs upstream's etcdutl if the members are upstream's, and ours otherwise.
+    fn etcdutl(&self, arguments: &[&str]) -> String {
+        match self.server {
+            Some(_) => test_support::run(Command::new(tool("etcdutl")).args(arguments)),
+            None => test_support::run(Command::new(QUORATE).arg("etcdutl").args(arguments)),
         }
     }
 
@@ -112,8 +84,7 @@ impl LocalCluster {
     }
 
     async fn wait_for_status(&self, text: &str) {
-        self.eventually(text, async || self.status().to_string().contains(text).then_some(()))
-            .await;
+        eventually(text, async || self.status().to_string().contains(text).then_some(())).await;
     }
 
     /// Waits until the revision can be restored. Returns a time at which the cluster had it, if nothing is written meanwhile.
@@ -126,8 +97,7 @@ impl LocalCluster {
             let end: jiff::Timestamp = window["to"].as_str()?.parse().ok()?;
             (is_current && end > start && status.to_string().contains("\"Recording\"")).then(|| end.to_string())
         };
-        self.eventually(&format!("revision {revision} is archived"), attempt)
-            .await
+        eventually(&format!("revision {revision} is archived"), attempt).await
     }
 
     fn kubectl(&self, line: &str) -> (bool, String) {
@@ -168,7 +138,7 @@ impl LocalCluster {
                     .revision(),
             )
         };
-        self.eventually(key, attempt).await
+        eventually(key, attempt).await
     }
 
     async fn wait_for_value(&self, cluster: &str, key: &str, value: &str) {
@@ -176,8 +146,7 @@ impl LocalCluster {
             let response = self.client_of(cluster).await?.get(key, None).await.ok()?;
             (response.kvs().first()?.value() == value.as_bytes()).then_some(())
         };
-        self.eventually(&format!("{key} of {cluster} is {value}"), attempt)
-            .await;
+        eventually(&format!("{key} of {cluster} is {value}"), attempt).await;
     }
 
     /// Runs `quorate restore`. Returns the hash, the revision and the compaction of the result, or the error.
@@ -201,7 +170,7 @@ impl LocalCluster {
         }
         // Upstream's hashkv writes to the file.
         std::fs::copy(self.path("restored.db"), self.path("hashed.db")).unwrap();
-        let printed = etcdutl(&["hashkv", self.path("hashed.db").to_str().unwrap(), "-w", "json"]);
+        let printed = self.etcdutl(&["hashkv", self.path("hashed.db").to_str().unwrap(), "-w", "json"]);
         let hash: Value = serde_json::from_str(&printed).unwrap();
         let number = |name: &str| hash[name].as_i64().unwrap();
         Ok((
@@ -259,9 +228,7 @@ async fn restores_have_the_live_hash(server: Option<PathBuf>) {
     let cluster = LocalCluster::recording("replicas: 3", server).await;
     let (mut random, mut samples, mut compacted) = (StdRng::seed_from_u64(30), Vec::new(), 1);
     for round in 0..4 {
-        let mut client = cluster
-            .eventually("a client", async || cluster.client_of("db").await)
-            .await;
+        let mut client = eventually("a client", async || cluster.client_of("db").await).await;
         for _ in 0..150 {
             // A request may fail while the leader changes.
             let _ = random_request(&mut client, &mut random).await;
@@ -279,7 +246,7 @@ async fn restores_have_the_live_hash(server: Option<PathBuf>) {
         let next = head - random.random_range(0..20);
         for revision in (0..restores / 4).map(|_| random.random_range(compacted + 1..next)) {
             let hash = async || cluster.client_of("db").await?.hash_kv(revision).await.ok();
-            let hash = cluster.eventually("the live hash", hash).await;
+            let hash = eventually("the live hash", hash).await;
             samples.push((u64::from(hash.hash()), revision, hash.compact_version()));
         }
         cluster.wait_for_archive(head).await;
@@ -287,7 +254,7 @@ async fn restores_have_the_live_hash(server: Option<PathBuf>) {
             Err(error) if !error.to_string().contains("has been compacted") => None,
             _ => Some(()),
         };
-        cluster.eventually("a compaction", compact).await;
+        eventually("a compaction", compact).await;
         compacted = next;
         cluster.wait_for_archive(head).await;
         let status: Value =
@@ -313,7 +280,7 @@ async fn restores_have_the_live_hash(server: Option<PathBuf>) {
     }
     println!("{} restores had the live hash", samples.len());
     let (file, data) = (cluster.path("restored.db"), cluster.path("data-dir"));
-    etcdutl(&[
+    cluster.etcdutl(&[
         "snapshot",
         "restore",
         file.to_str().unwrap(),
@@ -330,11 +297,9 @@ async fn restores_have_the_live_hash_of_our_server() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn restores_have_the_live_hash_of_upstream_etcd() {
-    match upstream("etcd") {
-        Some(etcd) => restores_have_the_live_hash(Some(etcd)).await,
-        None => eprintln!("skipped: QUORATE_ETCD_BIN_DIR is not set"),
-    }
+    restores_have_the_live_hash(Some(tool("etcd"))).await;
 }
 
 #[tokio::test]
@@ -390,9 +355,7 @@ async fn windows_stay_true_when_recorder_store_or_segments_fail() {
     cluster.start_operator();
     let repaired = cluster.put("a", "6").await;
     let is_restorable = async || cluster.restore("latest").ok().filter(|restored| restored.1 == repaired);
-    cluster
-        .eventually("the recorder repairs the chain", is_restorable)
-        .await;
+    eventually("the recorder repairs the chain", is_restorable).await;
 
     // A compaction overtakes the recorder.
     cluster.kill_operator();
@@ -462,14 +425,13 @@ async fn cluster_returns_to_a_time_and_survives_the_loss_of_all_data() {
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
     }
     std::fs::rename(cluster.cluster().join("members"), cluster.path("lost")).unwrap();
-    cluster
-        .eventually("a recovery", async || {
-            cluster
-                .log()
-                .contains("and replay the archive up to revision")
-                .then_some(())
-        })
-        .await;
+    eventually("a recovery", async || {
+        cluster
+            .log()
+            .contains("and replay the archive up to revision")
+            .then_some(())
+    })
+    .await;
     cluster.wait_for_value("db", "a", "last").await;
 }
 

@@ -1,10 +1,11 @@
-//! Renders charts/etcd, alone and as a subchart. Skipped without `helm` in `QUORATE_KUBE_BIN_DIR`, `QUORATE_ETCD_BIN_DIR` or `PATH`.
+//! Renders charts/etcd, alone and as a subchart.
 
 use quorate::api::manifest;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
+use test_support::tool;
 
 /// Values with the names that APISIX's chart passes to its subchart.
 const GATEWAY: &str = "{enabled: true, prefix: /gateway, timeout: 20, replicaCount: 3, service: {port: 2379}, \
@@ -30,8 +31,6 @@ data:
   service: {{ .Release.Name }}-etcd.{{ .Release.Namespace }}.svc.{{ $etcd.clusterDomain }}:{{ $etcd.service.port }}
 "#;
 
-struct Helm(PathBuf);
-
 struct Objects(Vec<Value>);
 
 impl Objects {
@@ -51,62 +50,48 @@ impl Objects {
     }
 }
 
-impl Helm {
-    fn find() -> Option<Helm> {
-        let lists = ["QUORATE_KUBE_BIN_DIR", "QUORATE_ETCD_BIN_DIR", "PATH"].map(std::env::var_os);
-        let directories = lists.iter().flatten().flat_map(std::env::split_paths);
-        let found = directories
-            .map(|directory| directory.join("helm"))
-            .find(|path| path.is_file());
-        if found.is_none() {
-            eprintln!("skipped: build helm with e2e/tools/build.sh DIR helm, and set QUORATE_KUBE_BIN_DIR to DIR/bin");
-        }
-        found.map(Helm)
+/// Renders the release `app` of a parent chart with these values for its subchart. The operator accepts the objects of its kinds.
+fn render(values: &str) -> Result<Objects, String> {
+    let parent = tempfile::tempdir().expect("a directory");
+    let write =
+        |name: &str, text: &str| quorate::files::write(&parent.path().join(name), text.as_bytes()).expect("writes");
+    write(
+        "Chart.yaml",
+        "{apiVersion: v2, name: parent, version: 1.0.0, dependencies: [{name: etcd, version: '*'}]}",
+    );
+    write("values.yaml", &format!("etcd: {values}"));
+    write("templates/computed.yaml", PARENT);
+    std::fs::create_dir(parent.path().join("charts")).expect("creates a directory");
+    let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("charts/etcd");
+    std::os::unix::fs::symlink(chart, parent.path().join("charts/etcd")).expect("links the chart");
+    let mut command = Command::new(tool("helm"));
+    command.args(["template", "app", "--namespace=team", "--kube-version=1.30.0"]);
+    let output = command.arg(parent.path()).output().expect("runs helm");
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
     }
-
-    /// Renders the release `app` of a parent chart with these values for its subchart. The operator accepts the objects of its kinds.
-    fn render(&self, values: &str) -> Result<Objects, String> {
-        let parent = tempfile::tempdir().expect("a directory");
-        let write =
-            |name: &str, text: &str| quorate::files::write(&parent.path().join(name), text.as_bytes()).expect("writes");
-        write(
-            "Chart.yaml",
-            "{apiVersion: v2, name: parent, version: 1.0.0, dependencies: [{name: etcd, version: '*'}]}",
+    let text = String::from_utf8_lossy(&output.stdout);
+    let documents = serde_yaml::Deserializer::from_str(&text);
+    let objects: Vec<Value> = documents
+        .map(|document| Value::deserialize(document).expect("YAML"))
+        .collect();
+    for object in objects
+        .iter()
+        .filter(|object| object["apiVersion"] == "quorate.dev/v1alpha1")
+    {
+        assert!(
+            manifest::read(&object.to_string()).is_ok(),
+            "{:?}",
+            manifest::read(&object.to_string())
         );
-        write("values.yaml", &format!("etcd: {values}"));
-        write("templates/computed.yaml", PARENT);
-        std::fs::create_dir(parent.path().join("charts")).expect("creates a directory");
-        let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("charts/etcd");
-        std::os::unix::fs::symlink(chart, parent.path().join("charts/etcd")).expect("links the chart");
-        let mut command = Command::new(&self.0);
-        command.args(["template", "app", "--namespace=team", "--kube-version=1.30.0"]);
-        let output = command.arg(parent.path()).output().expect("runs helm");
-        if !output.status.success() {
-            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
-        }
-        let text = String::from_utf8_lossy(&output.stdout);
-        let documents = serde_yaml::Deserializer::from_str(&text);
-        let objects: Vec<Value> = documents
-            .map(|document| Value::deserialize(document).expect("YAML"))
-            .collect();
-        for object in objects
-            .iter()
-            .filter(|object| object["apiVersion"] == "quorate.dev/v1alpha1")
-        {
-            assert!(
-                manifest::read(&object.to_string()).is_ok(),
-                "{:?}",
-                manifest::read(&object.to_string())
-            );
-        }
-        Ok(Objects(objects))
     }
+    Ok(Objects(objects))
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn names_match_those_that_a_parent_computes() {
-    let Some(helm) = Helm::find() else { return };
-    let objects = helm.render(GATEWAY).expect("renders");
+    let objects = render(GATEWAY).expect("renders");
     let computed = json!({"secret": "app-etcd", "service": "app-etcd.team.svc.cluster.local:2379"});
     assert_eq!(objects.get("ConfigMap", "computed")["data"], computed);
     assert!(objects.get("Secret", "app-etcd")["data"]["etcd-root-password"].is_string());
@@ -127,9 +112,9 @@ fn names_match_those_that_a_parent_computes() {
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn variables_become_options() {
-    let Some(helm) = Helm::find() else { return };
-    let objects = helm.render(VECTORS).expect("renders");
+    let objects = render(VECTORS).expect("renders");
     let spec = objects.spec();
     let options = json!({
         "autoCompactionMode": "revision", "autoCompactionRetention": "2000000", "quotaBackendBytes": "3000000000",
@@ -145,9 +130,9 @@ fn variables_become_options() {
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn bundled_operator_manages_only_its_namespace() {
-    let Some(helm) = Helm::find() else { return };
-    let objects = helm.render("{}").expect("renders");
+    let objects = render("{}").expect("renders");
     let operator = &objects.get("Deployment", "app-quorate")["spec"]["template"]["spec"]["containers"][0];
     let namespaces = json!({"name": "QUORATE_NAMESPACES", "value": "team"});
     assert!(operator["env"].as_array().expect("variables").contains(&namespaces));
@@ -164,15 +149,15 @@ fn bundled_operator_manages_only_its_namespace() {
     );
     assert_eq!(objects.spec()["options"]["autoCompactionMode"], "off");
 
-    let objects = helm.render("{quorate: {enabled: false}}").expect("renders");
+    let objects = render("{quorate: {enabled: false}}").expect("renders");
     let mut kinds: Vec<_> = objects.0.iter().filter_map(|object| object["kind"].as_str()).collect();
     kinds.sort_unstable();
     assert_eq!(kinds, ["ConfigMap", "EtcdCluster", "Secret", "Service"]);
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn optional_values_reach_their_objects() {
-    let Some(helm) = Helm::find() else { return };
     let values = "{auth: {rbac: {existingSecret: s, existingSecretPasswordKey: k}, token: {privateKey: {existingSecret: jwt}}, \
         client: {secureTransport: true}}, autoCompactionRetention: 3, podAntiAffinityPreset: hard, podSecurityContext: {fsGroup: 1001}, \
         metrics: {enabled: true, podMonitor: {enabled: true}, prometheusRule: {enabled: true, rules: [{alert: A, expr: up}]}}, \
@@ -181,7 +166,7 @@ fn optional_values_reach_their_objects() {
         extraDeploy: [{apiVersion: v1, kind: ConfigMap, metadata: {name: '{{ .Release.Name }}-extra'}}], \
         backup: {schedule: '@daily', destination: {pvc: {claimName: backups}}}, \
         cluster: {replicas: 0, networkPolicy: {clientSelectors: []}, podDisruptionBudget: {enabled: false}}}";
-    let objects = helm.render(values).expect("renders");
+    let objects = render(values).expect("renders");
     let spec = objects.spec();
     let auth = json!({
         "enabled": true,
@@ -216,13 +201,13 @@ fn optional_values_reach_their_objects() {
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn values_that_cannot_be_honoured_are_named() {
-    let Some(helm) = Helm::find() else { return };
     let values = "{replicaCount: 2, persistence: {enabled: false}, service: {port: 80, nodePorts: {client: 30000}}, replicas: 3, \
         disasterRecovery: {enabled: true}, sidecars: [{name: a}], image: {repository: other/etcd}, networkPolicy: {allowExternal: false}, \
         auth: {peer: {secureTransport: true}, client: {existingSecret: certificates}, rbac: {password: top-secret}}, \
         fullnameOverride: 1st, global: {imageRegistry: registry.example}}";
-    let error = helm.render(values).err().expect("fails");
+    let error = render(values).err().expect("fails");
     for problem in [
         "replicaCount cannot be 2, only 0, 1, 3, 5, 7, 9",
         "persistence.enabled cannot be false",
@@ -242,8 +227,7 @@ fn values_that_cannot_be_honoured_are_named() {
         assert!(error.contains(problem), "{problem}: {error}");
     }
     assert!(!error.contains("top-secret"), "{error}");
-    let error = helm
-        .render("{extraEnvVars: [{name: ETCD_NAME, value: a}]}")
+    let error = render("{extraEnvVars: [{name: ETCD_NAME, value: a}]}")
         .err()
         .expect("fails");
     assert!(error.contains("extraEnvVars: ETCD_NAME is not supported"), "{error}");

@@ -1,5 +1,4 @@
-//! Leader election, the write guard, watches and events on the real API server of QUORATE_TEST_KUBECONFIG. Without the
-//! variable the tests are skipped.
+//! Leader election, the write guard, watches and events on a real API server.
 
 mod api_server;
 
@@ -21,7 +20,8 @@ use quorate::runtime::kubernetes::cache::Cache;
 use quorate::runtime::kubernetes::events::Recorder;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use test_support::eventually;
 
 fn config_map(name: &str) -> ConfigMap {
     let mut map = ConfigMap::default();
@@ -30,8 +30,9 @@ fn config_map(name: &str) -> ConfigMap {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kube-apiserver"]
 async fn lease_has_one_holder_and_moves_after_release_or_expiry() {
-    let Some(cluster) = Cluster::open().await else { return };
+    let cluster = Cluster::open().await;
     let (gate_a, gate_b) = (Gate::default(), Gate::default());
     let election = |lease: &str, identity: &str, duration: Duration, gate: &Gate| {
         let config = LeaseConfig {
@@ -77,12 +78,12 @@ async fn lease_has_one_holder_and_moves_after_release_or_expiry() {
     let spec = lease.spec.unwrap();
     assert_eq!(spec.holder_identity.as_deref(), Some("a"));
     assert!(spec.lease_transitions >= Some(1), "{:?}", spec.lease_transitions);
-    cluster.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kube-apiserver"]
 async fn client_without_lease_reads_but_does_not_write() {
-    let Some(cluster) = Cluster::open().await else { return };
+    let cluster = Cluster::open().await;
     let guard = Guard::new(Gate::default(), Arc::new(Metrics::default()));
     let client = ClientBuilder::try_from(cluster.config.clone())
         .unwrap()
@@ -93,12 +94,12 @@ async fn client_without_lease_reads_but_does_not_write() {
     let error = maps.create(&PostParams::default(), &config_map("m")).await.unwrap_err();
     assert!(error.to_string().contains("write rejected: not the leader"), "{error}");
     assert!(cluster.api::<ConfigMap>().get_opt("m").await.unwrap().is_none());
-    cluster.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kube-apiserver"]
 async fn cache_follows_changes_and_repeated_events_are_merged() {
-    let Some(cluster) = Cluster::open().await else { return };
+    let cluster = Cluster::open().await;
     let maps: Api<ConfigMap> = cluster.api();
     maps.create(&PostParams::default(), &config_map("before"))
         .await
@@ -124,11 +125,7 @@ async fn cache_follows_changes_and_repeated_events_are_merged() {
     assert_eq!(names(), ["before"]);
     maps.create(&PostParams::default(), &config_map("later")).await.unwrap();
     maps.delete("before", &DeleteParams::default()).await.unwrap();
-    let end = Instant::now() + Duration::from_secs(60);
-    while names() != ["later"] {
-        assert!(Instant::now() < end, "{:?}", names());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("the cache has both changes", async || names() == ["later"]).await;
     assert!(changes.load(Ordering::SeqCst) >= 3);
 
     let recorder = Recorder::new(cluster.client.clone(), "test", Arc::new(SystemEnvironment));
@@ -152,5 +149,4 @@ async fn cache_follows_changes_and_repeated_events_are_merged() {
     let mut notes: Vec<_> = events.items.into_iter().filter_map(|event| event.note).collect();
     notes.sort();
     assert_eq!(notes, ["one", "two"]);
-    cluster.close().await;
 }

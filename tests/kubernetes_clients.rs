@@ -1,4 +1,4 @@
-//! What the operator publishes for clients, on the real API server of QUORATE_TEST_KUBECONFIG. It needs no nodes: no member runs.
+//! What the operator publishes for clients, on a real API server. It needs no nodes: no member runs.
 
 mod api_server;
 
@@ -19,11 +19,9 @@ use quorate::environment::SystemEnvironment;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
+use test_support::eventually;
 use tokio::sync::watch;
-
-/// Detects a hang, not a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// As far as the operator knows it.
 const CERT_MANAGER: &str = "apiVersion: apiextensions.k8s.io/v1
@@ -59,7 +57,7 @@ impl Cluster {
             let definition: CustomResourceDefinition = serde_yaml::from_str(&text).unwrap();
             let name = definition.name_any();
             api.patch(&name, &apply(), &Patch::Apply(&definition)).await.unwrap();
-            wait_for("an established CRD", async || {
+            eventually("an established CRD", async || {
                 let status = api.get(&name).await.unwrap().status?;
                 let mut conditions = status.conditions.into_iter().flatten();
                 conditions.find(|condition| condition.type_ == "Established" && condition.status == "True")
@@ -107,33 +105,23 @@ impl Cluster {
     async fn wait_for_entry(&self, name: &str, key: &str) -> String {
         let api: Api<Secret> = self.api();
         let what = format!("{key} in Secret {name}");
-        wait_for(&what, async || entry(&api.get_opt(name).await.unwrap()?, key)).await
-    }
-}
-
-async fn wait_for<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
-    let end = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = probe().await {
-            return found;
-        }
-        assert!(Instant::now() < end, "timed out: {what}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        eventually(&what, async || entry(&api.get_opt(name).await.unwrap()?, key)).await
     }
 }
 
 async fn delete_cluster(clusters: &Api<EtcdCluster>) {
     clusters.delete("db", &DeleteParams::default()).await.unwrap();
-    wait_for("the cluster is released", async || {
+    eventually("the cluster is released", async || {
         clusters.get_opt("db").await.unwrap().is_none().then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kube-apiserver"]
 async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
-    let Some(cluster) = Cluster::open().await else { return };
-    let tenant = Cluster::open().await.unwrap();
+    let cluster = Cluster::open().await;
+    let tenant = Cluster::open().await;
     let _operator = cluster.start_operator(&[&tenant.namespace]).await;
     let elsewhere =
         |name: &str, format: &str| json!({"name": name, "secret": {"namespace": tenant.namespace, "format": format}});
@@ -158,12 +146,12 @@ async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
         .unwrap();
     let urls = "https://etcd.example.org:443,https://lb.example.net:2379";
     let secrets: Api<Secret> = cluster.api();
-    wait_for("the addresses in the Secret", async || {
+    eventually("the addresses in the Secret", async || {
         let secret = secrets.get("own").await.unwrap();
         (entry(&secret, "external-endpoints")? == urls).then_some(())
     })
     .await;
-    wait_for("the names in the member's certificate", async || {
+    eventually("the names in the member's certificate", async || {
         let all = secrets.list(&ListParams::default()).await.unwrap();
         let certificate = all.iter().find_map(|secret| entry(secret, "server.crt"))?;
         let names = ["etcd.example.org", "lb.example.net"];
@@ -173,7 +161,7 @@ async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
             .then_some(())
     })
     .await;
-    wait_for("the addresses in the status", async || {
+    eventually("the addresses in the status", async || {
         let status = clusters.get("db").await.unwrap().status?;
         (status.external_endpoints.join(",") == urls && status.endpoints.len() == 1).then_some(())
     })
@@ -184,7 +172,7 @@ async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
     let mut names = all.iter().map(ResourceExt::name_any);
     let name = names.find(|name| name.ends_with("-client-ca")).unwrap();
     secrets.delete(&name, &DeleteParams::default()).await.unwrap();
-    wait_for("a second authority", async || {
+    eventually("a second authority", async || {
         let now = entry(&secrets.get("own").await.unwrap(), "ca.crt")?;
         (now.len() > ca.len() && now.contains(ca.trim())).then_some(())
     })
@@ -198,7 +186,7 @@ async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
         json!({"spec": {"clients": [{"name": "own"}, elsewhere("kamaji", "Kamaji"), elsewhere("taken", "Plain")]}});
     let merge = PatchParams::default();
     clusters.patch("db", &merge, &Patch::Merge(clients)).await.unwrap();
-    wait_for("the conflict in the status", async || {
+    eventually("the conflict in the status", async || {
         let status = clusters.get("db").await.unwrap().status?;
         let mut conditions = status.conditions.into_iter();
         conditions.find(|condition| condition.message.contains("was not published for this cluster"))
@@ -213,14 +201,12 @@ async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
         let all = in_tenant.list(&ListParams::default()).await.unwrap();
         all.iter().map(ResourceExt::name_any).collect::<Vec<_>>()
     };
-    wait_for("the Secrets of the removed client are deleted", async || {
+    eventually("the Secrets of the removed client are deleted", async || {
         (names().await == ["kamaji", "taken"]).then_some(())
     })
     .await;
     delete_cluster(&clusters).await;
     assert_eq!(names().await, ["taken"]);
-    tenant.close().await;
-    cluster.close().await;
 }
 
 /// Issues Certificates as cert-manager does with an issuer that does not provide its CA.
@@ -253,8 +239,9 @@ async fn issue(certificates: &Api<DynamicObject>, secrets: &Api<Secret>, ca: &Ce
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kube-apiserver"]
 async fn secrets_of_cert_manager_belong_to_the_cluster() {
-    let Some(cluster) = Cluster::open().await else { return };
+    let cluster = Cluster::open().await;
     let _operator = cluster.start_operator(&[]).await;
     let ca = CertificateAuthority::create("issuer", &Policy::default(), SystemTime::now()).unwrap();
     let secrets: Api<Secret> = cluster.api();
@@ -270,7 +257,7 @@ async fn secrets_of_cert_manager_belong_to_the_cluster() {
         .create(json!({"replicas": 1, "clients": [{"name": "own"}], "tls": {"client": issuer, "peer": issuer}}))
         .await;
 
-    let published = wait_for("the Secret for the client", async || {
+    let published = eventually("the Secret for the client", async || {
         issue(&certificates, &secrets, &ca).await;
         secrets.get_opt("own").await.unwrap()
     })
@@ -296,5 +283,4 @@ async fn secrets_of_cert_manager_belong_to_the_cluster() {
         .map(ResourceExt::name_any)
         .collect();
     assert!(left.is_empty(), "{left:?}");
-    cluster.close().await;
 }

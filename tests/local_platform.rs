@@ -6,7 +6,6 @@
 #![cfg(feature = "local")]
 
 mod local_cluster;
-mod operator_log;
 
 use etcd_client::{Client, GetOptions};
 use local_cluster::LocalCluster;
@@ -17,10 +16,7 @@ use quorate::certificates::Identity;
 use quorate::etcd_client::{Access, connect};
 use quorate::process::Process;
 use std::path::Path;
-use std::time::{Duration, Instant};
-
-/// Detects a hang, not a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(300);
+use test_support::{eventually, wait_for};
 
 impl LocalCluster {
     fn write_replicas(&self, replicas: &str) {
@@ -35,21 +31,7 @@ impl LocalCluster {
     }
 
     fn wait_until(&self, step: &str, condition: impl Fn(&EtcdClusterStatus) -> bool) -> EtcdClusterStatus {
-        let start = Instant::now();
-        loop {
-            if let Some(status) = self.status().filter(|status| condition(status)) {
-                println!("{step} after {:.1} s", start.elapsed().as_secs_f64());
-                return status;
-            }
-            if start.elapsed() > TIMEOUT {
-                panic!(
-                    "timed out: {step}; status {:#?}\noperator:\n{}",
-                    self.status(),
-                    self.log()
-                );
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        wait_for(step, || self.status().filter(&condition))
     }
 
     fn process(&self, member: &str) -> Option<Process> {
@@ -83,17 +65,14 @@ impl LocalCluster {
 
     /// Writes a key for each number, and retries until it is acknowledged.
     async fn write(&self, numbers: std::ops::Range<u32>) {
-        let end = Instant::now() + TIMEOUT;
         for number in numbers {
-            loop {
-                let mut client = self.client().await;
-                let put = client.put(format!("key-{number}"), format!("{number}"), None);
-                match tokio::time::timeout(Duration::from_secs(10), put).await {
-                    Ok(Ok(_)) => break,
-                    other => assert!(Instant::now() < end, "write {number}: {other:?}"),
-                }
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
+            let put = async || {
+                self.client()
+                    .await
+                    .put(format!("key-{number}"), number.to_string(), None)
+                    .await
+            };
+            eventually("a write is acknowledged", put).await;
         }
     }
 
@@ -162,7 +141,7 @@ async fn cluster_survives_failures_and_restarts() {
     cluster.write_replicas("two");
     cluster.wait_for_log("the last valid version remains in effect");
     let operator = cluster.operator.as_mut().expect("is running");
-    assert!(operator.try_wait().expect("waits").is_none(), "the operator exited");
+    assert!(operator.exit_status().is_none(), "the operator exited");
     cluster.write_replicas("3");
 
     // Members keep running without the operator, and the next one adopts them.
@@ -173,9 +152,7 @@ async fn cluster_survives_failures_and_restarts() {
         .map(|m| m.name)
         .collect();
     let pids: Vec<_> = members.iter().map(|member| cluster.process(member)).collect();
-    let mut operator = cluster.operator.take().expect("is running");
-    operator.kill().expect("kills");
-    operator.wait().expect("waits");
+    cluster.kill_operator();
     cluster.write(20..30).await;
     std::fs::remove_file(cluster.cluster().join("status.yaml")).expect("removes");
     cluster.start_operator();
@@ -211,7 +188,7 @@ async fn cluster_survives_failures_and_restarts() {
     // Down keeps the data, up resumes it.
     let (stopped, output) = cluster.quorate(&["local", "down", "--dir"]);
     assert!(stopped, "{output}");
-    cluster.operator.take().expect("was running").wait().expect("exits");
+    cluster.operator.take().expect("was running").wait_for_exit();
     std::fs::remove_file(cluster.cluster().join("status.yaml")).expect("removes");
     cluster.start_operator();
     cluster.wait_until("the same cluster again", settled);

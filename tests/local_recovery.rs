@@ -8,10 +8,9 @@ use etcd_client::{Client, GetOptions};
 use local_cluster::LocalCluster;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use test_support::eventually;
 
-/// Detects a hang, not a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(300);
 const DESTINATION: &str = "destination: {directory: {path: backups}}";
 
 fn object(kind: &str, name: &str, spec: &str) -> String {
@@ -33,18 +32,6 @@ impl LocalCluster {
         cluster
     }
 
-    async fn eventually<T>(&self, what: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
-        let end = Instant::now() + TIMEOUT;
-        loop {
-            if let Ok(Some(result)) = tokio::time::timeout(Duration::from_secs(10), attempt()).await {
-                return result;
-            }
-            let explain = || self.quorate(&["kubectl", "explain", "db", "--dir"]).1;
-            assert!(Instant::now() < end, "timed out: {what}\n{}\n{}", explain(), self.log());
-            tokio::time::sleep(Duration::from_millis(300)).await;
-        }
-    }
-
     /// Runs `quorate kubectl`, which must succeed.
     fn kubectl(&self, arguments: &[&str]) -> String {
         let (succeeded, output) = self.quorate(&[&["kubectl"], arguments, &["--dir"]].concat());
@@ -58,7 +45,7 @@ impl LocalCluster {
             let (_, output) = self.quorate(&[&["kubectl"], arguments, &["--dir"]].concat());
             Some(output).filter(|output| output.contains(text))
         };
-        self.eventually(text, attempt).await
+        eventually(text, attempt).await
     }
 
     fn endpoint(&self) -> Option<String> {
@@ -74,7 +61,7 @@ impl LocalCluster {
     /// Returns the revision of the write.
     async fn put(&self, key: &str) -> i64 {
         let attempt = async || Some(self.client().await?.put(key, "", None).await.ok()?.header()?.revision());
-        self.eventually(key, attempt).await
+        eventually(key, attempt).await
     }
 
     async fn wait_for_keys(&self, expected: &[&str]) {
@@ -84,7 +71,7 @@ impl LocalCluster {
             let keys = response.kvs().iter().map(etcd_client::KeyValue::key);
             keys.eq(expected.iter().map(|key| key.as_bytes())).then_some(())
         };
-        self.eventually(&format!("the keys are {expected:?}"), attempt).await;
+        eventually(&format!("the keys are {expected:?}"), attempt).await;
     }
 
     /// Returns the artifact.
@@ -96,9 +83,7 @@ impl LocalCluster {
 
     /// Stops the operator and the member, and returns the member's data directory.
     fn stop(&mut self) -> PathBuf {
-        let mut operator = self.operator.take().expect("runs");
-        operator.kill().expect("kills");
-        operator.wait().expect("ends");
+        self.kill_operator();
         assert!(self.quorate(&["local", "down", "--dir"]).0);
         let mut members = std::fs::read_dir(self.cluster().join("members")).expect("lists");
         members.next().expect("a member").expect("reads").path().join("data")
@@ -112,7 +97,7 @@ impl LocalCluster {
             let hash = current.split_once("--approve ")?.1.split_whitespace().next()?;
             current.contains(text).then(|| hash.to_owned())
         };
-        let hash = self.eventually(text, attempt).await;
+        let hash = eventually(text, attempt).await;
         // The command fails if the recovery does.
         self.quorate(&["kubectl", "recover", "db", "--approve", &hash, "--dir"]);
     }
@@ -203,5 +188,5 @@ async fn an_existing_cluster_rejects_a_bootstrap_after_a_restart_and_can_be_dele
 
     assert!(cluster.quorate(&["local", "delete", "db", "--dir"]).0);
     let is_gone = async || (!cluster.cluster().join("status.yaml").exists()).then_some(());
-    cluster.eventually("the status is deleted", is_gone).await;
+    eventually("the status is deleted", is_gone).await;
 }

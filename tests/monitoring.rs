@@ -1,11 +1,8 @@
-//! Alert rules and dashboard: all metrics that they use are exposed by real members or by the operator, and promtool, if it
-//! was built, tests the rules.
+//! Alert rules and dashboard: all metrics that they use are exposed by real members or by the operator, and promtool
+//! tests the rules.
 
 #![cfg(feature = "local")]
 
-mod ports;
-
-use ports::ReservedPort;
 use prometheus_client::encoding::text::encode;
 use quorate::api::{EtcdBackup, EtcdCluster};
 use quorate::controller::metrics::{Metrics, Objects};
@@ -14,8 +11,9 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
+use test_support::{Identity, initial_cluster, tool, wait_for};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).to_path_buf()
@@ -82,49 +80,27 @@ fn series(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
-struct Members(Vec<Child>);
-
-impl Drop for Members {
-    fn drop(&mut self) {
-        for member in &mut self.0 {
-            let _ = member.kill();
-            let _ = member.wait();
-        }
-    }
-}
-
 /// Metrics of a member, in a cluster of two.
 fn member_metrics(directory: &Path) -> BTreeSet<String> {
-    let ports = [(); 4].map(|()| ReservedPort::new());
-    let initial = format!("a={},b={}", ports[1].url(), ports[3].url());
-    let started = ["a", "b"].iter().zip(ports.chunks(2)).map(|(name, ports)| {
-        let (client, peer) = (ports[0].url(), ports[1].url());
-        Command::new(env!("CARGO_BIN_EXE_quorate"))
-            .args(["server", "--name", name, "--initial-cluster", &initial])
-            .arg(format!("--data-dir={}", directory.join(name).display()))
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("starts")
+    let members = ["a", "b"].map(Identity::new);
+    let _processes = members.each_ref().map(|member| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        member.start(
+            command.arg("server"),
+            &directory.join(&member.name),
+            &initial_cluster(&members),
+            &[],
+        )
     });
-    let _members = Members(started.collect());
-    let end = Instant::now() + Duration::from_secs(60);
-    loop {
-        // Round trips to peers are measured some seconds after the start.
-        if let Some(text) = get(ports[0].number, "/metrics")
-            && text.contains("etcd_server_has_leader 1")
-            && text.contains("etcd_network_peer_round_trip_time_seconds_bucket")
-        {
-            return series(&text);
-        }
-        assert!(
-            Instant::now() < end,
-            "the member has no leader, or no round-trip time of its peer"
-        );
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    // Round trips to peers are measured some seconds after the start.
+    wait_for("the member has a leader and a round-trip time", || {
+        let text = get(members[0].client.number(), "/metrics")?;
+        let expected = [
+            "etcd_server_has_leader 1",
+            "etcd_network_peer_round_trip_time_seconds_bucket",
+        ];
+        expected.iter().all(|line| text.contains(line)).then(|| series(&text))
+    })
 }
 
 fn get(port: u16, path: &str) -> Option<String> {
@@ -252,22 +228,12 @@ fn guide_lists_every_metric_and_alert() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn alert_rules_fire() {
-    let promtool = std::env::var_os("QUORATE_ETCD_BIN_DIR").map(|bin| PathBuf::from(bin).join("promtool"));
-    let Some(promtool) = promtool.filter(|path| path.exists()) else {
-        eprintln!("skipped: build promtool with e2e/tools/build.sh DIR prom, and set QUORATE_ETCD_BIN_DIR to DIR/bin");
-        return;
-    };
     for arguments in [
         ["check", "rules", "charts/quorate/monitoring/rules.yaml"],
         ["test", "rules", "e2e/monitoring/rules_test.yaml"],
     ] {
-        let output = Command::new(&promtool)
-            .args(arguments)
-            .current_dir(root())
-            .output()
-            .expect("runs");
-        let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{arguments:?}: {text}");
+        test_support::run(Command::new(tool("promtool")).args(arguments).current_dir(root()));
     }
 }

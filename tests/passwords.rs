@@ -1,5 +1,4 @@
-//! Clusters whose users log in with passwords: managed, external and adopted ones. With our server, and with upstream etcd if
-//! `QUORATE_ETCD_BIN_DIR` names its programs.
+//! Clusters whose users log in with passwords: managed, external and adopted ones. With our server and with upstream etcd.
 
 #![cfg(feature = "local")]
 
@@ -12,10 +11,8 @@ use quorate::etcd_client::login::{Login, Password};
 use quorate::etcd_client::{Access, Connections, Error, Member};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use test_support::{eventually, tool};
 
-/// Detects a hang, not a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(300);
 const FIRST: &str = "first secret: 'ä'";
 const SECOND: &str = "second-secret";
 const PLAIN: &str = "tls: {insecure: true}";
@@ -53,27 +50,9 @@ impl LocalCluster {
         self.write_manifest(&format!("{}{others}{secret}", object("EtcdCluster", "db", spec)));
     }
 
-    async fn wait<T>(&self, step: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
-        let start = Instant::now();
-        loop {
-            if let Some(result) = attempt().await {
-                println!("{step} after {:.1} s", start.elapsed().as_secs_f64());
-                return result;
-            }
-            assert!(
-                start.elapsed() < TIMEOUT,
-                "{step}: {}\n{}",
-                read(&self.cluster().join("status.yaml")),
-                self.log()
-            );
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-    }
-
     async fn wait_until(&self, step: &str, condition: impl Fn(&EtcdClusterStatus) -> bool) -> EtcdClusterStatus {
         let status = || serde_yaml::from_str(&read(&self.cluster().join("status.yaml"))).ok();
-        self.wait(step, async || status().filter(|status| condition(status)))
-            .await
+        eventually(step, async || status().filter(|status| condition(status))).await
     }
 
     /// A member, as a client without a certificate sees it.
@@ -100,8 +79,7 @@ impl LocalCluster {
     /// Waits until the user can write with this password.
     async fn logged_in(&self, endpoint: &str, user: &str, password: &str) -> Client {
         let mut client = self.client(endpoint, user, password).await;
-        self.wait("a login", async || client.put("/app/a", user, None).await.ok())
-            .await;
+        eventually("a login", async || client.put("/app/a", user, None).await.ok()).await;
         client
     }
 
@@ -114,17 +92,11 @@ impl LocalCluster {
             .await
             .endpoints
             .remove(0);
-        self.wait("authentication", async || {
+        eventually("authentication", async || {
             self.is_denied(&endpoint, None).await.then_some(())
         })
         .await;
         endpoint
-    }
-
-    fn stop_operator(&mut self) {
-        let mut operator = self.operator.take().expect("runs");
-        operator.kill().expect("kills");
-        operator.wait().expect("ends");
     }
 
     fn assert_keeps_secret(&self, passwords: &[&str]) {
@@ -141,15 +113,6 @@ impl LocalCluster {
     }
 }
 
-fn upstream() -> Option<PathBuf> {
-    let etcd = std::env::var_os("QUORATE_ETCD_BIN_DIR").map(|bin| PathBuf::from(bin).join("etcd"));
-    let etcd = etcd.filter(|path| path.exists());
-    if etcd.is_none() {
-        eprintln!("skipped: build etcd with e2e/tools/build.sh DIR, and set QUORATE_ETCD_BIN_DIR to DIR/bin");
-    }
-    etcd
-}
-
 /// Backs up, rotates passwords while the operator is stopped, and adds members.
 async fn manage(settings: &str, token: &str, server: Option<PathBuf>) {
     let mut cluster = LocalCluster::new();
@@ -158,7 +121,7 @@ async fn manage(settings: &str, token: &str, server: Option<PathBuf>) {
     let endpoint = cluster.start_secured(&spec, "").await;
     let published = cluster.cluster().join("clients/app");
     let generated = async || Some(read(&published.join("password"))).filter(|password| !password.is_empty());
-    let app_password = cluster.wait("the client's Secret", generated).await;
+    let app_password = eventually("the client's Secret", generated).await;
     let mut app = cluster.logged_in(&endpoint, "app", &app_password).await;
     let error = app
         .put("/other", "", None)
@@ -169,7 +132,7 @@ async fn manage(settings: &str, token: &str, server: Option<PathBuf>) {
     assert!(!published.join("tls.crt").exists());
     cluster.logged_in(&endpoint, "root", FIRST).await;
 
-    cluster.stop_operator();
+    cluster.kill_operator();
     std::fs::remove_dir_all(&published).expect("deletes the client's Secret");
     cluster.write(
         &format!("replicas: 3, {spec}"),
@@ -180,7 +143,7 @@ async fn manage(settings: &str, token: &str, server: Option<PathBuf>) {
     let is_done = |status: &EtcdClusterStatus| is_running(status, 3) && has_condition(status, "BackupReady", "True");
     cluster.wait_until("three members and a backup", is_done).await;
     let mut root = cluster.logged_in(&endpoint, "root", SECOND).await;
-    let new_app_password = cluster.wait("a new Secret", generated).await;
+    let new_app_password = eventually("a new Secret", generated).await;
     let mut app = cluster.logged_in(&endpoint, "app", &new_app_password).await;
     assert!(cluster.is_denied(&endpoint, Some(("root", FIRST))).await);
     let mut outdated = cluster.client(&endpoint, "app", &app_password).await;
@@ -211,10 +174,10 @@ async fn manages_a_cluster_with_simple_tokens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn manages_upstream_etcd() {
-    if let Some(etcd) = upstream() {
-        manage(&format!("engine: etcd, version: 3.7.3, {PLAIN}"), "JWT", Some(etcd)).await;
-    }
+    let etcd = tool("etcd");
+    manage(&format!("engine: etcd, version: 3.7.3, {PLAIN}"), "JWT", Some(etcd)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -223,7 +186,7 @@ async fn backs_up_restores_and_adopts_an_external_cluster() {
     let auth = format!("auth: {{enabled: true, {ROOT_PASSWORD}, token: {{type: Simple}}}}");
     let endpoint = old.start_secured(&format!("{PLAIN}, {auth}"), "").await;
     old.logged_in(&endpoint, "root", FIRST).await;
-    old.stop_operator();
+    old.kill_operator();
 
     let top = |user: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
@@ -252,11 +215,9 @@ async fn backs_up_restores_and_adopts_an_external_cluster() {
     external
         .wait_until("the external member", |status| is_running(status, 1))
         .await;
-    external
-        .wait("a backup", async || external.log().contains("verified").then_some(()))
-        .await;
+    eventually("a backup", async || external.log().contains("verified").then_some(())).await;
     external.assert_keeps_secret(&[FIRST, SECOND]);
-    external.stop_operator();
+    external.kill_operator();
 
     // The backup has another root password than the cluster that is restored from it.
     let mut restored = LocalCluster::new();
@@ -279,7 +240,7 @@ async fn backs_up_restores_and_adopts_an_external_cluster() {
     let signed = format!("auth: {{enabled: true, {ROOT_PASSWORD}}}");
     new.write(&format!("replicas: 1, {PLAIN}, {signed}, {adopt}"), FIRST, "");
     new.start_operator();
-    new.wait("the token types differ", async || {
+    eventually("the token types differ", async || {
         new.log().contains("set auth.token.type to Simple").then_some(())
     })
     .await;

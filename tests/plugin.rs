@@ -2,16 +2,13 @@
 
 #![cfg(feature = "local")]
 
-mod etcdctl;
 mod local_cluster;
 
 use local_cluster::LocalCluster;
 use serde_json::Value;
 use std::process::Command;
-use std::time::{Duration, Instant};
-
-/// Detects a hang, not a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(300);
+use std::time::Instant;
+use test_support::wait_for;
 
 impl LocalCluster {
     /// Writes a manifest with a cluster and a backup schedule; `options` are further lines of the cluster's spec.
@@ -57,17 +54,10 @@ impl LocalCluster {
     }
 
     fn wait_until(&self, step: &str, condition: impl Fn(&Value) -> bool) -> Value {
-        let end = Instant::now() + TIMEOUT;
-        loop {
-            if self.cluster().join("status.yaml").exists() {
-                let status = self.plugin_json(&["status"])[0]["status"].take();
-                if condition(&status) {
-                    return status;
-                }
-            }
-            assert!(Instant::now() < end, "timed out: {step}\noperator:\n{}", self.log());
-            std::thread::sleep(Duration::from_millis(300));
-        }
+        wait_for("the first status", || self.cluster().join("status.yaml").exists());
+        wait_for(step, || {
+            Some(self.plugin_json(&["status"])[0]["status"].take()).filter(&condition)
+        })
     }
 }
 
@@ -192,13 +182,13 @@ fn check_history_in_top(cluster: &LocalCluster) {
     run(&["del", "--prefix", "/flood/queue/"]);
     (0..2).for_each(|number| run(&["put", &format!("/flood/innocent/{number}"), &value]));
     // The member reports its size in use only after its next commit.
-    let end = Instant::now() + TIMEOUT;
-    let top = loop {
+    let top = wait_for("top counts the history", || {
         let top = cluster.plugin_json(&["top", "--prefix", "/flood/"]);
-        if top["historyBytes"].as_u64() > Some(1_400_000) || Instant::now() > end {
-            break top;
+        match top["historyBytes"].as_u64() > Some(1_400_000) {
+            true => Ok(top),
+            false => Err(top),
         }
-    };
+    });
     let rows = top["prefixes"].as_array().expect("prefixes").iter();
     let rows = rows.map(|row| {
         (
@@ -258,15 +248,14 @@ fn check_exceeded_quota(cluster: &LocalCluster) {
     }
     assert!(exceeded, "the quota was never exceeded");
     let path = cluster.cluster().join("events.log");
-    let end = Instant::now() + TIMEOUT;
-    let event = loop {
+    let event = wait_for("an event reports what uses the space", || {
         let events = std::fs::read_to_string(&path).expect("events");
-        if let Some(line) = events.lines().find(|line| line.contains("SpaceUsed")) {
-            break line.to_owned();
-        }
-        assert!(Instant::now() < end, "no event reports what uses the space:\n{events}");
-        std::thread::sleep(Duration::from_millis(200));
-    };
+        events
+            .lines()
+            .find(|line| line.contains("SpaceUsed"))
+            .map(str::to_owned)
+            .ok_or(events)
+    });
     println!("{event}");
     assert!(event.contains("largest prefixes: /registry/secrets/"), "{event}");
     // A loaded machine may compact before the history is counted. Then the event must say so.

@@ -2,9 +2,7 @@
 
 #![cfg(feature = "local")]
 
-mod etcdctl;
 mod local_cluster;
-mod operator_log;
 
 use flate2::read::GzDecoder;
 use local_cluster::LocalCluster;

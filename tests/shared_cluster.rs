@@ -1,5 +1,5 @@
 //! Several control planes on one cluster: each has a certificate and a prefix of its own, and the operator keeps working with etcd's
-//! authentication enabled. With our server, and with upstream etcd if `QUORATE_ETCD_BIN_DIR` names its programs.
+//! authentication enabled. With our server and with upstream etcd.
 
 #![cfg(feature = "local")]
 
@@ -12,10 +12,9 @@ use quorate::certificates::Identity;
 use quorate::etcd_client::{Access, Connections, connect};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use test_support::{TIMEOUT, eventually, tool};
 
-/// Detects a hang, not a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(300);
 const OUTSIDE: &str = "etcd.example.org";
 
 const TEAM_A: &str = "{name: team-a, permissions: [{prefix: /team-a/}], secret: {format: KubeAPIServer}}";
@@ -39,16 +38,7 @@ impl LocalCluster {
     }
 
     async fn wait_until(&self, step: &str, condition: impl Fn(&EtcdClusterStatus) -> bool) -> EtcdClusterStatus {
-        let start = Instant::now();
-        loop {
-            if let Some(status) = self.status().filter(|status| condition(status)) {
-                println!("{step} after {:.1} s", start.elapsed().as_secs_f64());
-                return status;
-            }
-            let status = self.status();
-            assert!(start.elapsed() < TIMEOUT, "{step}: {status:#?}\n{}", self.log());
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        eventually(step, async || self.status().filter(&condition)).await
     }
 
     fn write_spec(&self, engine: &str, defrag: &str, spec: &str) {
@@ -121,16 +111,11 @@ async fn wait_for_name(endpoint: &str, access: &Access) {
     let connections = Connections::new();
     connections.trust(Some(access.clone()));
     connections.set_server_name(endpoint, OUTSIDE);
-    let end = Instant::now() + TIMEOUT;
-    loop {
-        let requested = async { connections.member(endpoint).await?.status().await };
-        match requested.await {
-            Ok(_) => return,
-            Err(error) => assert!(Instant::now() < end, "{error}"),
-        }
+    eventually("the certificate has the name", async || {
         connections.forget(endpoint);
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+        connections.member(endpoint).await?.status().await
+    })
+    .await;
 }
 
 async fn share_cluster(engine: &str, server: Option<PathBuf>) {
@@ -198,32 +183,27 @@ async fn control_planes_share_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn control_planes_share_an_upstream_etcd() {
-    let etcd = std::env::var_os("QUORATE_ETCD_BIN_DIR").map(|bin| PathBuf::from(bin).join("etcd"));
-    let Some(etcd) = etcd.filter(|path| path.exists()) else {
-        eprintln!("skipped: build etcd with e2e/tools/build.sh DIR, and set QUORATE_ETCD_BIN_DIR to DIR/bin");
-        return;
-    };
-    share_cluster("engine: etcd, version: 3.7.3", Some(etcd)).await;
+    share_cluster("engine: etcd, version: 3.7.3", Some(tool("etcd"))).await;
 }
 
 /// Runs `flood` beside ordinary traffic until the first line of `top` names what is expected.
 async fn expect_top(cluster: &Arc<LocalCluster>, flood: impl AsyncFn(), expected: &[(&str, &str)]) {
     let check = async {
         for (by, expected) in expected {
-            let end = Instant::now() + TIMEOUT;
-            loop {
+            eventually(expected, async || {
                 let (cluster, by) = (cluster.clone(), format!("--by={by}"));
                 let top = move || cluster.quorate(&["kubectl", "top", &by, "--dir"]).1;
                 let output = tokio::task::spawn_blocking(top).await.expect("runs");
                 let first = output.lines().next().unwrap_or_default();
-                if expected.split('*').all(|part| first.contains(part)) {
-                    println!("{output}");
-                    break;
-                }
-                assert!(Instant::now() < end, "{expected}:\n{output}");
-                tokio::time::sleep(Duration::from_millis(300)).await;
-            }
+                expected
+                    .split('*')
+                    .all(|part| first.contains(part))
+                    .then_some(())
+                    .ok_or(output)
+            })
+            .await;
         }
     };
     tokio::select! {

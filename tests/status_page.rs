@@ -1,19 +1,15 @@
-//! The status page of `quorate local up` in a headless Chromium. Without one in PATH the browser is skipped.
+//! The status page of `quorate local up` in a headless Chromium.
 
 #![cfg(feature = "local")]
 
-mod etcdctl;
 mod local_cluster;
-mod operator_log;
 
 use local_cluster::LocalCluster;
 use serde_json::Value;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use test_support::wait_for;
 
-/// Detects a hang, not a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(300);
 const MANIFEST: &str = "apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata: {name: db}
@@ -26,16 +22,6 @@ spec: {clusterRef: {name: db}, schedule: '0 3 * * *', continuous: {interval: 1s}
 ";
 /// A key prefix that would load an image if it were inserted as HTML.
 const HTML_PREFIX: &str = "/<img src=x>/";
-
-fn chromium() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    let directories: Vec<PathBuf> = std::env::split_paths(&path).collect();
-    let names = ["chromium", "chromium-browser", "google-chrome"];
-    let programs = names
-        .iter()
-        .flat_map(|name| directories.iter().map(move |directory| directory.join(name)));
-    programs.into_iter().find(|program| program.is_file())
-}
 
 /// The DOM of a page after its script has run, and Chromium's log of network events.
 fn open_page(chromium: &Path, url: &str, directory: &Path) -> (String, Value) {
@@ -84,7 +70,9 @@ fn requested(log: &Value, origin: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn shows_a_cluster_and_requests_nothing_from_elsewhere() {
+    let chromium = test_support::any_tool(&["chromium", "chromium-browser", "google-chrome"]);
     let mut cluster = LocalCluster::new();
     cluster.write_manifest(MANIFEST);
     cluster.start_operator();
@@ -98,33 +86,24 @@ fn shows_a_cluster_and_requests_nothing_from_elsewhere() {
     let (written, output) = cluster.etcdctl(&["put", &format!("{HTML_PREFIX}a"), "secret-value"]);
     assert!(written, "{output}");
 
-    let end = Instant::now() + TIMEOUT;
-    while !cluster.quorate(&["status", "--dir"]).1.contains("restorable: ") {
-        assert!(Instant::now() < end, "nothing is archived: {}", cluster.log());
-        std::thread::sleep(Duration::from_millis(300));
-    }
+    wait_for("a write is archived", || {
+        cluster.quorate(&["status", "--dir"]).1.contains("restorable: ")
+    });
     for number in 0..20 {
         cluster.etcdctl(&["put", &format!("{HTML_PREFIX}it's/{number}"), ""]);
     }
     let (deleted, output) = cluster.etcdctl(&["del", "--prefix", &format!("{HTML_PREFIX}it's/")]);
     assert!(deleted, "{output}");
 
-    let Some(chromium) = chromium() else {
-        eprintln!("skipped: there is no chromium in PATH");
-        return;
-    };
     // The keys are counted in the background, so their prefixes appear later than the rest.
-    let end = Instant::now() + TIMEOUT;
-    let (dom, log) = loop {
+    let (dom, log) = wait_for("the page shows prefixes", || {
         let (dom, log) = open_page(&chromium, url, cluster.directory.path());
-        if ["<code>/&lt;img src=x", "To undo it", "1 of 1 voting", "Requests/s"]
-            .iter()
-            .all(|text| dom.contains(text))
-        {
-            break (dom, log);
+        let texts = ["<code>/&lt;img src=x", "To undo it", "1 of 1 voting", "Requests/s"];
+        match texts.iter().all(|text| dom.contains(text)) {
+            true => Ok((dom, log)),
+            false => Err(dom),
         }
-        assert!(Instant::now() < end, "no prefixes in\n{dom}");
-    };
+    });
     for text in [
         "Healthy",
         "1 of 1 voting members are healthy",

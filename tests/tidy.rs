@@ -43,7 +43,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("simulator", &["replica", "disk", "proto", "mutant"]),
     ("simulator-operator", &["quorate", "mutant"]),
     ("storage-load", &["replica", "disk", "proto", "simulator"]),
-    ("e2e", &[]),
+    ("test-support", &[]),
+    ("e2e", &["test-support"]),
 ];
 
 /// Code without clocks, threads, sockets and randomness.
@@ -92,9 +93,54 @@ fn all_sources() -> Vec<PathBuf> {
     found
 }
 
-/// The part of a file before its unit tests.
-fn without_tests(text: &str) -> &str {
-    text.split("#[cfg(test)]").next().unwrap_or(text)
+/// The lines of a formatted file without comments and without the items that only tests compile.
+fn production_lines(text: &str) -> Vec<&str> {
+    let mut lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let mut kept = Vec::new();
+    while let Some(line) = lines.next() {
+        let Some(indent) = line.strip_suffix("#[cfg(test)]") else {
+            kept.push(line);
+            continue;
+        };
+        let item = lines.find(|line| !line.trim_start().starts_with("#["));
+        if item.is_some_and(|line| line.ends_with('{')) {
+            let end = format!("{indent}}}");
+            lines.find(|line| line.starts_with(&end));
+        }
+    }
+    kept
+}
+
+#[test]
+fn code_after_a_test_item_is_checked() {
+    let text = "#[cfg(test)]\nmod model;\nimpl A {\n    #[cfg(test)]\n    fn fake() {\n        now();\n    }\n    fn plan() {}\n}\n\
+        #[cfg(test)]\n#[allow(unused)]\nmod tests {\n    fn a() {\n    }\n    use b;\n}\nfn last() {}";
+    assert_eq!(
+        production_lines(text),
+        ["impl A {", "    fn plan() {}", "}", "fn last() {}"]
+    );
+}
+
+/// CI runs all ignored tests. `test_support::tool` fails if a tool is missing, or if the test is not ignored.
+#[test]
+fn tests_do_not_skip_themselves() {
+    let mut wrong = Vec::new();
+    for path in all_sources().iter().filter(|path| !path.ends_with(file!())) {
+        let text = std::fs::read_to_string(path).unwrap();
+        for line in text.lines().map(str::trim) {
+            let lacks_reason = line.starts_with("#[ignore") && !line.starts_with("#[ignore = \"needs ");
+            let finds_tool = line.contains("env::var") && line.contains("_BIN_DIR");
+            let skips = line.contains("\"skipped") && (line.contains("println!") || line.contains("report.figure"));
+            if lacks_reason || finds_tool || skips {
+                wrong.push(format!("{}: {line}", path.display()));
+            }
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "use test_support::tool and #[ignore = \"needs ...\"]:\n{}",
+        wrong.join("\n")
+    );
 }
 
 /// The name by which code uses a package.
@@ -185,10 +231,7 @@ fn pure_code_has_no_side_effects() {
         };
         for path in found.iter().filter(|path| !is_test(path.strip_prefix(root()).unwrap())) {
             let text = std::fs::read_to_string(path).unwrap();
-            for line in without_tests(&text)
-                .lines()
-                .filter(|line| !line.trim_start().starts_with("//"))
-            {
+            for line in production_lines(&text) {
                 if let Some(word) = IMPURE.iter().find(|word| line.contains(**word)) {
                     wrong.push(format!("{}: {word} in: {}", path.display(), line.trim()));
                 }
@@ -234,10 +277,7 @@ fn operator_modules_use_only_lower_layers() {
         collect_sources(&root().join("src").join(module), &mut found);
         for path in found {
             let text = std::fs::read_to_string(&path).unwrap();
-            for line in without_tests(&text)
-                .lines()
-                .filter(|line| !line.trim_start().starts_with("//"))
-            {
+            for line in production_lines(&text) {
                 if banned.iter().any(|banned| line.contains(banned)) {
                     wrong.push(format!("{}: {}", path.display(), line.trim()));
                 }
@@ -284,16 +324,16 @@ fn no_utils_modules() {
 }
 
 #[test]
+#[ignore = "needs git"]
 fn no_machine_paths_or_registry_hosts() {
-    let mut grep = Command::new("git");
+    let mut grep = Command::new(test_support::tool("git"));
     grep.args([
         "grep",
         "-nIE",
         concat!("(/wo", "rk/|/ro", "ot/|index\\.cra", "tes\\.io|proxy\\.gol", "ang)"),
     ]);
-    let Ok(output) = grep.current_dir(root()).output() else {
-        return;
-    };
+    let output = grep.current_dir(root()).output().unwrap();
+    assert!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");
     let found = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(found.is_empty(), "paths of a machine, or hosts of registries:\n{found}");
 }
@@ -311,10 +351,7 @@ fn operator_uses_own_clock() {
     for path in found {
         let text = std::fs::read_to_string(&path).unwrap();
         let banned = ["tokio::time::", "Instant::now()", "SystemTime::now", ".elapsed()"];
-        for line in without_tests(&text)
-            .lines()
-            .filter(|line| !line.trim_start().starts_with("//"))
-        {
+        for line in production_lines(&text) {
             if banned.iter().any(|banned| line.contains(banned)) {
                 wrong.push(format!("{}: {}", path.display(), line.trim()));
             }

@@ -7,7 +7,6 @@ mod older_versions;
 
 use crate::harness::load::Load;
 use crate::harness::local::{LocalCluster, Status};
-use crate::harness::ports::ReservedPort;
 use crate::harness::process::{BackgroundProcess, Programs};
 use crate::harness::report::Report;
 use crate::harness::servers::{Servers, Tls};
@@ -15,6 +14,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use nix::sys::signal::Signal;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use test_support::ReservedPort;
 use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -45,27 +45,18 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
     report.check("the old side is lost, and the new one is recovered", old_lost);
     report.check("the new side is lost, and the old one continues", new_lost);
     report.check("separate CAs with PKCS#1 keys are adopted, and not rotated", separate);
-    // e2e/tools/build.sh builds these programs on request only.
-    if programs.upstream("kubeadm").is_ok() {
-        report.check(
-            "the runbook fits the files of kubeadm",
-            authorities::kubeadm(programs).await,
-        );
-    } else {
-        report.figure("kubeadm", "skipped: the program is missing");
-    }
-    if programs.upstream("etcd-3.5").is_ok() {
-        report.check(
-            "etcd 3.5 is adopted and upgraded",
-            older_versions::adopt(programs).await,
-        );
-        report.check(
-            "the quota of an external etcd 3.5 is read",
-            older_versions::quota(programs).await,
-        );
-    } else {
-        report.figure("etcd 3.5", "skipped: the program is missing");
-    }
+    report.check(
+        "the runbook fits the files of kubeadm",
+        authorities::kubeadm(programs).await,
+    );
+    report.check(
+        "etcd 3.5 is adopted and upgraded",
+        older_versions::adopt(programs).await,
+    );
+    report.check(
+        "the quota of an external etcd 3.5 is read",
+        older_versions::quota(programs).await,
+    );
     Ok(report.finish())
 }
 
@@ -254,8 +245,8 @@ async fn hand_over(
     let scheme = if with_tls { "https" } else { "http" };
     let mut successors = Vec::new();
     for n in 0..3 {
-        let ports = [ReservedPort::local()?, ReservedPort::local()?];
-        let [peer, client] = [&ports[0], &ports[1]].map(|port| format!("{scheme}://127.0.0.1:{}", port.number));
+        let ports = [ReservedPort::new(), ReservedPort::new()];
+        let [peer, client] = [&ports[0], &ports[1]].map(|port| format!("{scheme}://127.0.0.1:{}", port.number()));
         let (name, home) = (format!("new{n}"), root.join(format!("new{n}")));
         std::fs::create_dir_all(&home)?;
         let certificates = home.join("tls").display().to_string();

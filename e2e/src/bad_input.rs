@@ -33,7 +33,7 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
         let result = members::full_disks(programs, 3).await;
         report.check("full disks of all members", result);
     } else {
-        report.figure("full disks", "skipped: mounting a file system needs root");
+        report.check::<String>("full disks", Err(anyhow::anyhow!("mounting a file system needs root")));
     }
     Ok(report.finish())
 }

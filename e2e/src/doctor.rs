@@ -1,7 +1,6 @@
 //! `quorate kubectl doctor` on real etcd: it must find every planted fault of badly configured clusters and name its remedy,
 //! and find nothing in a well configured one.
 
-use crate::harness::ports::ReservedPort;
 use crate::harness::process::{BackgroundProcess, Programs, run};
 use crate::harness::report::Report;
 use crate::harness::servers::{Servers, Tls};
@@ -11,6 +10,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
+use test_support::ReservedPort;
 use tokio::process::Command;
 
 /// Part of a finding's name, and of its remedy.
@@ -155,8 +155,8 @@ async fn plain(programs: &Programs, directory: &Path, report: &mut Report) -> an
 /// full database.
 async fn open(programs: &Programs, directory: &Path, report: &mut Report) -> anyhow::Result<()> {
     let tls = Tls::generate(&directory.join("tls"))?;
-    let (client_port, peer_port) = (ReservedPort::local()?, ReservedPort::local()?);
-    let (client, peer) = (client_port.number, peer_port.number);
+    let (client_port, peer_port) = (ReservedPort::new(), ReservedPort::new());
+    let (client, peer) = (client_port.number(), peer_port.number());
     let file = |name: &str| directory.join("tls").join(name).display().to_string();
     let url = format!("https://127.0.0.1:{client}");
     let access = tls.access(vec![url.clone()]);

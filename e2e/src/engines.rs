@@ -18,11 +18,16 @@ const PREVIOUS: &str = "3.6.8";
 
 pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
     let mut report = Report::new("engines");
-    let mut servers = vec![Some(CURRENT), None];
-    match programs.upstream("etcd-3.6") {
-        Ok(_) => servers.extend([Some(PREVIOUS), None, Some(CURRENT), Some(PREVIOUS), Some(CURRENT)]),
-        Err(error) => report.figure("previous minor version", format!("skipped: {error}")),
-    }
+    programs.upstream("etcd-3.6")?;
+    let servers = [
+        Some(CURRENT),
+        None,
+        Some(PREVIOUS),
+        None,
+        Some(CURRENT),
+        Some(PREVIOUS),
+        Some(CURRENT),
+    ];
     let result = change_servers(programs, &servers).await;
     report.check("every acknowledged write and every event survive each change", result);
     Ok(report.finish())

@@ -5,7 +5,6 @@ pub mod hanging_disk;
 pub mod history;
 pub mod load;
 pub mod local;
-pub mod ports;
 pub mod process;
 pub mod report;
 pub mod servers;

@@ -27,12 +27,8 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
     report.check("the same with fromBackup Automatic, without a backup status", result);
     let result = restore_from_store(programs).await;
     report.check("only the store left: bootstrap.restore by name and by location", result);
-    if programs.etcd_bin_dir.is_some() {
-        let result = engine_etcd(programs).await;
-        report.check("engine etcd: the loss bound includes the uncommitted tail", result);
-    } else {
-        report.figure("engine etcd", "skipped: QUORATE_ETCD_BIN_DIR is not set");
-    }
+    let result = engine_etcd(programs).await;
+    report.check("engine etcd: the loss bound includes the uncommitted tail", result);
     Ok(report.finish())
 }
 

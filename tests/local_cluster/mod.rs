@@ -1,79 +1,25 @@
-//! A directory of the local platform, and the operator on it. Each test adds its own helpers.
+//! A local cluster that runs this package's binary. The wrapper lets each test file add its own methods.
 
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::ops::{Deref, DerefMut};
 
-pub struct LocalCluster {
-    pub directory: tempfile::TempDir,
-    pub operator: Option<Child>,
-    /// Runs the members instead of our server.
-    pub server: Option<PathBuf>,
-}
-
-impl Drop for LocalCluster {
-    fn drop(&mut self) {
-        if let Some(mut operator) = self.operator.take() {
-            let _ = operator.kill();
-            let _ = operator.wait();
-        }
-        // Members keep running without the operator.
-        let _ = self.quorate(&["local", "down", "--dir"]);
-    }
-}
+pub struct LocalCluster(test_support::LocalCluster);
 
 impl LocalCluster {
     pub fn new() -> LocalCluster {
-        LocalCluster {
-            directory: tempfile::tempdir().expect("a directory"),
-            operator: None,
-            server: None,
-        }
+        LocalCluster(test_support::LocalCluster::new(env!("CARGO_BIN_EXE_quorate")))
     }
+}
 
-    /// The value of `--dir`.
-    pub fn root(&self) -> PathBuf {
-        self.directory.path().join("data")
+impl Deref for LocalCluster {
+    type Target = test_support::LocalCluster;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
     }
+}
 
-    /// The directory of the cluster `db`.
-    pub fn cluster(&self) -> PathBuf {
-        self.root().join("db")
-    }
-
-    pub fn write_manifest(&self, text: &str) {
-        std::fs::write(self.directory.path().join("db.yaml"), text).expect("writes the manifest");
-    }
-
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        command.args(arguments).arg(self.root());
-        if let Some(server) = &self.server {
-            command.env("QUORATE_SERVER_BIN", server);
-        }
-        command
-    }
-
-    /// Runs `quorate` with the directory as its last argument. Returns whether it succeeded, and all that it printed.
-    pub fn quorate(&self, arguments: &[&str]) -> (bool, String) {
-        let output = self.command(arguments).output().expect("runs");
-        let text = [output.stdout, output.stderr].concat();
-        (output.status.success(), String::from_utf8_lossy(&text).into_owned())
-    }
-
-    pub fn start_operator(&mut self) {
-        let log = std::fs::File::create(self.directory.path().join("up.log")).expect("creates a log");
-        let file = self.directory.path().join("db.yaml");
-        let arguments = ["local", "up", "-f", file.to_str().expect("UTF-8"), "--dir"];
-        let mut command = self.command(&arguments);
-        command
-            .stdout(log.try_clone().expect("clones"))
-            .stderr(log)
-            .stdin(Stdio::null());
-        self.operator = Some(command.spawn().expect("starts"));
-    }
-
-    /// Output of the operator since its last start.
-    pub fn log(&self) -> String {
-        std::fs::read_to_string(self.directory.path().join("up.log")).unwrap_or_default()
+impl DerefMut for LocalCluster {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
     }
 }

@@ -1,41 +1,18 @@
-//! Checks that etcd and its tools can use our files and vice versa. Skipped unless `QUORATE_ETCD_BIN_DIR` is a
-//! directory with `etcd`, `etcdctl` and `etcdutl`.
+//! Checks that etcd and its tools can use our files and vice versa.
 
 mod support;
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::Command;
 
 use bolt::{Db, Options};
 use disk::RealDisk;
 use support::{Model, assert_consistent, contents};
+use test_support::{Etcd, run, tool};
 
-fn tools() -> Option<PathBuf> {
-    let dir = std::env::var_os("QUORATE_ETCD_BIN_DIR").map(PathBuf::from);
-    let found = dir.filter(|dir| {
-        ["etcd", "etcdctl", "etcdutl"]
-            .iter()
-            .all(|name| dir.join(name).exists())
-    });
-    if found.is_none() {
-        println!("skipped: QUORATE_ETCD_BIN_DIR is not set to a directory with etcd, etcdctl and etcdutl");
-    }
-    found
-}
-
-fn run(tools: &Path, tool: &str, args: &[&str]) -> String {
-    let output = Command::new(tools.join(tool)).args(args).output().unwrap();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    assert!(
-        output.status.success(),
-        "{tool} {args:?}: {}{}",
-        text(&output.stdout),
-        text(&output.stderr)
-    );
-    text(&output.stdout)
+fn etcdutl(arguments: &[&str]) -> String {
+    run(Command::new(tool("etcdutl")).args(arguments))
 }
 
 /// The value of a field in flat JSON.
@@ -109,8 +86,8 @@ fn fill(db: &Db<RealDisk>, revisions: std::ops::Range<u64>) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcdutl_reads_our_files() {
-    let Some(tools) = tools() else { return };
     for max_freelist_pages in [0, 64] {
         let dir = tempfile::tempdir().unwrap();
         let snap = dir.path().join("member/snap");
@@ -126,8 +103,8 @@ fn etcdutl_reads_our_files() {
         }
         drop(db);
         let file = path.to_str().unwrap();
-        let status = || run(&tools, "etcdutl", &["snapshot", "status", file, "-w", "json"]);
-        let hash_kv = || run(&tools, "etcdutl", &["hashkv", file, "-w", "json"]);
+        let status = || etcdutl(&["snapshot", "status", file, "-w", "json"]);
+        let hash_kv = || etcdutl(&["hashkv", file, "-w", "json"]);
         let before = (status(), hash_kv());
         assert_eq!(field(&before.0, "revision"), "2001");
         assert_eq!(field(&before.0, "totalKey"), "2000");
@@ -152,93 +129,33 @@ fn etcdutl_reads_our_files() {
         assert_eq!(after.1, before.1);
 
         // etcdutl can defragment the file, and we can read the result.
-        run(
-            &tools,
-            "etcdutl",
-            &["defrag", "--data-dir", dir.path().to_str().unwrap()],
-        );
+        etcdutl(&["defrag", "--data-dir", dir.path().to_str().unwrap()]);
         let db = open(&path, options);
         assert_consistent(&db, "defragmented by etcdutl");
         assert_eq!(contents(&db.read().unwrap()), expected);
     }
 }
 
-struct Etcd {
-    child: Child,
-    endpoint: String,
-}
-
-impl Etcd {
-    fn start(tools: &Path, data: &Path) -> Etcd {
-        let port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let endpoint = format!("http://127.0.0.1:{}", port());
-        let peer = format!("http://127.0.0.1:{}", port());
-        let child = Command::new(tools.join("etcd"))
-            .arg("--data-dir")
-            .arg(data)
-            .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("default={peer}")])
-            .args(["--log-level", "error"])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let etcd = Etcd { child, endpoint };
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while !Command::new(tools.join("etcdctl"))
-            .args(["--endpoints", &etcd.endpoint, "endpoint", "health"])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .status()
-            .unwrap()
-            .success()
-        {
-            assert!(Instant::now() < deadline, "etcd did not become healthy");
-            std::thread::sleep(Duration::from_millis(100));
-        }
-        etcd
-    }
-
-    fn ctl(&self, tools: &Path, args: &[&str]) -> String {
-        run(tools, "etcdctl", &[&["--endpoints", &self.endpoint][..], args].concat())
-    }
-
-    /// Stops etcd gracefully, so that the last batch is written.
-    fn stop(mut self) {
-        let pid = self.child.id().to_string();
-        Command::new("kill").args(["-TERM", &pid]).status().unwrap();
-        self.child.wait().unwrap();
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_and_bolt_alternate_on_the_same_file() {
-    let Some(tools) = tools() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("member/snap/db");
+    let data_dir = dir.path().join("data");
+    let path = data_dir.join("member/snap/db");
     let mut expected = BTreeMap::new();
     for turn in 0..3 {
-        let etcd = Etcd::start(&tools, dir.path());
+        let etcd = Etcd::start(&data_dir, &[]);
         for i in 0..30 {
             let (key, value) = (format!("{turn}/{i}"), "v".repeat(1 + i * 300 % 7000));
-            etcd.ctl(&tools, &["put", &key, &value]);
+            etcd.ctl(&["put", &key, &value]);
             expected.insert(key, value);
         }
-        etcd.ctl(&tools, &["del", &format!("{turn}/7")]);
+        etcd.ctl(&["del", &format!("{turn}/7")]);
         expected.remove(&format!("{turn}/7"));
-        let count = etcd.ctl(&tools, &["get", "", "--prefix", "--count-only", "-w", "fields"]);
+        let count = etcd.ctl(&["get", "", "--prefix", "--count-only", "-w", "fields"]);
         assert!(count.contains(&format!("\"Count\" : {}", expected.len())), "{count}");
         if turn == 1 {
-            etcd.ctl(&tools, &["compact", "50"]);
-            std::thread::sleep(Duration::from_millis(300));
+            etcd.ctl(&["compact", "50", "--physical"]);
         }
         etcd.stop();
 
@@ -267,15 +184,11 @@ fn etcd_and_bolt_alternate_on_the_same_file() {
         assert_consistent(&db, "after rewriting all pages");
         assert_eq!(contents(&db.read().unwrap()), found);
     }
-    let etcd = Etcd::start(&tools, dir.path());
+    let etcd = Etcd::start(&data_dir, &[]);
     for (key, value) in &expected {
-        assert_eq!(
-            etcd.ctl(&tools, &["get", key, "--print-value-only"]).trim_end(),
-            value,
-            "{key}"
-        );
+        assert_eq!(etcd.ctl(&["get", key, "--print-value-only"]).trim_end(), value, "{key}");
     }
-    etcd.ctl(&tools, &["defrag"]);
+    etcd.ctl(&["defrag"]);
     etcd.stop();
     assert_consistent(&open(&path, Options::default()), "defragmented by etcd");
 }

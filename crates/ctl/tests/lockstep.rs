@@ -1,7 +1,5 @@
 //! Applies the log of an etcd member to our state machine and compares the databases.
 
-mod programs;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -9,7 +7,6 @@ use std::time::Duration;
 
 use ctl::database;
 use disk::RealDisk;
-use programs::{Etcd, bin_dir, free_ports, text};
 use proto::etcdserverpb::AlarmType;
 use proto::raftpb::EntryType;
 use proto::walpb;
@@ -17,6 +14,7 @@ use state_machine::mvcc::CompactionStatus;
 use state_machine::quota::Quota;
 use state_machine::schema;
 use state_machine::{Action, AuthInfo, Config, StateMachine};
+use test_support::{Etcd, output_text};
 
 type Contents = BTreeMap<(String, Vec<u8>), Vec<u8>>;
 
@@ -86,12 +84,11 @@ fn replay_and_compare(data_dir: &Path, config: Config) -> (StateMachine<RealDisk
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn replayed_log_results_in_the_same_database() {
-    let Some(bin) = bin_dir() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let ports = free_ports();
     // Frequent snapshots exercise etcd's snapshot code; the log is still complete.
-    let etcd = Etcd::start(&bin, &dir.path().join("data"), ports, &["--snapshot-count", "10"]);
+    let etcd = Etcd::start(&dir.path().join("data"), &["--snapshot-count", "10"]);
     for round in 0..4 {
         for key in 0..6 {
             etcd.ctl(&["put", &format!("key{key}"), &format!("{round}")]);
@@ -122,9 +119,9 @@ fn replayed_log_results_in_the_same_database() {
     let id = format!("{:x}", learner["member"]["ID"].as_u64().unwrap());
     let refused = etcd.ctl_output(&["member", "add", "l2", "--learner", "--peer-urls", "http://127.0.0.1:2"]);
     assert!(
-        text(&refused).contains("too many learner members"),
+        output_text(&refused).contains("too many learner members"),
         "{}",
-        text(&refused)
+        output_text(&refused)
     );
     etcd.ctl(&["member", "update", &id, "--peer-urls", "http://127.0.0.1:3"]);
     etcd.ctl(&["member", "remove", &id]);
@@ -158,10 +155,10 @@ fn replayed_log_results_in_the_same_database() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn users_and_roles_match_etcd() {
-    let Some(bin) = bin_dir() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let etcd = Etcd::start(&bin, &dir.path().join("data"), free_ports(), &["--bcrypt-cost", "4"]);
+    let etcd = Etcd::start(&dir.path().join("data"), &["--bcrypt-cost", "4"]);
     etcd.ctl(&["put", "before", "1"]);
     for (user, password) in [("root", "r"), ("ann", "a"), ("bob", "b"), ("gone", "g")] {
         etcd.ctl(&["user", "add", &format!("{user}:{password}")]);
@@ -228,11 +225,11 @@ fn users_and_roles_match_etcd() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn quota_and_alarm_match_etcd() {
-    let Some(bin) = bin_dir() else { return };
     let dir = tempfile::tempdir().unwrap();
     let flags = ["--quota-backend-bytes", "300000"];
-    let etcd = Etcd::start(&bin, &dir.path().join("data"), free_ports(), &flags);
+    let etcd = Etcd::start(&dir.path().join("data"), &flags);
     let value = "x".repeat(40_000);
     // etcd compares the quota with the size of the last commit, so a slow disk delays the refusal.
     let is_refused = |key: usize| {

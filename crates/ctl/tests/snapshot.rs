@@ -1,7 +1,5 @@
 //! Checks that our tools and etcd's can use the same files.
 
-mod programs;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,8 +8,8 @@ use ctl::migrate::{Migration, Outcome, migrate};
 use ctl::snapshot::{RestoreConfig, restore, status};
 use ctl::{database, snapshot};
 use disk::RealDisk;
-use programs::{Etcd, bin_dir, free_ports, run};
 use state_machine::{Config, StateMachine};
+use test_support::{Etcd, output_text, run, tool};
 
 /// Writes a history with deletions, transactions, a compaction and a lease.
 fn write_history(etcd: &Etcd) {
@@ -43,10 +41,10 @@ fn config(snapshot: &Path, data_dir: &Path, peer: &str) -> RestoreConfig {
 }
 
 /// Runs etcdutl on a copy, because `hashkv` of 3.7.3 modifies the file.
-fn etcdutl(bin: &Path, file: &Path, args: &[&str]) -> String {
+fn etcdutl(file: &Path, args: &[&str]) -> String {
     let copy = file.with_extension("copy");
     fs::copy(file, &copy).unwrap();
-    run(Command::new(bin.join("etcdutl")).args(args).arg(&copy))
+    run(Command::new(tool("etcdutl")).args(args).arg(&copy))
 }
 
 fn save(etcd: &Etcd, dir: &Path) -> PathBuf {
@@ -56,18 +54,18 @@ fn save(etcd: &Etcd, dir: &Path) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn status_and_hash_match_etcdutl() {
-    let Some(bin) = bin_dir() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let etcd = Etcd::start(&bin, &dir.path().join("data"), free_ports(), &[]);
+    let etcd = Etcd::start(&dir.path().join("data"), &[]);
     write_history(&etcd);
     let file = save(&etcd, dir.path());
     let ours = serde_json::to_string(&status(&file, None).unwrap()).unwrap();
-    let theirs = etcdutl(&bin, &file, &["snapshot", "status", "-w", "json"]);
+    let theirs = etcdutl(&file, &["snapshot", "status", "-w", "json"]);
     assert_eq!(ours, theirs.trim());
     for revision in [0, 12, 20, 30, 34] {
         let ours = serde_json::to_string(&database::hash_kv(&file, revision, None).unwrap()).unwrap();
-        let theirs = etcdutl(&bin, &file, &["hashkv", "-w", "json", "--rev", &revision.to_string()]);
+        let theirs = etcdutl(&file, &["hashkv", "-w", "json", "--rev", &revision.to_string()]);
         assert_eq!(ours, theirs.trim(), "revision {revision}");
     }
     for revision in [11, 99] {
@@ -81,21 +79,20 @@ fn status_and_hash_match_etcdutl() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_starts_from_our_restored_snapshot() {
-    let Some(bin) = bin_dir() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let ports = free_ports();
-    let etcd = Etcd::start(&bin, &dir.path().join("data"), ports, &[]);
+    let etcd = Etcd::start(&dir.path().join("data"), &[]);
     write_history(&etcd);
     let file = save(&etcd, dir.path());
     let (keys, hash) = (etcd.ctl(&["get", "", "--prefix"]), etcd.hash_kv());
     let leases = etcd.ctl(&["lease", "list"]);
-    let peer = etcd.peer.clone();
+    let peer = etcd.identity.peer.url();
     etcd.stop();
 
     let data_dir = dir.path().join("restored");
     let restored = restore(&config(&file, &data_dir, &peer)).unwrap();
-    let etcd = Etcd::start(&bin, &data_dir, ports, &[]);
+    let etcd = Etcd::start(&data_dir, &[]);
     assert_eq!(etcd.ctl(&["get", "", "--prefix"]), keys);
     assert_eq!(etcd.hash_kv(), hash);
     assert_eq!(etcd.ctl(&["lease", "list"]), leases);
@@ -109,7 +106,7 @@ fn etcd_starts_from_our_restored_snapshot() {
 
     // etcdutl must generate the same ids.
     let theirs = dir.path().join("theirs");
-    run(Command::new(bin.join("etcdutl"))
+    run(Command::new(tool("etcdutl"))
         .args([
             "snapshot",
             "restore",
@@ -131,15 +128,14 @@ fn etcd_starts_from_our_restored_snapshot() {
 
 /// Reads at a revision of the old history must fail.
 #[test]
+#[ignore = "needs etcd"]
 fn bumped_restore_compacts_the_old_history() {
-    let Some(bin) = bin_dir() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let ports = free_ports();
-    let etcd = Etcd::start(&bin, &dir.path().join("data"), ports, &[]);
+    let etcd = Etcd::start(&dir.path().join("data"), &[]);
     write_history(&etcd);
     let file = save(&etcd, dir.path());
     let keys = etcd.ctl(&["get", "", "--prefix"]);
-    let peer = etcd.peer.clone();
+    let peer = etcd.identity.peer.url();
     let (_, revision) = etcd.hash_kv();
     etcd.stop();
     let data_dir = dir.path().join("restored");
@@ -156,25 +152,24 @@ fn bumped_restore_compacts_the_old_history() {
     assert_eq!(machine.reader().current_revision(), restored.revision);
     assert_eq!(machine.reader().compact_revision(), restored.revision);
     let ours = machine.reader().hash_kv(0).unwrap().0;
-    let etcd = Etcd::start(&bin, &data_dir, ports, &[]);
+    let etcd = Etcd::start(&data_dir, &[]);
     assert_eq!(etcd.ctl(&["get", "", "--prefix"]), keys);
     let (hash, at) = etcd.hash_kv();
     assert_eq!((u64::from(ours.hash), ours.revision), (hash, at));
     let old = etcd.ctl_output(&["get", "key1", "--rev", &revision.to_string()]);
     assert!(
-        programs::text(&old).contains("required revision has been compacted"),
+        output_text(&old).contains("required revision has been compacted"),
         "{}",
-        programs::text(&old)
+        output_text(&old)
     );
     etcd.ctl(&["put", "after", "1"]);
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_starts_from_our_defragmented_database() {
-    let Some(bin) = bin_dir() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let ports = free_ports();
-    let etcd = Etcd::start(&bin, &dir.path().join("data"), ports, &[]);
+    let etcd = Etcd::start(&dir.path().join("data"), &[]);
     let value = "x".repeat(100_000);
     for _ in 0..30 {
         etcd.ctl(&["put", "large", &value]);
@@ -198,18 +193,18 @@ fn etcd_starts_from_our_defragmented_database() {
         after.total_size
     );
     assert_eq!((after.hash, after.total_key), (before.hash, before.total_key));
-    let etcd = Etcd::start(&bin, &data_dir, ports, &[]);
+    let etcd = Etcd::start(&data_dir, &[]);
     assert_eq!(etcd.hash_kv(), hash);
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn refuses_truncated_snapshots() {
-    let Some(bin) = bin_dir() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let etcd = Etcd::start(&bin, &dir.path().join("data"), free_ports(), &[]);
+    let etcd = Etcd::start(&dir.path().join("data"), &[]);
     write_history(&etcd);
     let file = save(&etcd, dir.path());
-    let peer = etcd.peer.clone();
+    let peer = etcd.identity.peer.url();
     etcd.stop();
     let whole = fs::read(&file).unwrap();
     let data_dir = dir.path().join("restored");

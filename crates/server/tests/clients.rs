@@ -5,7 +5,6 @@ mod fixture;
 use std::time::{Duration, Instant};
 
 use fixture::cluster::Cluster;
-use fixture::eventually;
 use fixture::member::{TestMember, assert_status, with_token};
 use fixture::process::quorate;
 use proto::etcdserverpb::auth_client::AuthClient;
@@ -18,6 +17,7 @@ use proto::etcdserverpb::*;
 use proto::quoratepb::clients_client::ClientsClient;
 use proto::quoratepb::{ClientLimits, ClientUsage, Limits, Row, StatisticsRequest, StatisticsResponse};
 use serde_json::{Value, json};
+use test_support::eventually;
 use tonic::Code;
 use tonic::codec::CompressionEncoding;
 use tonic::transport::Channel;

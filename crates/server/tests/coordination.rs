@@ -3,7 +3,6 @@
 mod fixture;
 
 use fixture::member::{TestMember, assert_status};
-use fixture::{TIMEOUT, eventually};
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
@@ -13,6 +12,7 @@ use proto::v3electionpb::election_client::ElectionClient;
 use proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
 use proto::v3lockpb::lock_client::LockClient;
 use proto::v3lockpb::{LockRequest, UnlockRequest};
+use test_support::{TIMEOUT, eventually};
 use tonic::Code;
 use tonic::transport::Channel;
 

@@ -1,5 +1,5 @@
 //! The leader finds a member whose data was modified on disk and raises the CORRUPT alarm for it, but not for members
-//! with equal data. Half of the tests require real etcd (QUORATE_ETCD_BIN_DIR).
+//! with equal data. Half of the tests require real etcd.
 
 mod fixture;
 
@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use fixture::cluster::Cluster;
 use fixture::process::quorate;
-use fixture::{etcd_bin_dir, eventually};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, CompactionRequest};
+use test_support::{eventually, tool};
 
 const VALUE: &[u8] = b"a value that is unique in the database: good";
 const CORRUPT_VALUE: &[u8] = b"a value that is unique in the database: evil";
@@ -121,29 +121,25 @@ async fn compaction_check_finds_a_modified_record() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn etcds_periodic_check_finds_a_modified_record() {
-    if let Some(dir) = etcd_bin_dir() {
-        finds_corrupt_member([dir.join("etcd"), quorate(), quorate()], PERIODIC_CHECK).await;
-    }
+    finds_corrupt_member([tool("etcd"), quorate(), quorate()], PERIODIC_CHECK).await;
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn etcds_compaction_check_finds_a_modified_record() {
-    if let Some(dir) = etcd_bin_dir() {
-        finds_corrupt_member([dir.join("etcd"), quorate(), quorate()], COMPACTION_CHECK).await;
-    }
+    finds_corrupt_member([tool("etcd"), quorate(), quorate()], COMPACTION_CHECK).await;
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn periodic_check_finds_etcd() {
-    if let Some(dir) = etcd_bin_dir() {
-        finds_corrupt_member([quorate(), quorate(), dir.join("etcd")], PERIODIC_CHECK).await;
-    }
+    finds_corrupt_member([quorate(), quorate(), tool("etcd")], PERIODIC_CHECK).await;
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn compaction_check_finds_etcd() {
-    if let Some(dir) = etcd_bin_dir() {
-        finds_corrupt_member([quorate(), quorate(), dir.join("etcd")], COMPACTION_CHECK).await;
-    }
+    finds_corrupt_member([quorate(), quorate(), tool("etcd")], COMPACTION_CHECK).await;
 }

@@ -5,10 +5,10 @@ mod fixture;
 use std::fs;
 use std::path::PathBuf;
 
-use fixture::eventually;
-use fixture::process::{Identity, MemberProcess, initial_cluster, quorate};
+use fixture::process::{quorate, start_member};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
+use test_support::{Identity, Process, eventually, initial_cluster};
 use tonic::transport::Channel;
 
 struct Member {
@@ -45,9 +45,9 @@ impl Member {
         self.dir.path().join(name)
     }
 
-    fn start(&self, flags: &[&str]) -> MemberProcess {
+    fn start(&self, flags: &[&str]) -> Process {
         let cluster = initial_cluster(std::slice::from_ref(&self.identity));
-        MemberProcess::start(&quorate(), &self.identity, &self.path("data"), &cluster, flags)
+        start_member(&quorate(), &self.identity, &self.path("data"), &cluster, flags)
     }
 
     async fn connect(&self) -> KvClient<Channel> {

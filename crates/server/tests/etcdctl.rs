@@ -2,18 +2,16 @@
 //!
 //! Both programs run the same commands in the same order, each with a new one-member cluster of real etcd, so that
 //! commands can write. Random and time-dependent parts of the output (IDs, times, ports, durations) are replaced before
-//! the comparison. Requires real etcd (QUORATE_ETCD_BIN_DIR).
+//! the comparison. Requires real etcd.
 
 mod fixture;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
-use fixture::port::ReservedPort;
-use fixture::process::{Identity, MemberProcess, initial_cluster, quorate};
-use fixture::{TIMEOUT, etcd_bin_dir};
+use fixture::process::{quorate, start_member};
+use test_support::{Identity, Process, ReservedPort, initial_cluster, tool, wait_for};
 
 /// One command per line. `<<` is followed by stdin, in which `\n` is a newline. `$LEASE` is the last granted lease,
 /// `$MEMBER` the member, `$DIR` the program's directory and `$DEAD` an address that refuses connections.
@@ -426,7 +424,7 @@ const DIFFERENT: &[&str] = &[
 struct Program {
     path: PathBuf,
     identity: Identity,
-    _process: MemberProcess,
+    _process: Process,
     dir: tempfile::TempDir,
     dead: String,
     lease: String,
@@ -444,7 +442,7 @@ impl Program {
     fn start(path: PathBuf, etcd: &Path, dead: String) -> Program {
         let dir = tempfile::tempdir().unwrap();
         let members = [Identity::new("m0")];
-        let process = MemberProcess::start(
+        let process = start_member(
             etcd,
             &members[0],
             &dir.path().join("data"),
@@ -461,16 +459,11 @@ impl Program {
             lease: String::new(),
             member: String::new(),
         };
-        let start = Instant::now();
-        loop {
+        program.member = wait_for("etcd starts", || {
             let list = program.run("member list", "");
-            if list.code == Some(0) {
-                program.member = list.stdout.split(',').next().unwrap().to_owned();
-                return program;
-            }
-            assert!(start.elapsed() < TIMEOUT, "etcd does not start: {list:?}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+            (list.code == Some(0)).then(|| list.stdout.split(',').next().unwrap().to_owned())
+        });
+        program
     }
 
     /// Runs a command and returns its original output.
@@ -679,20 +672,20 @@ fn compare(ours: &mut Program, upstream: &mut Program, commands: &str, failures:
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn output_matches_upstream() {
-    let Some(bin_dir) = etcd_bin_dir() else { return };
     let links = tempfile::tempdir().unwrap();
     for tool in ["etcdctl", "etcdutl"] {
         std::os::unix::fs::symlink(quorate(), links.path().join(tool)).unwrap();
     }
-    let etcd = bin_dir.join("etcd");
+    let etcd = tool("etcd");
     let dead = ReservedPort::new();
     let mut ours = Program::start(links.path().join("etcdctl"), &etcd, dead.address());
-    let mut upstream = Program::start(bin_dir.join("etcdctl"), &etcd, dead.address());
+    let mut upstream = Program::start(tool("etcdctl"), &etcd, dead.address());
     let mut failures = Vec::new();
     let mut count = compare(&mut ours, &mut upstream, ETCDCTL_COMMANDS, &mut failures);
     ours.path = links.path().join("etcdutl");
-    upstream.path = bin_dir.join("etcdutl");
+    upstream.path = tool("etcdutl");
     // The snapshots contain different member IDs, so both programs use the same one.
     let snapshot = |program: &Program| program.dir.path().join("file.db");
     std::fs::copy(snapshot(&upstream), snapshot(&ours)).unwrap();

@@ -1,16 +1,15 @@
 //! Runs this server and real etcd with the same invalid flags, environments and configuration files, and compares exit
-//! codes and errors. Requires real etcd (QUORATE_ETCD_BIN_DIR).
+//! codes and errors. Requires real etcd.
 
 mod fixture;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
 
 use fixture::process::quorate;
-use fixture::{TIMEOUT, etcd_bin_dir};
+use test_support::{Process, tool, wait_for};
 
 /// Arguments separated by spaces, the exit code, and a text in the output of both servers. `ETCD_` arguments set the
 /// environment.
@@ -376,8 +375,6 @@ fn write_files() -> tempfile::TempDir {
 /// Runs a program until it exits, and returns the exit code with all output.
 fn run(program: &Path, arguments: &str, dir: &Path) -> (i32, String) {
     let temp = tempfile::tempdir_in(dir).unwrap();
-    let output_path = temp.path().join("output");
-    let output = std::fs::File::create(&output_path).unwrap();
     let mut command = Command::new(program);
     command.env_clear().current_dir(dir);
     let normalized = arguments.to_lowercase().replace('_', "-");
@@ -399,26 +396,9 @@ fn run(program: &Path, arguments: &str, dir: &Path) -> (i32, String) {
             _ => command.arg(argument),
         };
     }
-    let mut child = command
-        .stdin(Stdio::null())
-        .stdout(output.try_clone().unwrap())
-        .stderr(output)
-        .spawn()
-        .unwrap();
-    let start = Instant::now();
-    let status = loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            break status;
-        }
-        if start.elapsed() > TIMEOUT {
-            child.kill().unwrap();
-            child.wait().unwrap();
-            panic!("{} does not exit with {arguments}", program.display());
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    };
-    let output = std::fs::read_to_string(output_path).unwrap();
-    (status.code().unwrap_or(-1), output)
+    let mut process = Process::spawn(&mut command, &temp.path().join("output"));
+    let status = wait_for(&format!("{command:?} exits"), || process.exit_status());
+    (status.code().unwrap_or(-1), process.log())
 }
 
 /// Ignores backslashes before quotes: errors in JSON log lines have them, usage errors do not.
@@ -427,9 +407,9 @@ fn contains(output: &str, text: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn invalid_flags_cause_the_same_errors() {
-    let Some(bin_dir) = etcd_bin_dir() else { return };
-    let programs = [bin_dir.join("etcd"), quorate()];
+    let programs = [tool("etcd"), quorate()];
     let dir = write_files();
     let failures = Mutex::new(Vec::new());
     let cases = Mutex::new(INVALID.iter());
@@ -478,11 +458,11 @@ fn first_argument_can_be_the_program_name() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn known_differences_remain() {
-    let Some(bin_dir) = etcd_bin_dir() else { return };
     let dir = write_files();
     for (arguments, etcd_code, own_code) in DIFFERENT {
-        let (code, output) = run(&bin_dir.join("etcd"), arguments, dir.path());
+        let (code, output) = run(&tool("etcd"), arguments, dir.path());
         assert_eq!(code, *etcd_code, "etcd {arguments}: {output}");
         let (code, output) = run(&quorate(), arguments, dir.path());
         assert_eq!(code, *own_code, "{arguments}: {output}");
@@ -490,8 +470,8 @@ fn known_differences_remain() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn help_lists_the_same_flags() {
-    let Some(bin_dir) = etcd_bin_dir() else { return };
     let dir = write_files();
     let flags = |program: &Path| -> BTreeSet<String> {
         let (code, output) = run(program, "--help", dir.path());
@@ -502,7 +482,7 @@ fn help_lists_the_same_flags() {
             .map(|flag| flag.chars().take_while(|c| is_flag_char(*c)).collect())
             .collect()
     };
-    let (theirs, ours) = (flags(&bin_dir.join("etcd")), flags(&quorate()));
+    let (theirs, ours) = (flags(&tool("etcd")), flags(&quorate()));
     assert!(theirs.len() > 100, "{theirs:?}");
     let missing: Vec<&String> = theirs.difference(&ours).collect();
     // etcd's help contains flags that etcd 3.7 rejects.

@@ -1,6 +1,5 @@
 //! `--force-new-cluster` turns one member of a three-member cluster into a cluster of its own, with a separate
-//! `--wal-dir` and frequent snapshots. The other server then continues with its data. Requires real etcd
-//! (QUORATE_ETCD_BIN_DIR).
+//! `--wal-dir` and frequent snapshots. The other server then continues with its data. Requires real etcd.
 
 mod fixture;
 
@@ -8,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use fixture::cluster::Cluster;
 use fixture::process::quorate;
-use fixture::{etcd_bin_dir, eventually};
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{MemberListRequest, RangeRequest};
+use test_support::{eventually, tool};
 
 /// Reads the key from member 0.
 async fn value(cluster: &Cluster) -> Vec<u8> {
@@ -86,17 +85,15 @@ async fn force_new_cluster(programs: [PathBuf; 3], recovery: PathBuf, successor:
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn etcd_continues_after_quorate_forces_a_new_cluster() {
-    let Some(etcd) = etcd_bin_dir().map(|dir| dir.join("etcd")) else {
-        return;
-    };
+    let etcd = tool("etcd");
     force_new_cluster([quorate(), etcd.clone(), quorate()], quorate(), etcd).await;
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn quorate_continues_after_etcd_forces_a_new_cluster() {
-    let Some(etcd) = etcd_bin_dir().map(|dir| dir.join("etcd")) else {
-        return;
-    };
+    let etcd = tool("etcd");
     force_new_cluster([quorate(), etcd.clone(), quorate()], etcd, quorate()).await;
 }

@@ -2,11 +2,11 @@
 
 mod fixture;
 
-use fixture::TIMEOUT;
 use fixture::member::{HttpResponse, TestMember};
 use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use serde_json::{Value, json};
+use test_support::TIMEOUT;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 

@@ -1,75 +1,51 @@
 //! This server and real etcd use the same data directory in turns, also after a kill, and form a cluster together.
-//! Requires QUORATE_ETCD_BIN_DIR.
 
 mod fixture;
 
-use std::io::Write;
-use std::path::Path;
-use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
-use fixture::process::{Identity, MemberProcess, initial_cluster, quorate};
-use fixture::{TIMEOUT, etcd_bin_dir};
+use fixture::process::{quorate, start_member};
+use test_support::{Identity, etcdctl, initial_cluster, tool, try_run, wait_for};
 
 /// Frequent snapshots.
 const FLAGS: &[&str] = &["--snapshot-count=10", "--snapshot-catchup-entries=3"];
 
-fn etcdctl(bin_dir: &Path, endpoints: &str, arguments: &[&str], stdin: &str) -> Output {
-    let mut child = Command::new(bin_dir.join("etcdctl"))
-        .args(["--endpoints", endpoints])
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    child.stdin.take().unwrap().write_all(stdin.as_bytes()).unwrap();
-    child.wait_with_output().unwrap()
-}
-
 /// Runs etcdctl until it succeeds, because members may still be starting or electing a leader.
-fn retry_etcdctl(bin_dir: &Path, endpoints: &str, arguments: &[&str], stdin: &str) -> String {
-    let start = Instant::now();
-    loop {
-        let output = etcdctl(bin_dir, endpoints, arguments, stdin);
-        if output.status.success() {
-            return String::from_utf8(output.stdout).unwrap();
-        }
-        assert!(start.elapsed() < TIMEOUT, "{arguments:?}: {output:?}");
-        std::thread::sleep(Duration::from_millis(200));
-    }
+fn retry_etcdctl(endpoints: &str, arguments: &[&str], stdin: &str) -> String {
+    let attempt = || try_run(etcdctl(endpoints).arg("--command-timeout=5s").args(arguments), stdin);
+    wait_for(&format!("etcdctl {arguments:?}"), attempt)
 }
 
 /// Writes `key{from}` to `key{to}` in transactions of 20 keys.
-fn write_keys(bin_dir: &Path, endpoints: &str, from: usize, to: usize) {
+fn write_keys(endpoints: &str, from: usize, to: usize) {
     for first in (from..to).step_by(20) {
         let puts: Vec<String> = (first..to.min(first + 20))
             .map(|n| format!("put key{n} value{n}"))
             .collect();
         let txn = format!("\n{}\n\n\n", puts.join("\n"));
-        let output = retry_etcdctl(bin_dir, endpoints, &["txn"], &txn);
+        let output = retry_etcdctl(endpoints, &["txn"], &txn);
         assert!(output.starts_with("SUCCESS"), "{output}");
     }
 }
 
-fn count_keys(bin_dir: &Path, endpoints: &str) -> usize {
-    let keys = retry_etcdctl(bin_dir, endpoints, &["get", "key", "--prefix", "--keys-only"], "");
+fn count_keys(endpoints: &str) -> usize {
+    let keys = retry_etcdctl(endpoints, &["get", "key", "--prefix", "--keys-only"], "");
     keys.lines().filter(|line| line.starts_with("key")).count()
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn both_servers_use_the_same_data_directory() {
-    let Some(bin_dir) = etcd_bin_dir() else { return };
     let temp = tempfile::tempdir().unwrap();
     let data_dir = temp.path().join("data");
     let members = [Identity::new("m")];
     let endpoint = members[0].client.address();
-    let (quorate, etcd) = (quorate(), bin_dir.join("etcd"));
+    let (quorate, etcd) = (quorate(), tool("etcd"));
     let mut written = 0;
     for (turn, program) in [&quorate, &etcd, &quorate, &etcd, &quorate].into_iter().enumerate() {
-        let process = MemberProcess::start(program, &members[0], &data_dir, &initial_cluster(&members), FLAGS);
-        assert_eq!(count_keys(&bin_dir, &endpoint), written, "lost keys in turn {turn}");
-        write_keys(&bin_dir, &endpoint, written, written + 1200);
+        let process = start_member(program, &members[0], &data_dir, &initial_cluster(&members), FLAGS);
+        assert_eq!(count_keys(&endpoint), written, "lost keys in turn {turn}");
+        write_keys(&endpoint, written, written + 1200);
         written += 1200;
         if turn % 2 == 0 {
             // Kills the member.
@@ -82,7 +58,7 @@ fn both_servers_use_the_same_data_directory() {
     let files = std::fs::read_dir(&snap_dir).unwrap().map(|entry| entry.unwrap().path());
     let snapshots = files.filter(|path| path.extension().is_some_and(|extension| extension == "snap"));
     assert!(snapshots.count() >= 2, "no snapshots");
-    let hash = Command::new(bin_dir.join("etcdutl"))
+    let hash = Command::new(tool("etcdutl"))
         .arg("hashkv")
         .arg(snap_dir.join("db"))
         .output()
@@ -91,15 +67,15 @@ fn both_servers_use_the_same_data_directory() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn mixed_cluster_has_equal_data_after_kills() {
-    let Some(bin_dir) = etcd_bin_dir() else { return };
     let temp = tempfile::tempdir().unwrap();
     let members = ["a", "b", "c"].map(Identity::new);
     let cluster = initial_cluster(&members);
-    let programs = [quorate(), bin_dir.join("etcd"), quorate()];
+    let programs = [quorate(), tool("etcd"), quorate()];
     let start = |n: usize| {
         let data_dir = temp.path().join(&members[n].name);
-        MemberProcess::start(&programs[n], &members[n], &data_dir, &cluster, FLAGS)
+        start_member(&programs[n], &members[n], &data_dir, &cluster, FLAGS)
     };
     let endpoints = |running: &[usize]| {
         let addresses = running.iter().map(|n| members[*n].client.address());
@@ -107,18 +83,17 @@ fn mixed_cluster_has_equal_data_after_kills() {
     };
     let all = endpoints(&[0, 1, 2]);
     let mut processes = [0, 1, 2].map(|n| Some(start(n)));
-    write_keys(&bin_dir, &all, 0, 300);
+    write_keys(&all, 0, 300);
     for (n, process) in processes.iter_mut().enumerate() {
         // Killed, so that the member has to catch up after its restart.
         drop(process.take());
         let others = endpoints(&[(n + 1) % 3, (n + 2) % 3]);
-        write_keys(&bin_dir, &others, 300 + n * 300, 600 + n * 300);
+        write_keys(&others, 300 + n * 300, 600 + n * 300);
         *process = Some(start(n));
-        retry_etcdctl(&bin_dir, &endpoints(&[n]), &["endpoint", "health"], "");
+        retry_etcdctl(&endpoints(&[n]), &["endpoint", "health"], "");
     }
-    let start = Instant::now();
-    loop {
-        let json = retry_etcdctl(&bin_dir, &all, &["endpoint", "hashkv", "-w", "json"], "");
+    wait_for("the hashes are equal", || {
+        let json = retry_etcdctl(&all, &["endpoint", "hashkv", "-w", "json"], "");
         let statuses: serde_json::Value = serde_json::from_str(&json).unwrap();
         let hashes: Vec<_> = statuses
             .as_array()
@@ -127,13 +102,10 @@ fn mixed_cluster_has_equal_data_after_kills() {
             .map(|status| &status["HashKV"]["hash"])
             .collect();
         assert!(hashes.iter().all(|hash| hash.is_u64()), "{json}");
-        if hashes.len() == 3 && hashes.iter().all(|hash| *hash == hashes[0]) {
-            break;
-        }
-        assert!(start.elapsed() < TIMEOUT, "{json}");
-        std::thread::sleep(Duration::from_millis(300));
-    }
+        let are_equal = hashes.len() == 3 && hashes.iter().all(|hash| *hash == hashes[0]);
+        are_equal.then_some(()).ok_or(json)
+    });
     for n in 0..3 {
-        assert_eq!(count_keys(&bin_dir, &endpoints(&[n])), 1200);
+        assert_eq!(count_keys(&endpoints(&[n])), 1200);
     }
 }

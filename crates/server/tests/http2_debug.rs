@@ -5,14 +5,16 @@ mod fixture;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use fixture::process::{Identity, MemberProcess, initial_cluster, member_command, quorate};
+use fixture::process::quorate;
+use test_support::{Identity, initial_cluster};
 
 #[test]
 fn logs_the_authority_of_every_call() {
     let dir = tempfile::tempdir().unwrap();
     let (data_dir, members) = (dir.path().join("m"), [Identity::new("m")]);
-    let mut command = member_command(&quorate(), &members[0], &data_dir, &initial_cluster(&members), &[]);
-    let _member = MemberProcess::spawn(command.env("GODEBUG", "http2debug=2"));
+    let mut command = Command::new(quorate());
+    command.env("GODEBUG", "http2debug=2");
+    let _member = members[0].start(&mut command, &data_dir, &initial_cluster(&members), &[]);
     let put = Command::new(quorate())
         .arg0("etcdctl")
         .arg(format!("--endpoints={}", members[0].client.url()))

@@ -6,13 +6,12 @@ mod fixture;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fixture::eventually;
 use fixture::member::{HttpResponse, TestMember, http, urls};
-use fixture::process::{Identity, initial_cluster};
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest};
 use server::config::Config;
 use server::start::{Server, start};
+use test_support::{Identity, eventually, initial_cluster};
 use tokio::task::JoinSet;
 
 struct Cluster {

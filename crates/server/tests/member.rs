@@ -5,7 +5,6 @@ mod fixture;
 use std::time::Duration;
 
 use fixture::member::{TestMember, assert_status, urls};
-use fixture::{TIMEOUT, eventually};
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::lease_client::LeaseClient;
@@ -19,6 +18,7 @@ use proto::health::health_client::HealthClient;
 use server::config::{Config, Nanos};
 use server::start::start;
 use sha2::{Digest, Sha256};
+use test_support::{TIMEOUT, eventually};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codec::CompressionEncoding;

@@ -1,18 +1,16 @@
-//! Compares `/metrics` with that of a real etcd in the same cluster: names, types, labels and buckets. Requires
-//! QUORATE_ETCD_BIN_DIR.
+//! Compares `/metrics` with that of a real etcd in the same cluster: names, types, labels and buckets.
 
 mod fixture;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
 
 use fixture::cluster::Cluster;
 use fixture::member::http;
 use fixture::process::quorate;
-use fixture::{TIMEOUT, etcd_bin_dir};
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{DefragmentRequest, HashKvRequest, LeaseGrantRequest};
+use test_support::{eventually, tool};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Family {
@@ -70,8 +68,8 @@ async fn scrape(cluster: &Cluster, n: usize) -> Families {
 
 /// Starts a cluster in which member 0 is this server and member 2 is real etcd, and makes requests that fill the
 /// metrics of both.
-async fn start_cluster(flags: &[&str]) -> Option<Cluster> {
-    let etcd = etcd_bin_dir()?.join("etcd");
+async fn start_cluster(flags: &[&str]) -> Cluster {
+    let etcd = tool("etcd");
     let mut cluster = Cluster::new([quorate(), quorate(), etcd]);
     for n in 0..3 {
         cluster.start(n, flags);
@@ -90,7 +88,7 @@ async fn start_cluster(flags: &[&str]) -> Option<Cluster> {
             }
         }
     }
-    Some(cluster)
+    cluster
 }
 
 /// The families of etcd that this server lacks or has with another type, labels or buckets.
@@ -107,21 +105,19 @@ fn differences(ours: &Families, theirs: &Families) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn metrics_match_etcd() {
-    let Some(cluster) = start_cluster(&["--metrics=extensive"]).await else {
-        return;
-    };
-    let start = Instant::now();
+    let cluster = start_cluster(&["--metrics=extensive"]).await;
     // Some samples, such as round trip times, appear only after the first measurement.
-    let (ours, theirs) = loop {
+    let (ours, theirs) = eventually("the metrics are equal", async || {
         let (ours, theirs) = (scrape(&cluster, 0).await, scrape(&cluster, 2).await);
         let differences = differences(&ours, &theirs);
-        if differences.is_empty() {
-            break (ours, theirs);
-        }
-        assert!(start.elapsed() < TIMEOUT, "{}", differences.join("\n"));
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    };
+        differences
+            .is_empty()
+            .then_some((ours, theirs))
+            .ok_or(differences.join("\n"))
+    })
+    .await;
     assert!(theirs.len() > 100, "{theirs:?}");
     // A family of etcd appears with its first sample, which only this server may have had.
     let extra: Vec<&String> = ours.keys().filter(|name| !theirs.contains_key(*name)).collect();
@@ -137,10 +133,9 @@ async fn metrics_match_etcd() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn basic_metrics_omit_call_durations() {
-    let Some(cluster) = start_cluster(&["--metrics=basic"]).await else {
-        return;
-    };
+    let cluster = start_cluster(&["--metrics=basic"]).await;
     for n in [0, 2] {
         let families = scrape(&cluster, n).await;
         assert!(families.contains_key("grpc_server_handled_total"));

@@ -2,9 +2,9 @@
 
 mod fixture;
 
-use fixture::eventually;
 use fixture::member::http;
-use fixture::process::{Identity, MemberProcess, initial_cluster, member_command, quorate};
+use fixture::process::quorate;
+use test_support::{Identity, eventually, initial_cluster};
 
 #[tokio::test]
 async fn starts_with_relative_directories() {
@@ -13,8 +13,8 @@ async fn starts_with_relative_directories() {
         let members = [Identity::new("m")];
         let flags = [format!("--data-dir={data_dir}"), format!("--wal-dir={wal_dir}")];
         let (log_name, flags) = (dir.path().join("m"), flags.each_ref().map(String::as_str));
-        let mut command = member_command(&quorate(), &members[0], &log_name, &initial_cluster(&members), &flags);
-        let _member = MemberProcess::spawn(command.current_dir(&dir));
+        let mut command = std::process::Command::new(quorate());
+        let _member = members[0].start(command.current_dir(&dir), &log_name, &initial_cluster(&members), &flags);
         let address = members[0].client.address();
         eventually(&format!("the member starts with {flags:?}"), async || {
             let log = std::fs::read_to_string(log_name.with_extension("log")).unwrap();

@@ -6,7 +6,8 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use fixture::process::{Identity, MemberProcess, initial_cluster, quorate};
+use fixture::process::{quorate, start_member};
+use test_support::{Identity, initial_cluster};
 
 fn etcdctl(member: &Identity, arguments: &[&str]) -> Child {
     Command::new(quorate())
@@ -25,7 +26,7 @@ fn lock_is_given_up_when_the_member_stops_answering() {
     let dir = tempfile::tempdir().unwrap();
     let members = [Identity::new("m")];
     let cluster = initial_cluster(&members);
-    let member = MemberProcess::start(&quorate(), &members[0], &dir.path().join("m"), &cluster, &[]);
+    let member = start_member(&quorate(), &members[0], &dir.path().join("m"), &cluster, &[]);
 
     let holder = etcdctl(&members[0], &["lock", "--ttl=8", "alone"]);
     let guard = etcdctl(

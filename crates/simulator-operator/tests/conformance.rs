@@ -1,6 +1,5 @@
 //! Sends random requests to the simulated and to a real API server, and compares the responses.
 //!
-//! Needs kube-apiserver and etcd in `QUORATE_KUBE_BIN_DIR` (`make kube-tools`), and is skipped without.
 //! `QUORATE_SIM_REQUESTS` sets the number of requests, `QUORATE_SIM_SEED` the seed.
 //!
 //! Compared are the status code, the reason of an error, and the object without uids, timestamps, resource versions and
@@ -8,151 +7,36 @@
 
 use http::{Method, Request};
 use kube::client::Body;
-use rcgen::KeyPair;
+use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::{Value, json};
 use simulator_operator::api::service::Service;
 use simulator_operator::faults::{Fault, USER};
 use simulator_operator::random::Random;
 use simulator_operator::world::World;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-use tokio::net::TcpSocket;
+use test_support::ApiServer;
 
 const CLUSTERS: &str = "/apis/quorate.dev/v1alpha1/namespaces/default/etcdclusters";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
-/// A port that nothing else is given while this value exists: the socket is bound, but does not listen.
-struct ReservedPort {
-    number: u16,
-    _socket: TcpSocket,
-}
-
-impl ReservedPort {
-    fn new() -> ReservedPort {
-        let socket = TcpSocket::new_v4().expect("a socket");
-        socket.set_reuseaddr(true).expect("sets SO_REUSEADDR");
-        socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
-        ReservedPort {
-            number: socket.local_addr().expect("an address").port(),
-            _socket: socket,
-        }
-    }
-}
-
-struct RealApiServer {
-    children: Vec<Child>,
-    directory: PathBuf,
-    client: kube::Client,
-    _ports: Vec<ReservedPort>,
-}
-
-impl Drop for RealApiServer {
-    fn drop(&mut self) {
-        for child in self.children.iter_mut().rev() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-        let _ = std::fs::remove_dir_all(&self.directory);
-    }
-}
-
-impl RealApiServer {
-    async fn start(bin: &Path) -> RealApiServer {
-        let directory = std::env::temp_dir().join(format!("quorate-conformance-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).expect("a directory");
-        let ports = vec![ReservedPort::new(), ReservedPort::new(), ReservedPort::new()];
-        let (client_port, peer_port, port) = (ports[0].number, ports[1].number, ports[2].number);
-        let start = |name: &str, arguments: &[String]| {
-            let log = std::fs::File::create(directory.join(format!("{name}.log"))).expect("a log file");
-            Command::new(bin.join(name))
-                .args(arguments)
-                .stdin(Stdio::null())
-                .stdout(log.try_clone().expect("a log file"))
-                .stderr(log)
-                .spawn()
-                .expect("the program starts")
-        };
-        let etcd = format!("http://127.0.0.1:{client_port}");
-        let path = |name: &str| directory.join(name).display().to_string();
-        let key = KeyPair::generate().expect("a key");
-        let write = |name: &str, content: String| std::fs::write(directory.join(name), content).expect("writes");
-        write("sa.key", key.serialize_pem());
-        write("sa.pub", key.public_key_pem());
-        write("tokens.csv", "secret,admin,admin,system:masters\n".to_owned());
-        let children = vec![
-            start(
-                "etcd",
-                &[
-                    format!("--data-dir={}", path("etcd")),
-                    "--unsafe-no-fsync".to_owned(),
-                    format!("--listen-client-urls={etcd}"),
-                    format!("--advertise-client-urls={etcd}"),
-                    format!("--listen-peer-urls=http://127.0.0.1:{peer_port}"),
-                ],
-            ),
-            start(
-                "kube-apiserver",
-                &[
-                    format!("--etcd-servers={etcd}"),
-                    format!("--secure-port={port}"),
-                    "--bind-address=127.0.0.1".to_owned(),
-                    format!("--cert-dir={}", path("certs")),
-                    format!("--token-auth-file={}", path("tokens.csv")),
-                    "--authorization-mode=RBAC".to_owned(),
-                    "--service-cluster-ip-range=10.96.0.0/16".to_owned(),
-                    "--service-account-issuer=https://kubernetes.default.svc".to_owned(),
-                    format!("--service-account-key-file={}", path("sa.pub")),
-                    format!("--service-account-signing-key-file={}", path("sa.key")),
-                    "--disable-admission-plugins=ServiceAccount".to_owned(),
-                ],
-            ),
-        ];
-        let mut config = kube::Config::new(format!("https://127.0.0.1:{port}").parse().expect("a URL"));
-        config.accept_invalid_certs = true;
-        config.auth_info.token = Some("secret".to_owned().into());
-        let server = RealApiServer {
-            children,
-            directory,
-            client: kube::Client::try_from(config).expect("a client"),
-            _ports: ports,
-        };
-        server.wait_until_served("/readyz").await;
-        server
-    }
-
-    async fn wait_until_served(&self, path: &str) {
-        let deadline = Instant::now() + Duration::from_secs(600);
-        while send(&self.client, Method::GET, path, None, "").await.0 != 200 {
-            let log = std::fs::read_to_string(self.directory.join("kube-apiserver.log")).unwrap_or_default();
-            let last = log.lines().last().unwrap_or_default();
-            assert!(
-                Instant::now() < deadline,
-                "kube-apiserver does not serve {path}: {last}"
-            );
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-    }
-
-    async fn install_crd(&self) {
-        let crd = json!({
-            "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-            "metadata": {"name": "etcdclusters.quorate.dev"},
-            "spec": {"group": "quorate.dev", "scope": "Namespaced",
-                "names": {"plural": "etcdclusters", "kind": "EtcdCluster", "singular": "etcdcluster", "listKind": "EtcdClusterList"},
-                "versions": [{"name": "v1alpha1", "served": true, "storage": true, "subresources": {"status": {}},
-                    "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}]},
-        });
-        let (code, response) = send(&self.client, Method::POST, CRDS, Some(&crd), JSON).await;
-        assert_eq!(code, 201, "{response}");
-        self.wait_until_served(CLUSTERS).await;
-    }
+/// Installs a CRD without a schema, and returns a client.
+async fn connect(server: &ApiServer) -> kube::Client {
+    let crd = json!({
+    "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+    "metadata": {"name": "etcdclusters.quorate.dev"},
+    "spec": {"group": "quorate.dev", "scope": "Namespaced",
+        "names": {"plural": "etcdclusters", "kind": "EtcdCluster", "singular": "etcdcluster", "listKind": "EtcdClusterList"},
+        "versions": [{"name": "v1alpha1", "served": true, "storage": true, "subresources": {"status": {}},
+            "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}]},
+    });
+    server.install_crds(&crd.to_string());
+    let kubeconfig = Kubeconfig::read_from(server.kubeconfig()).expect("a kubeconfig");
+    let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await;
+    kube::Client::try_from(config.expect("a configuration")).expect("a client")
 }
 
 /// Returns the status code, 0 without a response, and the body.
@@ -402,21 +286,18 @@ fn read_variable(name: &str) -> Option<u64> {
 }
 
 #[tokio::test]
+#[ignore = "needs kube-apiserver"]
 async fn simulated_api_server_responds_like_a_real_one() {
-    let Some(bin) = std::env::var_os("QUORATE_KUBE_BIN_DIR").map(PathBuf::from) else {
-        eprintln!("skipped: set QUORATE_KUBE_BIN_DIR to a directory with kube-apiserver and etcd");
-        return;
-    };
     let requests = read_variable("QUORATE_SIM_REQUESTS").unwrap_or(400);
     let mut random = Random::new(read_variable("QUORATE_SIM_SEED").unwrap_or(1));
-    let real = RealApiServer::start(&bin).await;
-    real.install_crd().await;
+    let server = ApiServer::start();
+    let real = connect(&server).await;
     let service = Service {
         world: World::new(1, Fault::None),
         caller: USER,
     };
     let simulated = kube::Client::new(service, "default");
-    let [mut real, mut simulated] = [&real.client, &simulated].map(|client| Server {
+    let [mut real, mut simulated] = [&real, &simulated].map(|client| Server {
         client,
         versions: BTreeMap::new(),
     });

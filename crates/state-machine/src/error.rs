@@ -229,17 +229,11 @@ mod tests {
         }
     }
 
-    /// Compares with the source in the Go module cache, if it is there.
     #[test]
+    #[ignore = "needs Go, for the source of etcd's API"]
     fn messages_and_codes_match_etcd() {
-        let cache = std::env::var_os("GOMODCACHE")
-            .map(std::path::PathBuf::from)
-            .or_else(|| std::env::var_os("HOME").map(|home| std::path::Path::new(&home).join("go/pkg/mod")));
-        let file = cache.map(|dir| dir.join("go.etcd.io/etcd/api/v3@v3.7.3/v3rpc/rpctypes/error.go"));
-        let Some(source) = file.and_then(|file| std::fs::read_to_string(file).ok()) else {
-            println!("skipped: the Go module go.etcd.io/etcd/api/v3@v3.7.3 is not on this machine");
-            return;
-        };
+        let module = test_support::go_module("go.etcd.io/etcd/api/v3@v3.7.3");
+        let source = std::fs::read_to_string(module.join("v3rpc/rpctypes/error.go")).unwrap();
         let mut seen = 0;
         for line in source.lines() {
             let Some((_, rest)) = line.split_once("status.Error(codes.") else {

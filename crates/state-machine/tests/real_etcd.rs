@@ -1,12 +1,6 @@
 //! Sends the same requests to etcd and to this store, and compares the stored records and the hashes.
-//!
-//! Needs etcd, etcdctl and etcdutl in the directory `QUORATE_ETCD_BIN_DIR`; the tests are skipped if it is not set.
 
-use std::io::Write;
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
 
 use disk::RealDisk;
 use proto::etcdserverpb::request_op::Request;
@@ -16,6 +10,7 @@ use state_machine::backend::{Backend, Options};
 use state_machine::mvcc::{CompactionStatus, KeyRange, Store};
 use state_machine::schema::{Bucket, FINISHED_COMPACT, SCHEDULED_COMPACT};
 use state_machine::txn;
+use test_support::{Etcd, tool};
 
 /// A deterministic xorshift generator.
 struct Rng(u64);
@@ -30,97 +25,6 @@ impl Rng {
 
     fn chance(&mut self, one_in: u64) -> bool {
         self.below(one_in) == 0
-    }
-}
-
-/// An etcd process on the loopback interface, stopped when dropped.
-struct Etcd {
-    bin: PathBuf,
-    child: Child,
-    client: String,
-    data: PathBuf,
-}
-
-impl Etcd {
-    /// Starts etcd. Returns `None` and prints a message if it is not available.
-    fn start(dir: &Path) -> Option<Etcd> {
-        let Some(bin) = std::env::var_os("QUORATE_ETCD_BIN_DIR").map(PathBuf::from) else {
-            println!("skipped: set QUORATE_ETCD_BIN_DIR to a directory with etcd, etcdctl and etcdutl");
-            return None;
-        };
-        let port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let (client, peer) = (
-            format!("http://127.0.0.1:{}", port()),
-            format!("http://127.0.0.1:{}", port()),
-        );
-        let data = dir.join("etcd");
-        let child = Command::new(bin.join("etcd"))
-            .args([
-                "--name",
-                "a",
-                "--data-dir",
-                data.to_str().unwrap(),
-                "--log-level",
-                "error",
-            ])
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("a={peer}"), "--max-txn-ops", "1000"])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let etcd = Etcd {
-            bin,
-            child,
-            client,
-            data,
-        };
-        let begin = Instant::now();
-        while etcd.try_ctl(&["endpoint", "health"], "").is_none() {
-            assert!(begin.elapsed() < Duration::from_secs(30), "etcd does not start");
-            std::thread::sleep(Duration::from_millis(100));
-        }
-        Some(etcd)
-    }
-
-    fn try_ctl(&self, args: &[&str], stdin: &str) -> Option<String> {
-        let mut child = Command::new(self.bin.join("etcdctl"))
-            .args(["--endpoints", &self.client])
-            .args(args)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        child.stdin.take().unwrap().write_all(stdin.as_bytes()).unwrap();
-        let output = child.wait_with_output().unwrap();
-        output
-            .status
-            .success()
-            .then(|| String::from_utf8(output.stdout).unwrap())
-    }
-
-    fn ctl(&self, args: &[&str], stdin: &str) -> String {
-        self.try_ctl(args, stdin)
-            .unwrap_or_else(|| panic!("etcdctl {args:?} failed"))
-    }
-
-    /// Stops the server and returns the path of its database.
-    fn stop(&mut self) -> PathBuf {
-        let _ = Command::new("kill").arg(self.child.id().to_string()).status();
-        let begin = Instant::now();
-        while self.child.try_wait().unwrap().is_none() && begin.elapsed() < Duration::from_secs(10) {
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        self.data.join("member/snap/db")
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -176,11 +80,10 @@ fn random_txn(rng: &mut Rng) -> (TxnRequest, String) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn records_and_hashes_match_etcd() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(mut etcd) = Etcd::start(dir.path()) else {
-        return;
-    };
+    let etcd = Etcd::start(&dir.path().join("etcd"), &["--max-txn-ops=1000"]);
     let ours = dir.path().join("ours");
     let mut backend = Backend::open(RealDisk, &ours, Options::default()).unwrap();
     let (mut store, _) = Store::open(&backend).unwrap();
@@ -189,14 +92,14 @@ fn records_and_hashes_match_etcd() {
     let mut compared = 0;
     for round in 0..90 {
         let (request, text) = random_txn(&mut rng);
-        etcd.ctl(&["txn"], &text);
+        etcd.txn(&text);
         let mut write = store.write(&mut backend);
         txn::txn(&mut write, &request, &|_| false).unwrap();
         let current = write.end().revision;
         if rng.chance(12) {
             let at = current - rng.below(8) as i64;
             if at > store.compact_revision().max(1) {
-                etcd.ctl(&["compact", "--physical", &at.to_string()], "");
+                etcd.ctl(&["compact", "--physical", &at.to_string()]);
                 store.compact(&mut backend, at).unwrap();
                 while store.compact_step(&mut backend, 13).unwrap() != CompactionStatus::Idle {}
             }
@@ -208,7 +111,7 @@ fn records_and_hashes_match_etcd() {
                 if rev < compacted || rev < 0 || rev > current {
                     continue;
                 }
-                let theirs = etcd.ctl(&["endpoint", "hashkv", "--rev", &rev.to_string(), "-w", "json"], "");
+                let theirs = etcd.ctl(&["endpoint", "hashkv", "--rev", &rev.to_string(), "-w", "json"]);
                 let hash = reader.hash_kv(rev).unwrap().0;
                 assert_eq!(
                     (hash.hash, hash.revision, hash.compact_revision),
@@ -222,7 +125,7 @@ fn records_and_hashes_match_etcd() {
     assert!(compared >= 20, "only {compared} hashes compared");
     assert!(store.compact_revision() > 1, "there was no compaction");
     // Opening etcd's own file must result in the same store.
-    let theirs = etcd.stop();
+    let theirs = etcd.stop().join("member/snap/db");
     let theirs = Backend::open(RealDisk, &theirs, Options::default()).unwrap();
     let records = |backend: &Backend<RealDisk>| backend.scan(Bucket::Key, b"", None, 0).unwrap();
     assert_eq!(records(&backend), records(&theirs));
@@ -244,7 +147,7 @@ fn records_and_hashes_match_etcd() {
     }
     // etcdutl must be able to read our file, after its lock has been released.
     drop((backend, store, reader));
-    let output = Command::new(etcd.bin.join("etcdutl"))
+    let output = Command::new(tool("etcdutl"))
         .args([
             "hashkv",
             ours.to_str().unwrap(),
@@ -268,19 +171,18 @@ fn records_and_hashes_match_etcd() {
 /// `etcdutl snapshot restore --bump-revision --mark-compacted` writes a record without a key and a compaction revision
 /// above all records.
 #[test]
+#[ignore = "needs etcd"]
 fn opens_a_database_with_a_bumped_revision() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(mut etcd) = Etcd::start(dir.path()) else {
-        return;
-    };
+    let etcd = Etcd::start(&dir.path().join("etcd"), &["--max-txn-ops=1000"]);
     let mut rng = Rng(0xB0B);
     for _ in 0..10 {
-        etcd.ctl(&["txn"], &random_txn(&mut rng).1);
+        etcd.txn(&random_txn(&mut rng).1);
     }
     let (snapshot, restored) = (dir.path().join("snapshot"), dir.path().join("restored"));
-    etcd.ctl(&["snapshot", "save", snapshot.to_str().unwrap()], "");
+    etcd.ctl(&["snapshot", "save", snapshot.to_str().unwrap()]);
     etcd.stop();
-    let status = Command::new(etcd.bin.join("etcdutl"))
+    let status = Command::new(tool("etcdutl"))
         .args(["snapshot", "restore", snapshot.to_str().unwrap()])
         .args(["--data-dir", restored.to_str().unwrap()])
         .args(["--bump-revision", "1000", "--mark-compacted"])
@@ -289,7 +191,7 @@ fn opens_a_database_with_a_bumped_revision() {
         .unwrap();
     assert!(status.success());
     let db = restored.join("member/snap/db");
-    let theirs = Command::new(etcd.bin.join("etcdutl"))
+    let theirs = Command::new(tool("etcdutl"))
         .args(["hashkv", db.to_str().unwrap(), "-w", "json"])
         .output()
         .unwrap();

@@ -1,74 +1,26 @@
 //! Reads a log written by etcd, and checks that our first records are byte for byte the same.
-//! Needs QUORATE_ETCD_BIN_DIR; skipped without it.
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use disk::RealDisk;
 use prost::Message;
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::walpb;
-
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
-
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
-}
+use test_support::{Etcd, wait_for};
 
 #[test]
+#[ignore = "needs etcd"]
 fn reads_and_continues_log_of_killed_etcd() {
-    let Some(bin) = std::env::var_os("QUORATE_ETCD_BIN_DIR") else {
-        println!("skipped: QUORATE_ETCD_BIN_DIR is not set to a directory with etcd and etcdctl");
-        return;
-    };
-    let bin = Path::new(&bin);
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("data");
-    let (client, peer) = (free_port(), free_port());
-    let client = format!("http://127.0.0.1:{client}");
-    let peer = format!("http://127.0.0.1:{peer}");
-    let child = Command::new(bin.join("etcd"))
-        .args(["--name", "m", "--snapshot-count", "20", "--data-dir"])
-        .arg(&data)
-        .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-        .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-        .args(["--initial-cluster", &format!("m={peer}")])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let child = KillOnDrop(child);
-    let put = |key: &str, value: &str| {
-        let status = Command::new(bin.join("etcdctl"))
-            .args(["--endpoints", &client, "--command-timeout", "3s", "put", key, value])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .status()
-            .unwrap();
-        status.success()
-    };
-    let start = Instant::now();
-    while !put("first", "value") {
-        assert!(start.elapsed() < Duration::from_secs(30), "etcd does not start");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    let etcd = Etcd::start(&data, &["--snapshot-count=20"]);
+    // On a busy machine a write may time out and still be in the log.
+    let put = |key: &str, value: &str| wait_for(key, || etcd.ctl_output(&["put", key, value]).status.success());
+    put("first", "value");
     for number in 0..30 {
-        // On a busy machine a write may time out and still be in the log.
-        while !put(&format!("key{number}"), &"v".repeat(number * 100)) {
-            assert!(start.elapsed() < Duration::from_secs(120), "put {number}");
-        }
+        put(&format!("key{number}"), &"v".repeat(number * 100));
     }
-    drop(child);
+    drop(etcd);
 
     let dir = data.join("member/wal");
     let snapshots = wal::valid_snapshots(&RealDisk, &dir).unwrap();

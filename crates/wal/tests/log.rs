@@ -2,12 +2,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use disk::{Disk, MemoryDisk, RealDisk};
 use proto::raftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use proto::walpb;
+use test_support::wait_for;
 use wal::{Error, Snapshotter, Wal};
 
 fn entry(index: u64, term: u64, size: usize) -> Entry {
@@ -172,11 +172,7 @@ fn closes_purged_segments_while_the_log_stays_open() {
         let mut targets = descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok());
         targets.any(|target| target.starts_with(&dir) && target.to_string_lossy().ends_with("(deleted)"))
     };
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while is_any_open() {
-        assert!(Instant::now() < deadline, "a purged segment is still open");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_for("the purged segments are closed", || !is_any_open());
 }
 
 #[test]

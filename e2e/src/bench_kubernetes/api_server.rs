@@ -1,7 +1,6 @@
 //! Patches pods of 10 KiB through a real kube-apiserver, while clients watch them.
 
 use super::load::{TIMEOUT, Values, quantile};
-use crate::harness::ports::ReservedPort;
 use crate::harness::process::{BackgroundProcess, CpuTimer};
 use crate::harness::servers::{Servers, Tls};
 use anyhow::{Context, ensure};
@@ -10,6 +9,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use test_support::ReservedPort;
 use tokio::task::JoinSet;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -116,8 +116,8 @@ async fn watch(client: Client) -> anyhow::Result<()> {
 }
 
 pub async fn measure(program: &Path, directory: &Path, servers: &Servers, tls: &Tls) -> anyhow::Result<Figures> {
-    let port = ReservedPort::local()?;
-    let (_process, client) = start(program, directory, servers, tls, port.number).await?;
+    let port = ReservedPort::new();
+    let (_process, client) = start(program, directory, servers, tls, port.number()).await?;
     let values = Arc::new(Values::new());
     for n in 0..WRITERS * PODS_PER_WRITER {
         send(&client, "POST", PODS, pod(&format!("p{n}"), values.get(n, 9 * 1024))).await?;

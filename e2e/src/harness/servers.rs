@@ -1,12 +1,12 @@
 //! Cluster members without an operator: etcd or ours, with plain TCP or TLS.
 
 use crate::harness::access::Access;
-use crate::harness::ports::ReservedPort;
 use crate::harness::process::{BackgroundProcess, command_on};
 use anyhow::Context;
 use nix::sys::signal::Signal;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use test_support::ReservedPort;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -151,14 +151,14 @@ impl Servers {
         std::fs::create_dir_all(directory)?;
         let mut members = Vec::new();
         for (n, program) in programs.iter().enumerate() {
-            let ports = [ReservedPort::local()?, ReservedPort::local()?, ReservedPort::local()?];
+            let ports = [ReservedPort::new(), ReservedPort::new(), ReservedPort::new()];
             members.push(Member {
                 program: program.clone(),
                 name: format!("m{n}"),
                 data: directory.join(format!("m{n}.data")),
-                client_url: format!("{scheme}://127.0.0.1:{}", ports[0].number),
-                peer_url: format!("{scheme}://127.0.0.1:{}", ports[1].number),
-                metrics_address: format!("127.0.0.1:{}", ports[2].number),
+                client_url: format!("{scheme}://127.0.0.1:{}", ports[0].number()),
+                peer_url: format!("{scheme}://127.0.0.1:{}", ports[1].number()),
+                metrics_address: format!("127.0.0.1:{}", ports[2].number()),
                 process: None,
                 directory: directory.to_owned(),
                 _ports: ports,

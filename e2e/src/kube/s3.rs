@@ -1,7 +1,6 @@
 //! An S3 server (versitygw) in a node's network, and backups to it.
 
 use super::kubernetes::Kubernetes;
-use crate::harness::ports::ReservedPort;
 use crate::harness::process::BackgroundProcess;
 use anyhow::bail;
 use nix::sys::signal::Signal;
@@ -10,6 +9,7 @@ use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::time::Duration;
+use test_support::ReservedPort;
 use tokio::process::Command;
 
 const ACCESS_KEY: &str = "quorate-e2e";
@@ -33,11 +33,11 @@ impl S3Server {
         let socket = UdpSocket::bind("0.0.0.0:0")?;
         socket.connect((k8s.api_server_address()?.as_str(), 6443))?;
         let address = socket.local_addr()?.ip();
-        let port = ReservedPort::new(address)?;
+        let port = ReservedPort::on(address)?;
         let directory = tempfile::tempdir()?;
         let root = directory.path().join("objects");
         std::fs::create_dir_all(root.join(BUCKET))?;
-        let listen = format!("{address}:{}", port.number);
+        let listen = format!("{address}:{}", port.number());
         let mut command = Command::new(k8s.program("versitygw")?);
         command
             .env("ROOT_ACCESS_KEY", ACCESS_KEY)

@@ -1,8 +1,8 @@
 //! The servers of the suite `stores`. Their buckets are created and listed by other clients than ours.
 
-use crate::harness::ports::ReservedPort;
 use crate::harness::process::{BackgroundProcess, Programs, run};
 use std::time::Duration;
+use test_support::ReservedPort;
 use tokio::process::Command;
 
 pub const BUCKET: &str = "backups";
@@ -79,14 +79,14 @@ struct Server {
 impl Server {
     /// Runs a program in an empty directory. `arguments` has the placeholder PORT.
     async fn start(mut command: Command, arguments: &str) -> anyhow::Result<Server> {
-        let (port, directory) = (ReservedPort::local()?, tempfile::tempdir()?);
+        let (port, directory) = (ReservedPort::new(), tempfile::tempdir()?);
         for name in ["objects", "versions"] {
             std::fs::create_dir(directory.path().join(name))?;
         }
-        let arguments = arguments.replace("PORT", &port.number.to_string());
+        let arguments = arguments.replace("PORT", &port.number().to_string());
         command.current_dir(directory.path()).args(arguments.split(' '));
         let process = BackgroundProcess::start(command, &directory.path().join("log"))?;
-        let address = format!("127.0.0.1:{}", port.number);
+        let address = format!("127.0.0.1:{}", port.number());
         process.wait_listening(&address, TIMEOUT).await?;
         Ok(Server {
             _process: process,

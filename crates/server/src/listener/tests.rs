@@ -18,14 +18,12 @@ fn bind(url: &str) -> Result<Listener, BindError> {
 }
 
 #[tokio::test]
-async fn ipv4_wildcard_accepts_ipv6() {
+async fn ipv4_wildcard_accepts_every_address_family_of_the_host() {
     let listener = bind("http://0.0.0.0:0").unwrap();
     let port = listener.port().unwrap();
     tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-    match std::net::TcpListener::bind("[::1]:0") {
-        Ok(_) => drop(tokio::net::TcpStream::connect(("::1", port)).await.unwrap()),
-        Err(error) => println!("skipped: this host has no IPv6 ({error})"),
-    }
+    let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
+    assert_eq!(tokio::net::TcpStream::connect(("::1", port)).await.is_ok(), has_ipv6);
 }
 
 #[tokio::test]

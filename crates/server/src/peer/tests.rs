@@ -12,6 +12,7 @@ use proto::etcdserverpb::{HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveR
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use proto::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use replica::state_machine::Error as Refusal;
+use test_support::eventually;
 use tokio::net::TcpListener;
 
 use super::codec::StreamKind;
@@ -169,12 +170,10 @@ async fn stream_preserves_message_order() {
     // Messages sent before both streams of b are attached would use the pipeline, which does not preserve the order.
     let link = a.transport.link(2).unwrap();
     let is_attached = |kind| link.queue(kind).is_attached();
-    let attached = async {
-        while !(is_attached(StreamKind::MsgApp) && is_attached(StreamKind::Message) && link.active_since().is_some()) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, attached).await.unwrap();
+    eventually("both streams are attached", async || {
+        is_attached(StreamKind::MsgApp) && is_attached(StreamKind::Message) && link.active_since().is_some()
+    })
+    .await;
     for index in 0..500 {
         a.transport.send(vec![append(index, u64::from(index > 0))]);
     }
@@ -199,12 +198,7 @@ async fn peer_is_active_once_it_has_dialled() {
     });
     a.transport.set_peers(&members, &[]);
     b.transport.set_peers(&members, &[]);
-    let active = async {
-        while a.transport.active_since(b.id).is_none() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, active).await.unwrap();
+    eventually("the peer is active", async || a.transport.active_since(b.id)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,6 +10,7 @@ use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, Member, PutReq
 use proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use replica::state_machine::mvcc::KvReader;
 use replica::{Config, Replica, Start};
+use test_support::eventually;
 use tokio::sync::oneshot;
 
 use super::{ExitReason, Settings, start};
@@ -105,15 +106,8 @@ impl TestMember {
     }
 
     async fn wait_until(&self, what: &str, condition: impl Fn(&TestMember) -> bool) {
-        let started = Instant::now();
-        while !condition(self) {
-            assert!(
-                started.elapsed() < Duration::from_secs(20),
-                "{what}: {:?}",
-                self.handle.status()
-            );
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let status = || format!("{:?}", self.handle.status());
+        eventually(what, async || condition(self).then_some(()).ok_or_else(status)).await;
     }
 }
 

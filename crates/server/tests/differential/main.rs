@@ -1,5 +1,5 @@
 //! Sends the same random operations to this server and to real etcd, and compares responses, errors, watch events and
-//! hashes. Requires real etcd (QUORATE_ETCD_BIN_DIR).
+//! hashes. Requires real etcd.
 //!
 //! QUORATE_DIFF_OPS and QUORATE_DIFF_SEED set the number of operations and the seed. With QUORATE_DIFF_MINIMIZE=1, the
 //! operations that led to the last difference are minimized.
@@ -12,9 +12,9 @@ mod target;
 
 use std::collections::BTreeMap;
 
-use fixture::etcd_bin_dir;
 use generate::{Generator, Op};
 use pair::{Difference, ETCD_PANICS, ONE_WROTE, Pair};
+use test_support::tool;
 
 fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
@@ -23,10 +23,9 @@ fn env_number(name: &str, default: u64) -> u64 {
 const DIFFERENCES_MAX: usize = 25;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn random_operations_match_etcd() {
-    let Some(etcd) = etcd_bin_dir().map(|dir| dir.join("etcd")) else {
-        return;
-    };
+    let etcd = tool("etcd");
     let (ops, seed) = (
         env_number("QUORATE_DIFF_OPS", 1_600),
         env_number("QUORATE_DIFF_SEED", 5),

@@ -17,10 +17,9 @@ use proto::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, WatchCreateRequest,
     WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use test_support::{ReservedPort, TIMEOUT};
 use tonic::Code;
 
-use crate::fixture::TIMEOUT;
-use crate::fixture::port::ReservedPort;
 use crate::fixture::process::quorate;
 use crate::generate::{Generator, Op};
 use crate::target::{HELPER_WATCH_IDS, Response, Target};

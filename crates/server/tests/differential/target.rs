@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, WatchResponse};
+use test_support::{Identity, Process, TIMEOUT, eventually, initial_cluster};
 use tokio::sync::mpsc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::fixture::TIMEOUT;
-use crate::fixture::process::{Identity, MemberProcess, initial_cluster};
+use crate::fixture::process::start_member;
 
 /// IDs from here on belong to watchers that only show whether all events have arrived. Their events are not compared.
 pub const HELPER_WATCH_IDS: i64 = 1_000_000;
@@ -69,7 +69,7 @@ struct WatchStream {
 }
 
 pub struct Target {
-    _process: MemberProcess,
+    _process: Process,
     _identity: Identity,
     channel: Channel,
     tokens: HashMap<String, String>,
@@ -82,7 +82,7 @@ impl Target {
     pub async fn start(program: &Path, name: &str, dir: &Path) -> Target {
         let members = [Identity::new("m")];
         let flags = ["--bcrypt-cost=4", "--log-level=warn", "--unsafe-no-fsync"];
-        let process = MemberProcess::start(
+        let process = start_member(
             program,
             &members[0],
             &dir.join(name),
@@ -99,23 +99,20 @@ impl Target {
             watch_stream: None,
             events: BTreeMap::new(),
         };
-        let start = Instant::now();
-        loop {
+        eventually(&format!("{name} starts"), async || {
             let status = target.call("Maintenance/Status", &[], None).await;
             let ranged = target.call("KV/Range", b"\x0a\x01a", None).await;
-            if status.error.is_none() && ranged.error.is_none() {
-                // Responses differ until the cluster version is set.
-                let list = target.call("Maintenance/Downgrade", b"\x12\x053.7.0", None).await;
-                if list
-                    .error
-                    .is_none_or(|(_, text)| !text.contains("cluster version not found"))
-                {
-                    break;
-                }
-            }
-            assert!(start.elapsed() < TIMEOUT, "{name} does not start");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+            status.error.is_none() && ranged.error.is_none()
+        })
+        .await;
+        // Responses differ until the cluster version is set.
+        eventually(&format!("{name} has a cluster version"), async || {
+            let response = target.call("Maintenance/Downgrade", b"\x12\x053.7.0", None).await;
+            response
+                .error
+                .is_none_or(|(_, text)| !text.contains("cluster version not found"))
+        })
+        .await;
         target.open_watch_stream(None).await;
         target
     }

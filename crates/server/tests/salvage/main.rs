@@ -11,11 +11,12 @@ use std::fs;
 use std::path::Path;
 
 use directory::{Directory, PAGE};
-use fixture::process::{Identity, quorate};
+use fixture::process::quorate;
 use proto::etcdserverpb::PutRequest;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use run::{Member, Salvaged, names, our_etcdutl, salvage};
+use test_support::Identity;
 use workload::{History, Workload};
 
 /// Runs a member in `data_dir`, and kills it.
@@ -136,8 +137,7 @@ async fn deleted_keys_do_not_return_from_free_pages() {
     assert_eq!(salvaged.report["completeRevision"], 0);
 }
 
-#[tokio::test]
-async fn lost_users_are_reported() {
+async fn salvage_without_users() -> Salvaged {
     let (mut directory, history) = record(async |workload| {
         workload.enable_auth().await;
         workload.run(70).await;
@@ -150,7 +150,12 @@ async fn lost_users_are_reported() {
         .chunks_mut(PAGE)
         .filter(is_root)
         .for_each(|page| page.fill(0));
-    let salvaged = Salvaged::from(&directory, &history).unwrap();
+    Salvaged::from(&directory, &history).unwrap()
+}
+
+#[tokio::test]
+async fn lost_users_are_reported() {
+    let salvaged = salvage_without_users().await;
     for text in [
         "All users and roles are lost",
         "Authentication is disabled",
@@ -158,9 +163,12 @@ async fn lost_users_are_reported() {
     ] {
         assert!(salvaged.warns(text), "{text}: {}", salvaged.report);
     }
-    if let Some(bin_dir) = fixture::etcd_bin_dir() {
-        salvaged.start_upstream(&bin_dir).await;
-    }
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn etcd_serves_a_snapshot_whose_users_were_lost() {
+    salvage_without_users().await.start_upstream().await;
 }
 
 /// Changed bytes in a value cannot be detected, so this only checks the exit code and that the snapshot is valid.

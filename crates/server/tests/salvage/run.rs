@@ -10,25 +10,25 @@ use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use replica::state_machine::{Config, StateMachine};
 use serde_json::Value;
+use test_support::{Identity, Process, eventually, initial_cluster, tool};
 use tonic::transport::Channel;
 
 use crate::directory::Directory;
-use crate::fixture::eventually;
 use crate::fixture::member::with_token;
-use crate::fixture::process::{Identity, MemberProcess, initial_cluster, quorate};
+use crate::fixture::process::{quorate, start_member};
 use crate::workload::{History, Keyspace, log_in};
 
 /// A cluster of one member, which is killed when this is dropped.
 pub struct Member {
     pub channel: Channel,
-    _process: MemberProcess,
+    _process: Process,
 }
 
 impl Member {
     pub async fn start(program: &Path, identity: &Identity, data_dir: &Path, flags: &[&str]) -> Member {
         let flags = [flags, &["--bcrypt-cost=4", "--snapshot-count=100"]].concat();
         let cluster = initial_cluster(std::slice::from_ref(identity));
-        let process = MemberProcess::start(program, identity, data_dir, &cluster, &flags);
+        let process = start_member(program, identity, data_dir, &cluster, &flags);
         let description = format!("a member starts from {}", data_dir.display());
         let channel = eventually(&description, async || {
             let channel = Channel::from_shared(identity.client.url())
@@ -186,11 +186,11 @@ impl Salvaged {
     }
 
     /// Restores the snapshot with upstream etcdutl, and compares what upstream etcd serves.
-    pub async fn start_upstream(&self, bin_dir: &Path) {
+    pub async fn start_upstream(&self) {
         let identity = Identity::new("restored");
-        let data_dir = self.restore(Command::new(bin_dir.join("etcdutl")), &identity);
+        let data_dir = self.restore(Command::new(tool("etcdutl")), &identity);
         let flags = ["--heartbeat-interval=10", "--election-timeout=100"];
-        let member = Member::start(&bin_dir.join("etcd"), &identity, &data_dir, &flags).await;
+        let member = Member::start(&tool("etcd"), &identity, &data_dir, &flags).await;
         let request = match self.report["authEnabled"] == true {
             true => with_token(&log_in(&member.channel).await.unwrap(), everything()),
             false => tonic::Request::new(everything()),

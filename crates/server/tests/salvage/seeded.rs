@@ -6,10 +6,10 @@ use std::path::Path;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use test_support::{Identity, tool};
 
 use crate::directory::{Damage, Directory};
-use crate::fixture::etcd_bin_dir;
-use crate::fixture::process::{Identity, quorate};
+use crate::fixture::process::quorate;
 use crate::run::{Member, Salvaged};
 use crate::workload::{History, Workload};
 
@@ -42,9 +42,9 @@ struct Tally {
     outdated: usize,
 }
 
-async fn salvages_damages(server: &str, program: &Path) {
+/// `check` makes further checks on each result.
+async fn salvages_damages(server: &str, program: &Path, check: impl AsyncFn(&Salvaged)) {
     let seeds = std::env::var("QUORATE_SALVAGE_SEEDS").map_or(2 * Damage::ALL.len(), |text| text.parse().unwrap());
-    let bin_dir = etcd_bin_dir();
     for is_purged in [false, true] {
         let (intact, history) = record(program, is_purged).await;
         let salvaged = Salvaged::from(&intact, &history).unwrap();
@@ -77,9 +77,7 @@ async fn salvages_damages(server: &str, program: &Path) {
             tally.outdated += salvaged.keyspace.len() - current;
             tally.complete += usize::from(salvaged.is_complete());
             tally.exact += usize::from(salvaged.report["completeRevision"] != 0);
-            if let Some(bin_dir) = &bin_dir {
-                salvaged.start_upstream(bin_dir).await;
-            }
+            check(&salvaged).await;
         }
         let log = if is_purged { "purged" } else { "whole" };
         for (damage, tally) in tallies {
@@ -104,11 +102,17 @@ async fn salvages_damages(server: &str, program: &Path) {
 
 #[tokio::test]
 async fn salvages_directories_of_this_server() {
-    salvages_damages("quorate", &quorate()).await;
+    salvages_damages("quorate", &quorate(), async |_| ()).await;
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
+async fn etcd_serves_salvaged_directories_of_this_server() {
+    salvages_damages("quorate", &quorate(), Salvaged::start_upstream).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
 async fn salvages_directories_of_etcd() {
-    let Some(bin_dir) = etcd_bin_dir() else { return };
-    salvages_damages("etcd", &bin_dir.join("etcd")).await;
+    salvages_damages("etcd", &tool("etcd"), Salvaged::start_upstream).await;
 }

@@ -13,10 +13,10 @@ use proto::etcdserverpb::{self as pb, request_op};
 use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use test_support::ReservedPort;
 use tonic::transport::Channel;
 
 use crate::fixture::member::with_token;
-use crate::fixture::port::ReservedPort;
 
 pub type Keyspace = BTreeMap<Bytes, KeyValue>;
 

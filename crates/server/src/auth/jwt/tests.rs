@@ -1,16 +1,15 @@
-//! Round trips of all signing methods with keys from rcgen and, if installed, openssl.
+//! Round trips of all signing methods with keys from rcgen and openssl.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use test_support::{run, tool};
 
 use super::*;
 
-fn openssl(dir: &Path, arguments: &str) -> bool {
-    Command::new("openssl")
+fn openssl(dir: &Path, arguments: &str) {
+    run(Command::new(tool("openssl"))
         .args(arguments.split(' '))
-        .current_dir(dir)
-        .output()
-        .is_ok_and(|output| output.status.success())
+        .current_dir(dir));
 }
 
 fn jwt(options: &[(&str, &str)]) -> Result<Jwt, String> {
@@ -103,30 +102,28 @@ fn accepts_keys_from_rcgen() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn accepts_keys_from_openssl() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    if !openssl(dir, "genrsa -traditional -out rsa1.pem 2048") {
-        println!("skipped: openssl is not installed");
-        return;
-    }
+    openssl(dir, "genrsa -traditional -out rsa1.pem 2048");
     let path = |name: &str| dir.join(name).to_str().unwrap().to_owned();
-    assert!(openssl(dir, "pkcs8 -topk8 -nocrypt -in rsa1.pem -out rsa8.pem"));
-    assert!(openssl(dir, "rsa -in rsa1.pem -pubout -out rsa.pub"));
-    assert!(openssl(dir, "rsa -in rsa1.pem -RSAPublicKey_out -out rsa1.pub"));
+    openssl(dir, "pkcs8 -topk8 -nocrypt -in rsa1.pem -out rsa8.pem");
+    openssl(dir, "rsa -in rsa1.pem -pubout -out rsa.pub");
+    openssl(dir, "rsa -in rsa1.pem -RSAPublicKey_out -out rsa1.pub");
     for method in ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"] {
         for (private, public) in [("rsa1.pem", "rsa.pub"), ("rsa8.pem", "rsa1.pub")] {
             round_trip(method, &path(private), &path(public));
         }
     }
     for (method, curve) in [("ES256", "prime256v1"), ("ES384", "secp384r1")] {
-        assert!(openssl(dir, &format!("ecparam -name {curve} -genkey -out ec1.pem")));
-        assert!(openssl(dir, "pkcs8 -topk8 -nocrypt -in ec1.pem -out ec8.pem"));
-        assert!(openssl(dir, "ec -in ec1.pem -pubout -out ec.pub"));
+        openssl(dir, &format!("ecparam -name {curve} -genkey -out ec1.pem"));
+        openssl(dir, "pkcs8 -topk8 -nocrypt -in ec1.pem -out ec8.pem");
+        openssl(dir, "ec -in ec1.pem -pubout -out ec.pub");
         round_trip(method, &path("ec1.pem"), &path("ec.pub"));
         round_trip(method, &path("ec8.pem"), &path("ec.pub"));
     }
-    assert!(openssl(dir, "genpkey -algorithm ed25519 -out ed.pem"));
-    assert!(openssl(dir, "pkey -in ed.pem -pubout -out ed.pub"));
+    openssl(dir, "genpkey -algorithm ed25519 -out ed.pem");
+    openssl(dir, "pkey -in ed.pem -pubout -out ed.pub");
     round_trip("EdDSA", &path("ed.pem"), &path("ed.pub"));
 }

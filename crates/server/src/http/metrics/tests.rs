@@ -1,6 +1,5 @@
 //! Tests of the text that Prometheus scrapes.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::*;
@@ -63,36 +62,4 @@ fn metric_names_match_etcd() {
     }
     let names: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
     assert!(names.is_sorted());
-}
-
-/// Compares the types of all families with a scrape of etcd 3.7.3, saved in the file that QUORATE_ETCD_METRICS names.
-#[test]
-fn families_match_a_scrape_of_etcd() {
-    let Some(path) = std::env::var_os("QUORATE_ETCD_METRICS") else {
-        println!("skipped: set QUORATE_ETCD_METRICS to a file with a scrape of etcd");
-        return;
-    };
-    let types = |text: &str| -> BTreeMap<String, String> {
-        let lines = text
-            .lines()
-            .filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
-        lines.map(|(name, kind)| (name.to_owned(), kind.to_owned())).collect()
-    };
-    let ours = types(&rendered());
-    let theirs = types(&std::fs::read_to_string(path).unwrap());
-    // Only etcd has a Go runtime with its HTTP handler, a gRPC proxy and a v2 store.
-    let absent = ["go_", "promhttp_", "etcd_grpc_proxy_", "etcd_debugging_store_"];
-    let differing: Vec<_> = theirs
-        .iter()
-        .filter(|(name, kind)| !absent.iter().any(|prefix| name.starts_with(prefix)) && ours.get(*name) != Some(kind))
-        // Families with labels that have no samples yet.
-        .filter(|(name, _)| {
-            ![
-                "etcd_server_apply_duration_seconds",
-                "etcd_server_request_duration_seconds",
-            ]
-            .contains(&name.as_str())
-        })
-        .collect();
-    assert!(differing.is_empty(), "{differing:?}");
 }

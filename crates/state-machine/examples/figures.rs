@@ -1,5 +1,5 @@
 //! Prints performance figures. There are no assertions on them, because the machine may be busy.
-//! `cargo test -p quorate-state-machine --release --test figures -- --ignored --nocapture`
+//! `cargo run -p quorate-state-machine --release --example figures`
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,9 +26,7 @@ fn timed<R>(what: &str, times: u32, mut work: impl FnMut() -> R) -> R {
     result
 }
 
-#[test]
-#[ignore = "prints performance figures only"]
-fn figures() {
+fn main() {
     let keys = 200_000u32;
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("db");

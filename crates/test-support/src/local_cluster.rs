@@ -1,0 +1,117 @@
+//! A directory of the local platform with the cluster `db`, and the operator that manages it.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::{Process, output_text, wait_for};
+
+pub struct LocalCluster {
+    quorate: PathBuf,
+    pub directory: tempfile::TempDir,
+    pub operator: Option<Process>,
+    /// Runs the members instead of our server.
+    pub server: Option<PathBuf>,
+}
+
+/// Returns whether the command succeeded, and all that it printed.
+fn outcome(command: &mut Command) -> (bool, String) {
+    let output = command.output().expect("runs quorate");
+    (output.status.success(), output_text(&output))
+}
+
+impl LocalCluster {
+    /// Creates an empty directory. `quorate` is the binary under test.
+    pub fn new(quorate: impl Into<PathBuf>) -> LocalCluster {
+        LocalCluster {
+            quorate: quorate.into(),
+            directory: tempfile::tempdir().expect("a directory"),
+            operator: None,
+            server: None,
+        }
+    }
+
+    /// The value of `--dir`.
+    pub fn root(&self) -> PathBuf {
+        self.directory.path().join("data")
+    }
+
+    /// The directory of the cluster `db`.
+    pub fn cluster(&self) -> PathBuf {
+        self.root().join("db")
+    }
+
+    pub fn write_manifest(&self, text: &str) {
+        std::fs::write(self.directory.path().join("db.yaml"), text).expect("writes the manifest");
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.quorate);
+        command.args(arguments).arg(self.root());
+        if let Some(server) = &self.server {
+            command.env("QUORATE_SERVER_BIN", server);
+        }
+        command
+    }
+
+    /// Runs `quorate` with the directory as its last argument. Returns whether it succeeded, and all that it printed.
+    pub fn quorate(&self, arguments: &[&str]) -> (bool, String) {
+        outcome(&mut self.command(arguments))
+    }
+
+    /// Runs our `etcdctl` as a user with `client.env`. Returns whether it succeeded, and all that it printed.
+    pub fn etcdctl(&self, arguments: &[&str]) -> (bool, String) {
+        let env = std::fs::read_to_string(self.cluster().join("client.env")).expect("client.env");
+        let mut command = Command::new(&self.quorate);
+        for line in env.lines().filter_map(|line| line.strip_prefix("export ")) {
+            let (name, value) = line.split_once('=').expect("a variable");
+            command.env(name, value.trim_matches(['"', '\'']));
+        }
+        outcome(command.arg("etcdctl").args(arguments))
+    }
+
+    pub fn start_operator(&mut self) {
+        let log = self.directory.path().join("up.log");
+        std::fs::write(&log, "").expect("empties the log");
+        let mut command = self.command(&["local", "up", "--dir"]);
+        command.arg("-f").arg(self.directory.path().join("db.yaml"));
+        self.operator = Some(Process::spawn(&mut command, &log));
+    }
+
+    /// Kills the operator. The members keep running.
+    pub fn kill_operator(&mut self) {
+        self.operator.take().expect("the operator runs");
+    }
+
+    /// Output of the operator since its last start.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.directory.path().join("up.log")).unwrap_or_default()
+    }
+
+    /// Waits for a text in the operator's output.
+    pub fn wait_for_log(&self, text: &str) {
+        wait_for(&format!("the operator logs {text:?}"), || self.log().contains(text));
+    }
+}
+
+impl Drop for LocalCluster {
+    fn drop(&mut self) {
+        self.operator = None;
+        if std::thread::panicking() {
+            let backups = std::fs::read_dir(self.cluster().join("backups"))
+                .into_iter()
+                .flatten()
+                .flatten();
+            for path in backups
+                .map(|entry| entry.path())
+                .chain([self.cluster().join("status.yaml")])
+            {
+                eprintln!(
+                    "--- {}\n{}",
+                    path.display(),
+                    std::fs::read_to_string(&path).unwrap_or_default()
+                );
+            }
+        }
+        self.quorate(&["local", "down", "--dir"]);
+    }
+}
