@@ -127,12 +127,13 @@ impl Server {
         self.stop_peers.send_replace(true);
         let peer_tasks = async { while self.peer_tasks.join_next().await.is_some() {} };
         tokio::time::timeout(GRACE_PERIOD, peer_tasks).await.ok();
+        let cancelled = self.peer_tasks.len();
         self.peer_tasks.shutdown().await;
         member.transport.stop();
         if let Some(audit) = member.clients.audit.clone() {
             tokio::task::spawn_blocking(move || audit.close()).await.ok();
         }
-        tracing::info!(name = member.config.name, "closed etcd server");
+        tracing::info!(name = member.config.name, cancelled, "closed etcd server");
         ended
     }
 }
