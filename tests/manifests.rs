@@ -146,7 +146,8 @@ fn samples_are_valid() {
 }
 
 /// The manifests in e2e/kube/invalid, which the API server rejects in the end-to-end suite, are rejected without an API
-/// server too. A second document is an invalid update of the first one.
+/// server too. A second document is an invalid update of the first one. The error must contain the text after
+/// `# error:`, or after `# local error:` where the two are worded differently.
 #[test]
 fn invalid_manifests_are_rejected() {
     let mut problems = Vec::new();
@@ -161,9 +162,16 @@ fn invalid_manifests_are_rejected() {
         );
         count += 1;
         let valid_locally = text.contains("# valid on the local platform");
+        let comment = |prefix| text.lines().find_map(|line| line.strip_prefix(prefix));
+        let expected = comment("# local error: ")
+            .or(comment("# error: "))
+            .expect("checked above");
+        // Only local errors have a colon after the field.
+        let is_expected = |error: &str| error.replace(": ", " ").contains(&expected.replace(": ", " "));
         match validate(&text) {
-            Ok(error) if error.is_none() != valid_locally => problems.push(format!("{name}: {error:?}")),
-            Ok(_) => {}
+            Ok(None) if valid_locally => {}
+            Ok(Some(error)) if !valid_locally && is_expected(&error) => {}
+            Ok(error) => problems.push(format!("{name}: expected {expected:?}, got {error:?}")),
             Err(error) => problems.push(format!("{name}: the first document is rejected: {error}")),
         }
     }

@@ -1,4 +1,5 @@
 # error: are valid only with schedule
+# local error: spec.retention: is valid only with schedule
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata:

@@ -1,4 +1,5 @@
 # error: schedule must have five fields
+# local error: spec.schedule: "every day" is not a schedule
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup
 metadata:

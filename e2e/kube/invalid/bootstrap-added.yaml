@@ -1,4 +1,5 @@
 # error: cannot be added or removed later: create a new EtcdCluster
+# local error: spec.bootstrap: bootstrap cannot change between an empty key space, a backup and a running cluster
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

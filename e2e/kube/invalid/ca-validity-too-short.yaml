@@ -1,4 +1,5 @@
 # error: rotation.caValidity must not be shorter
+# local error: spec.tls.peer.rotation.validity: must be at least 1m and no longer than rotation.caValidity
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

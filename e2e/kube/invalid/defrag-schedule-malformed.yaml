@@ -1,4 +1,5 @@
 # error: schedule must have five fields: minute hour day month weekday
+# local error: spec.maintenance.defrag.schedule: "nightly" is not a schedule
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

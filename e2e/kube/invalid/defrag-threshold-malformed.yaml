@@ -1,4 +1,5 @@
 # error: quotaUsageAbove must be a percentage
+# local error: spec.maintenance.defrag.rule.quotaUsageAbove: use a percentage
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

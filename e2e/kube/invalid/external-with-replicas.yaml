@@ -1,4 +1,5 @@
 # error: external is an etcd that the operator does not run
+# local error: spec.replicas: has no effect with external
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -1,4 +1,5 @@
 # error: none that the operator sets
+# local error: spec.extraArgs.initial-cluster-state: --initial-cluster-state is set by the operator
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

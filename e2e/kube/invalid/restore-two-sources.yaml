@@ -1,4 +1,5 @@
 # error: set exactly one of restore.backupRef
+# local error: spec.bootstrap.restore: set exactly one of backupRef
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -1,4 +1,5 @@
 # error: .spec.replica: field not declared in schema
+# local error: spec.replica: is not a field of spec
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

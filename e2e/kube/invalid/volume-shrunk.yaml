@@ -1,4 +1,5 @@
 # error: storage.size cannot shrink: use the current size or a larger one
+# local error: spec.storage.size: storage.size cannot shrink
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:
