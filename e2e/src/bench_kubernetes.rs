@@ -217,6 +217,11 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
                 "through kube-apiserver: p99 ms",
                 comparison(ours, theirs, |run| run.p99_ms),
             );
+            let [theirs, ours] = [theirs, ours].map(|runs| runs.iter().map(|run| run.ended_watches).sum::<usize>());
+            report.figure(
+                "through kube-apiserver: watches that it ended, in all rounds",
+                format!("{theirs} {ours}"),
+            );
         }
     }
     Ok(report.finish())

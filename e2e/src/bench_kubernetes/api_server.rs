@@ -8,6 +8,7 @@ use kube::{Client, Config};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use test_support::ReservedPort;
 use tokio::task::JoinSet;
@@ -24,6 +25,8 @@ pub struct Figures {
     pub store_cpu_us_per_patch: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
+    /// A watcher misses events until it has reconnected, so the API server did less work in such a run.
+    pub ended_watches: usize,
 }
 
 async fn send(client: &Client, method: &str, path: &str, body: Value) -> anyhow::Result<()> {
@@ -106,12 +109,13 @@ async fn start(
 }
 
 /// Runs until it fails. The API server ends a watch that falls behind, and clients then open another.
-async fn watch(client: Client) -> anyhow::Result<()> {
+async fn watch(client: Client, ended: Arc<AtomicUsize>) -> anyhow::Result<()> {
     let path = format!("{PODS}?watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan");
     loop {
         let request = http::Request::get(&path).header("accept", "application/vnd.kubernetes.protobuf");
         let events = client.request_stream(request.body(Vec::new())?).await?;
         futures_util::io::copy_buf(events, &mut futures_util::io::sink()).await?;
+        ended.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -123,8 +127,9 @@ pub async fn measure(program: &Path, directory: &Path, servers: &Servers, tls: &
         send(&client, "POST", PODS, pod(&format!("p{n}"), values.get(n, 9 * 1024))).await?;
     }
     let mut watchers = JoinSet::new();
+    let ended_watches = Arc::new(AtomicUsize::new(0));
     for _ in 0..WATCHERS {
-        watchers.spawn(watch(client.clone()));
+        watchers.spawn(watch(client.clone(), Arc::clone(&ended_watches)));
     }
     let timer = CpuTimer::start(servers.pids());
     let mut writers = JoinSet::new();
@@ -158,5 +163,6 @@ pub async fn measure(program: &Path, directory: &Path, servers: &Servers, tls: &
         store_cpu_us_per_patch: timer.seconds() * 1e6 / times.len() as f64,
         p50_ms: quantile(&mut times, 0.5),
         p99_ms: quantile(&mut times, 0.99),
+        ended_watches: ended_watches.load(Ordering::Relaxed),
     })
 }

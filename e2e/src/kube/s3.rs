@@ -143,13 +143,13 @@ pub async fn wait_verified(k8s: &Kubernetes, namespace: &str, name: &str, limit:
     Ok(object)
 }
 
-/// Waits until an attempt at a backup has failed with a message that contains `error`.
+/// Waits until a backup has failed for good, with a message that contains `error`.
 pub async fn wait_failed(k8s: &Kubernetes, namespace: &str, name: &str, error: &str) -> anyhow::Result<String> {
     let description = format!("EtcdBackup {name} fails with {error:?}");
     k8s.wait_until(Duration::from_secs(180), &description, || async {
         let status = &k8s.get(&["-n", namespace, "etcdbackup", name]).await?["status"];
         match status["message"].as_str().filter(|message| message.contains(error)) {
-            Some(message) if status["failures"].as_i64() > Some(0) => Ok(format!("{name}: {message}")),
+            Some(message) if status["phase"] == "Failed" => Ok(format!("{name}: {message}")),
             _ => bail!("{status}"),
         }
     })
