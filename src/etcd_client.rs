@@ -20,7 +20,7 @@ pub mod usage;
 use crate::certificates::Identity;
 use crate::clock;
 use crate::planner::state::Rejected;
-use api::{CallError, Dialer, EtcdApi, ResponseFuture, TcpDialer};
+use api::{CallError, Connection, Dialer, ResponseFuture, TcpDialer};
 use etcd_client::{AuthClient, Client, SnapshotStreaming};
 use login::Login;
 use std::collections::BTreeMap;
@@ -302,7 +302,7 @@ impl Connections {
             .dialer
             .dial(endpoint, name.as_deref(), access.as_ref(), authenticator.as_ref());
         let member = Member {
-            calls: dialing.await?,
+            calls: Arc::new(dialing.await?),
             endpoint: endpoint.to_owned(),
             logs_in: authenticator.is_some(),
             db_bytes: Arc::default(),
@@ -326,7 +326,7 @@ pub async fn connect(endpoints: &[&str], access: Option<&Access>) -> Result<Clie
 /// A client of one member.
 #[derive(Clone)]
 pub struct Member {
-    calls: Arc<dyn EtcdApi>,
+    calls: Arc<Connection>,
     endpoint: String,
     logs_in: bool,
     /// The size of its database in the last status, for the timeouts of calls that read all of it.
@@ -502,10 +502,8 @@ impl Member {
     }
 
     /// The gRPC channel, for calls that `etcd_client` lacks. It logs in by itself. The caller sets deadlines.
-    pub fn channel(&self) -> Result<etcd_client::Channel, Error> {
-        self.calls
-            .channel()
-            .ok_or_else(|| Error::unreachable(&self.endpoint, "the member does not provide a key space".to_owned()))
+    pub fn channel(&self) -> etcd_client::Channel {
+        self.calls.channel()
     }
 
     /// Calls the service for users and roles.
@@ -514,10 +512,7 @@ impl Member {
         F: Future<Output = Result<T, etcd_client::Error>> + Send,
     {
         let client = self.calls.auth();
-        let response = async move {
-            let client = client.ok_or(CallError::Missing("users"))?;
-            Ok(call(client).await?)
-        };
+        let response = async move { Ok(call(client).await?) };
         self.call(what, WRITE_TIMEOUT, Box::pin(response)).await
     }
 

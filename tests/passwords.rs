@@ -71,9 +71,7 @@ impl LocalCluster {
 
     async fn client(&self, endpoint: &str, user: &str, password: &str) -> Client {
         let member = self.member(endpoint, Some((user, password))).await.expect("connects");
-        Client::from_channel(member.channel().expect("a channel"), None)
-            .await
-            .expect("a client")
+        Client::from_channel(member.channel(), None).await.expect("a client")
     }
 
     /// Waits until the user can write with this password.

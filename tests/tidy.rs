@@ -41,7 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("simulator", &["replica", "disk", "proto", "mutant"]),
-    ("simulator-operator", &["quorate", "mutant"]),
+    ("simulator-operator", &["quorate", "proto", "mutant"]),
     ("storage-load", &["replica", "disk", "proto", "simulator"]),
     ("test-support", &[]),
     ("e2e", &["test-support"]),

@@ -12,7 +12,6 @@ use etcd_client::{
 use std::fmt::Debug;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -35,7 +34,7 @@ impl From<etcd_client::Error> for CallError {
 
 /// The future of a response.
 pub type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, CallError>> + Send + 'a>>;
-pub type Dialing<'a> = Pin<Box<dyn Future<Output = Result<Arc<dyn EtcdApi>, Error>> + Send + 'a>>;
+pub type Dialing<'a> = Pin<Box<dyn Future<Output = Result<Connection, Error>> + Send + 'a>>;
 pub type Opening<'a> = Pin<Box<dyn Future<Output = std::io::Result<Box<dyn Stream>>> + Send + 'a>>;
 
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -68,7 +67,7 @@ impl Dialer for TcpDialer {
         access: Option<&'a Access>,
         login: Option<&'a Authenticator>,
     ) -> Dialing<'a> {
-        Box::pin(async move { Ok(Arc::new(dial_member(endpoint, name, access, login).await?) as Arc<dyn EtcdApi>) })
+        Box::pin(dial_member(endpoint, name, access, login))
     }
 
     fn open<'a>(&'a self, address: &'a str, port: i32) -> Opening<'a> {
@@ -80,45 +79,24 @@ impl Dialer for TcpDialer {
 }
 
 /// The calls of one member; [`super::Member`] documents them.
-pub trait EtcdApi: Send + Sync {
-    fn status(&self) -> ResponseFuture<'_, Status>;
-    fn members(&self) -> ResponseFuture<'_, Vec<Listed>>;
-    fn linearizable(&self) -> ResponseFuture<'_, ()>;
-    fn add(&self, peer_urls: Vec<String>, learner: bool) -> ResponseFuture<'_, Listed>;
-    fn promote(&self, id: u64) -> ResponseFuture<'_, ()>;
-    fn remove(&self, id: u64) -> ResponseFuture<'_, ()>;
-    fn update(&self, id: u64, peer_urls: Vec<String>) -> ResponseFuture<'_, ()>;
-    fn move_leader(&self, target: u64) -> ResponseFuture<'_, ()>;
-    fn defragment(&self) -> ResponseFuture<'_, ()>;
-    fn compact(&self, revision: i64, physical: bool) -> ResponseFuture<'_, ()>;
-    fn alarms(&self) -> ResponseFuture<'_, Vec<(u64, Alarm)>>;
-    fn disarm(&self, id: u64, alarm: Alarm) -> ResponseFuture<'_, ()>;
-    fn downgrade(&self, to: Option<String>) -> ResponseFuture<'_, ()>;
-    fn hash_kv(&self, revision: i64) -> ResponseFuture<'_, HashKv>;
-    fn count_keys(&self, revision: i64) -> ResponseFuture<'_, u64>;
-    fn snapshot(&self) -> ResponseFuture<'_, SnapshotStreaming>;
-    /// The service for users and roles. Simulated members have none.
-    fn auth(&self) -> Option<AuthClient> {
-        None
-    }
-    /// The gRPC channel, for calls that `etcd_client` lacks. Simulated members have none.
-    fn channel(&self) -> Option<Channel> {
-        None
-    }
-    /// Keys of `[from, end)` at a revision (0: the latest) from the member's own store. Simulated members have no keys.
-    fn range(&self, _from: Vec<u8>, _end: Vec<u8>, _limit: i64, _revision: i64) -> ResponseFuture<'_, Page> {
-        Box::pin(async { Err(CallError::Missing("keys")) })
-    }
-}
-
-/// A connection to a real member.
-struct Connection {
+pub struct Connection {
     client: Client,
     channel: Channel,
 }
 
-impl EtcdApi for Connection {
-    fn status(&self) -> ResponseFuture<'_, Status> {
+impl Connection {
+    /// Sends all calls through `transport`, which leads to the member at `endpoint`.
+    pub async fn new(endpoint: &str, transport: Channel, login: Option<&Authenticator>) -> Result<Connection, Error> {
+        let channel = match login {
+            Some(login) => login.wrap(transport),
+            None => transport,
+        };
+        let client = Client::from_channel(channel.clone(), None).await;
+        let client = client.map_err(|error| Error::unreachable(endpoint, error.to_string()))?;
+        Ok(Connection { client, channel })
+    }
+
+    pub(super) fn status(&self) -> ResponseFuture<'_, Status> {
         let mut client = self.client.maintenance_client();
         Box::pin(async move {
             let response = client.status().await?;
@@ -146,18 +124,18 @@ impl EtcdApi for Connection {
         })
     }
 
-    fn members(&self) -> ResponseFuture<'_, Vec<Listed>> {
+    pub(super) fn members(&self) -> ResponseFuture<'_, Vec<Listed>> {
         let mut client = self.client.cluster_client();
         Box::pin(async move { Ok(client.member_list().await?.members().iter().map(listed).collect()) })
     }
 
-    fn linearizable(&self) -> ResponseFuture<'_, ()> {
+    pub(super) fn linearizable(&self) -> ResponseFuture<'_, ()> {
         let mut client = self.client.kv_client();
         let options = GetOptions::new().with_count_only().with_limit(1);
         Box::pin(async move { Ok(client.get("health", Some(options)).await.map(drop)?) })
     }
 
-    fn add(&self, peer_urls: Vec<String>, learner: bool) -> ResponseFuture<'_, Listed> {
+    pub(super) fn add(&self, peer_urls: Vec<String>, learner: bool) -> ResponseFuture<'_, Listed> {
         let mut client = self.client.cluster_client();
         let options = learner.then(|| MemberAddOptions::new().with_is_learner());
         Box::pin(async move {
@@ -166,38 +144,38 @@ impl EtcdApi for Connection {
         })
     }
 
-    fn promote(&self, id: u64) -> ResponseFuture<'_, ()> {
+    pub(super) fn promote(&self, id: u64) -> ResponseFuture<'_, ()> {
         let mut client = self.client.cluster_client();
         Box::pin(async move { Ok(client.member_promote(id).await.map(drop)?) })
     }
 
-    fn remove(&self, id: u64) -> ResponseFuture<'_, ()> {
+    pub(super) fn remove(&self, id: u64) -> ResponseFuture<'_, ()> {
         let mut client = self.client.cluster_client();
         Box::pin(async move { Ok(client.member_remove(id).await.map(drop)?) })
     }
 
-    fn update(&self, id: u64, peer_urls: Vec<String>) -> ResponseFuture<'_, ()> {
+    pub(super) fn update(&self, id: u64, peer_urls: Vec<String>) -> ResponseFuture<'_, ()> {
         let mut client = self.client.cluster_client();
         Box::pin(async move { Ok(client.member_update(id, peer_urls).await.map(drop)?) })
     }
 
-    fn move_leader(&self, target: u64) -> ResponseFuture<'_, ()> {
+    pub(super) fn move_leader(&self, target: u64) -> ResponseFuture<'_, ()> {
         let mut client = self.client.maintenance_client();
         Box::pin(async move { Ok(client.move_leader(target).await.map(drop)?) })
     }
 
-    fn defragment(&self) -> ResponseFuture<'_, ()> {
+    pub(super) fn defragment(&self) -> ResponseFuture<'_, ()> {
         let mut client = self.client.maintenance_client();
         Box::pin(async move { Ok(client.defragment().await.map(drop)?) })
     }
 
-    fn compact(&self, revision: i64, physical: bool) -> ResponseFuture<'_, ()> {
+    pub(super) fn compact(&self, revision: i64, physical: bool) -> ResponseFuture<'_, ()> {
         let mut client = self.client.kv_client();
         let options = physical.then(|| CompactionOptions::new().with_physical());
         Box::pin(async move { Ok(client.compact(revision, options).await.map(drop)?) })
     }
 
-    fn alarms(&self) -> ResponseFuture<'_, Vec<(u64, Alarm)>> {
+    pub(super) fn alarms(&self) -> ResponseFuture<'_, Vec<(u64, Alarm)>> {
         let mut client = self.client.maintenance_client();
         Box::pin(async move {
             let response = client.alarm(AlarmAction::Get, AlarmType::None, None).await?;
@@ -213,7 +191,7 @@ impl EtcdApi for Connection {
         })
     }
 
-    fn disarm(&self, id: u64, alarm: Alarm) -> ResponseFuture<'_, ()> {
+    pub(super) fn disarm(&self, id: u64, alarm: Alarm) -> ResponseFuture<'_, ()> {
         let mut client = self.client.maintenance_client();
         let kind = match alarm {
             Alarm::NoSpace => AlarmType::Nospace,
@@ -229,13 +207,13 @@ impl EtcdApi for Connection {
         })
     }
 
-    fn downgrade(&self, to: Option<String>) -> ResponseFuture<'_, ()> {
+    pub(super) fn downgrade(&self, to: Option<String>) -> ResponseFuture<'_, ()> {
         let mut client = self.client.maintenance_client();
         let options = to.map_or(DowngradeOptions::Cancel, DowngradeOptions::Enable);
         Box::pin(async move { Ok(client.downgrade(options).await.map(drop)?) })
     }
 
-    fn hash_kv(&self, revision: i64) -> ResponseFuture<'_, HashKv> {
+    pub(super) fn hash_kv(&self, revision: i64) -> ResponseFuture<'_, HashKv> {
         let mut client = self.client.maintenance_client();
         Box::pin(async move {
             let response = client.hash_kv(revision).await?;
@@ -254,7 +232,7 @@ impl EtcdApi for Connection {
         })
     }
 
-    fn count_keys(&self, revision: i64) -> ResponseFuture<'_, u64> {
+    pub(super) fn count_keys(&self, revision: i64) -> ResponseFuture<'_, u64> {
         let mut client = self.client.kv_client();
         let options = GetOptions::new()
             .with_all_keys()
@@ -264,20 +242,21 @@ impl EtcdApi for Connection {
         Box::pin(async move { Ok(unsigned(client.get("", Some(options)).await?.count())) })
     }
 
-    fn snapshot(&self) -> ResponseFuture<'_, SnapshotStreaming> {
+    pub(super) fn snapshot(&self) -> ResponseFuture<'_, SnapshotStreaming> {
         let mut client = self.client.maintenance_client();
         Box::pin(async move { Ok(client.snapshot().await?) })
     }
 
-    fn auth(&self) -> Option<AuthClient> {
-        Some(self.client.auth_client())
+    pub(super) fn auth(&self) -> AuthClient {
+        self.client.auth_client()
     }
 
-    fn channel(&self) -> Option<Channel> {
-        Some(self.channel.clone())
+    pub(super) fn channel(&self) -> Channel {
+        self.channel.clone()
     }
 
-    fn range(&self, from: Vec<u8>, end: Vec<u8>, limit: i64, revision: i64) -> ResponseFuture<'_, Page> {
+    /// Keys of `[from, end)` at a revision (0: the latest) from the member's own store.
+    pub(super) fn range(&self, from: Vec<u8>, end: Vec<u8>, limit: i64, revision: i64) -> ResponseFuture<'_, Page> {
         let mut client = self.client.kv_client();
         let options = GetOptions::new()
             .with_range(end)
@@ -324,12 +303,7 @@ async fn dial_member(
         None => plain_channel(endpoint),
     };
     let channel = channel.map_err(|error| failed(etcd_client::Error::InvalidArgs(error.to_string())))?;
-    let channel = match login {
-        Some(login) => login.wrap(channel),
-        None => Channel::Tonic(channel),
-    };
-    let client = Client::from_channel(channel.clone(), None).await.map_err(failed)?;
-    Ok(Connection { client, channel })
+    Connection::new(endpoint, Channel::Tonic(channel), login).await
 }
 
 fn plain_channel(endpoint: &str) -> Result<tonic::transport::Channel, tls::Error> {

@@ -1,13 +1,9 @@
 //! The calls that only our own server has: statistics and limits of clients.
 
-use super::api::CallError;
 use super::{Error, Member, STATUS_TIMEOUT};
 use proto::quoratepb::clients_client::ClientsClient;
 use proto::quoratepb::{ClientUsage, Limits, StatisticsRequest, StatisticsResponse};
 use tonic::{Code, Response, Status};
-
-/// What a simulated member lacks.
-const SERVICE: &str = "service for clients";
 
 /// Whether the member is upstream etcd, or a release of our server without these calls.
 pub fn is_unsupported(error: &Error) -> bool {
@@ -15,8 +11,7 @@ pub fn is_unsupported(error: &Error) -> bool {
         Error::Refused { source, .. } => {
             matches!(&**source, etcd_client::Error::GRpcStatus(status) if status.code() == Code::Unimplemented)
         }
-        Error::Incomplete { missing, .. } => *missing == SERVICE,
-        Error::Timeout { .. } => false,
+        Error::Incomplete { .. } | Error::Timeout { .. } => false,
     }
 }
 
@@ -31,7 +26,7 @@ impl Member {
     {
         let channel = self.calls.channel();
         let response = async move {
-            let client = ClientsClient::new(channel.ok_or(CallError::Missing(SERVICE))?);
+            let client = ClientsClient::new(channel);
             Ok(call(client).await.map_err(etcd_client::Error::GRpcStatus)?.into_inner())
         };
         self.call(what, STATUS_TIMEOUT * 2, Box::pin(response)).await

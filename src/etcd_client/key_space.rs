@@ -58,7 +58,7 @@ fn operation(request: request_op::Request) -> pb::RequestOp {
 impl KeySpace {
     pub fn new(member: &Member) -> Result<KeySpace, Error> {
         Ok(KeySpace {
-            channel: member.channel()?,
+            channel: member.channel(),
             endpoint: member.endpoint().to_owned(),
         })
     }

@@ -65,7 +65,7 @@ pub struct Authenticator {
 
 #[derive(Debug)]
 struct TokenChannel {
-    transport: tonic::transport::Channel,
+    transport: Channel,
     authenticator: Authenticator,
     /// What the member accepted last.
     accepted: Mutex<Option<Credential>>,
@@ -91,7 +91,7 @@ impl Session {
         &self.login
     }
 
-    fn transports(&self) -> Vec<tonic::transport::Channel> {
+    fn transports(&self) -> Vec<Channel> {
         let open = lock(&self.channels)
             .iter()
             .filter_map(Weak::upgrade)
@@ -104,7 +104,7 @@ impl Session {
 }
 
 impl Authenticator {
-    pub(super) fn wrap(&self, transport: tonic::transport::Channel) -> Channel {
+    pub(super) fn wrap(&self, transport: Channel) -> Channel {
         let channel = Arc::new(TokenChannel {
             transport,
             authenticator: self.clone(),
@@ -216,7 +216,7 @@ impl TokenChannel {
         if let Credential::Token(token) = credential {
             request.headers_mut().insert(TOKEN_HEADER, token.clone());
         }
-        Ok(self.transport.clone().oneshot(request).await?)
+        self.transport.clone().oneshot(request).await
     }
 
     async fn log_in(&self) -> Result<Credential, Status> {
@@ -238,10 +238,10 @@ impl TokenChannel {
 }
 
 /// Logs in with the first password that the member accepts.
-async fn log_in_at(transport: tonic::transport::Channel, login: &Login) -> Result<Credential, Status> {
+async fn log_in_at(transport: Channel, login: &Login) -> Result<Credential, Status> {
     // Without this option, a member that has no leader lets the login wait for its request timeout.
     let options = ConnectOptions::new().with_require_leader(true);
-    let client = Client::from_channel(Channel::Tonic(transport), Some(options)).await;
+    let client = Client::from_channel(transport, Some(options)).await;
     let mut auth = client.map_err(status_of)?.auth_client();
     let mut outcome = Ok(Credential::None);
     for password in &login.passwords {
@@ -261,7 +261,7 @@ async fn log_in_at(transport: tonic::transport::Channel, login: &Login) -> Resul
 }
 
 /// The revision of the users and roles. Reading it needs a quorum.
-async fn auth_revision(transport: tonic::transport::Channel, token: &str) -> Option<u64> {
+async fn auth_revision(transport: Channel, token: &str) -> Option<u64> {
     let mut request = tonic::Request::new(AuthStatusRequest {});
     request.metadata_mut().insert(TOKEN_HEADER, token.parse().ok()?);
     request

@@ -1,5 +1,7 @@
 //! Whether every EtcdCluster and EtcdBackup has reached its spec.
 
+mod access;
+
 use crate::api::object::{Key, is_deleting, uid};
 use crate::checks::{Invariant, Violation};
 use crate::world::{State, World};
@@ -133,6 +135,9 @@ fn pending_cluster(state: &State, key: &Key, cluster: &Value) -> Option<String> 
     }
     if status["plan"]["blockedBy"].is_string() {
         return Some("blocked".to_owned());
+    }
+    if let Some(cause) = access::pending(state, cluster, data) {
+        return Some(cause);
     }
     let running = ["Running", "Ready", "Healthy"].contains(&status["phase"].as_str().unwrap_or_default());
     (!running).then(|| format!("phase {}", status["phase"]))

@@ -7,6 +7,7 @@
 //! 1. A write is acknowledged only once a quorum's volumes hold it.
 //! 2. The loss of an acknowledged write is reported as a violation.
 
+pub mod auth;
 pub mod data;
 pub mod external;
 mod index;
@@ -36,6 +37,8 @@ pub struct Volume {
     pub restored: Option<String>,
     /// No server starts on its data.
     pub damaged: bool,
+    /// The limits of clients, which are not replicated.
+    pub limits: proto::quoratepb::Limits,
 }
 
 /// A running member.
@@ -50,6 +53,8 @@ pub struct Process {
     pub tls: Option<CertificateSet>,
     pub started: Instant,
     pub version: String,
+    /// Whether it uses JWTs instead of simple tokens.
+    pub signs_tokens: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -88,6 +93,7 @@ pub struct Etcd {
     pub approved: BTreeMap<String, String>,
     /// Addresses of processes that neither respond nor exit.
     pub hung: BTreeSet<String>,
+    pub tokens: BTreeMap<String, auth::SimpleToken>,
     writes: u64,
     index: index::Index,
     /// By cluster id.

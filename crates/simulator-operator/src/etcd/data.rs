@@ -1,5 +1,6 @@
 //! The data directory of a simulated member.
 
+use super::auth::AuthStore;
 use quorate::planner::spec::MinorVersion;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -28,6 +29,8 @@ pub enum EntryKind {
     Write(u64),
     /// The membership from here on.
     Config(Vec<Member>),
+    /// The users and roles from here on.
+    Auth(Arc<AuthStore>),
 }
 
 /// Bytes of the database.
@@ -89,7 +92,8 @@ impl DataDir {
             peer_url: peer_url.to_owned(),
             learner: false,
         };
-        let writes = source.writes().map(EntryKind::Write);
+        let entries = source.log.iter().map(|entry| entry.kind.clone());
+        let writes = entries.filter(|kind| matches!(kind, EntryKind::Write(_) | EntryKind::Auth(_)));
         for kind in std::iter::once(EntryKind::Config(vec![member])).chain(writes) {
             data.append(Entry { term: 1, kind });
         }
@@ -101,8 +105,16 @@ impl DataDir {
     pub fn writes(&self) -> impl Iterator<Item = u64> + '_ {
         self.log.iter().filter_map(|entry| match entry.kind {
             EntryKind::Write(id) => Some(id),
-            EntryKind::Noop | EntryKind::Config(_) => None,
+            EntryKind::Noop | EntryKind::Config(_) | EntryKind::Auth(_) => None,
         })
+    }
+
+    pub fn auth(&self) -> Arc<AuthStore> {
+        let latest = self.log.iter().rev().find_map(|entry| match &entry.kind {
+            EntryKind::Auth(store) => Some(Arc::clone(store)),
+            _ => None,
+        });
+        latest.unwrap_or_default()
     }
 
     pub fn revision(&self) -> i64 {

@@ -30,6 +30,7 @@ impl Etcd {
                 address: format!("10.9.0.{number}"),
                 peer_url: url(number),
                 tls: None,
+                signs_tokens: false,
                 started: clock::now(),
                 version: "3.6.5".to_owned(),
             };

@@ -179,6 +179,7 @@ fn start_member(state: &mut State, key: &Key, pod: &Value, record: &PodRecord) {
             .unwrap_or_default()
             .to_owned(),
         tls,
+        signs_tokens: argument(pod, "--auth-token").is_some_and(|options| options.starts_with("jwt")),
         started: clock::now(),
         version: version.unwrap_or(DEFAULT_ETCD_VERSION).to_owned(),
     };
