@@ -4,6 +4,7 @@
 
 mod plan;
 pub mod plugin;
+mod readiness;
 mod uninstall;
 
 use crate::api;
@@ -100,6 +101,9 @@ pub enum Command {
     /// Delete a cluster and wait until it is gone (runs in a job of the chart etcd)
     #[command(hide = true)]
     Uninstall(uninstall::Options),
+    /// Serve a probe that succeeds once a cluster is ready (runs in a pod of the chart etcd)
+    #[command(hide = true)]
+    Readiness(readiness::Options),
     /// Print the CustomResourceDefinitions as YAML
     Crds,
     /// Print a script that completes commands in a shell, for example: source <(quorate completion bash)
@@ -200,6 +204,7 @@ pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
         }
         Command::Restore(options) => pod::restore(&options, &etcdutl(exe)).await,
         Command::ReadHistory(options) => pod::read_history(&options, &etcdutl(exe)).await,
+        Command::Readiness(options) => readiness::run(options).await,
         Command::Uninstall(options) => uninstall::run(&options).await,
         Command::Crds => {
             stdout::print(api::crds::yaml());

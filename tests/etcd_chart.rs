@@ -232,3 +232,100 @@ fn values_that_cannot_be_honoured_are_named() {
         .expect("fails");
     assert!(error.contains("extraEnvVars: ETCD_NAME is not supported"), "{error}");
 }
+
+#[test]
+#[ignore = "needs helm"]
+fn templates_are_expanded_and_scalars_become_strings() {
+    let values = r#"
+  commonLabels: {app: "{{ .Release.Name }}", tier: 1}
+  commonAnnotations: "owner: {{ .Release.Namespace }}"
+  podLabels: {critical: true}
+  podAnnotations: {port: 2379}
+  nodeSelector: {pool: "{{ .Release.Name }}", ssd: true}
+  tolerations: "- {key: {{ .Release.Name }}, operator: Exists}"
+  resources: {requests: {cpu: 0.5, memory: 1073741824}, limits: null}
+  persistence: {size: 8589934592}
+  service: {annotations: {internal: true}, headless: {annotations: {of: "{{ .Release.Name }}"}}}
+  extraEnvVars: "[{name: ETCD_MAX_TXN_OPS, value: {{ mul 2 128 }} }]"
+  metrics:
+    enabled: true
+    podAnnotations: {prometheus.io/port: "{{ .Values.containerPorts.client }}", team: "{{ .Release.Namespace }}"}
+    podMonitor: {enabled: true, additionalLabels: {release: "{{ .Release.Name }}"}}
+  topologySpreadConstraints:
+  - maxSkew: 1
+    topologyKey: zone
+    whenUnsatisfiable: DoNotSchedule
+    labelSelector: {matchLabels: {app.kubernetes.io/component: etcd, app.kubernetes.io/instance: "{{ .Release.Name }}"}}
+"#;
+    let objects = render(values).expect("renders");
+    for object in &objects.0 {
+        assert!(!object.to_string().contains("{{"), "{object}");
+    }
+    let selector = json!({"app.kubernetes.io/name": "etcd", "app.kubernetes.io/instance": "app-etcd"});
+    let annotations =
+        json!({"port": "2379", "team": "team", "prometheus.io/port": "2381", "prometheus.io/scrape": "true"});
+    for (path, expected) in [
+        ("/resources/requests", json!({"cpu": "0.5", "memory": "1073741824"})),
+        ("/storage/size", json!("8589934592")),
+        ("/extraArgs/max-txn-ops", json!("256")),
+        ("/service/client/annotations/internal", json!("true")),
+        (
+            "/podTemplate/metadata/labels",
+            json!({"app": "app", "tier": "1", "critical": "true"}),
+        ),
+        ("/podTemplate/metadata/annotations", annotations),
+        ("/podTemplate/spec/nodeSelector", json!({"pool": "app", "ssd": "true"})),
+        ("/podTemplate/spec/tolerations/0/key", json!("app")),
+        (
+            "/podTemplate/spec/topologySpreadConstraints/0/labelSelector/matchLabels",
+            selector,
+        ),
+    ] {
+        assert_eq!(objects.spec().pointer(path), Some(&expected), "{path}");
+    }
+    let headless = objects.get("Service", "app-etcd-headless");
+    assert_eq!(
+        headless["metadata"]["annotations"],
+        json!({"of": "app", "owner": "team"})
+    );
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn old_names_and_presets_have_the_effect_of_their_equivalents() {
+    let old = "{statefulset: {replicaCount: 3, updateStrategy: OnDelete}, pdb: {enabled: false, minAvailable: 1}, \
+        securityContext: {enabled: true, fsGroup: 7, runAsUser: 8}, allowNoneAuthentication: true, resourcesPreset: small}";
+    let new = "{replicaCount: 3, updateStrategy: {type: OnDelete}, pdb: {create: false}, podSecurityContext: {fsGroup: 7}, \
+        containerSecurityContext: {runAsUser: 8}, resourcesPreset: nano, \
+        resources: {requests: {cpu: 500m, memory: 512Mi}, limits: {cpu: 750m, memory: 768Mi}}}";
+    assert_eq!(
+        render(old).expect("renders").spec(),
+        render(new).expect("renders").spec()
+    );
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn ambiguous_values_and_unknown_switches_are_rejected() {
+    for (values, problem) in [
+        ("{auth: {rbac: {enabled: false}}}", "also set auth.rbac.create: false"),
+        (
+            "{auth: {enabled: false}}",
+            "auth.enabled is not supported: set auth.rbac.create",
+        ),
+        ("{pdb: {maxUnavailable: 2}}", "pdb.maxUnavailable is not supported"),
+        ("{statefulset: {replicaCount: 2}}", "replicaCount cannot be 2"),
+        (
+            "{statefulset: {replicaCount: 3}, replicaCount: 5}",
+            "their values differ",
+        ),
+        (
+            "{metrics: {enabled: true, serviceMonitor: {enabled: true}}}",
+            "set metrics.podMonitor",
+        ),
+        ("{tolerations: all}", "tolerations must be a list"),
+    ] {
+        let error = render(values).err().expect(values);
+        assert!(error.contains(problem), "{values}: {error}");
+    }
+}

@@ -36,6 +36,7 @@ used:
 - image.pullSecrets
 - image.repository
 - metrics.enabled
+- metrics.podAnnotations
 - metrics.podMonitor.additionalLabels
 - metrics.podMonitor.enabled
 - metrics.podMonitor.interval
@@ -50,6 +51,7 @@ used:
 - networkPolicy.enabled
 - nodeSelector
 - pdb.create
+- persistence.ignoreRetainedVolumes
 - persistence.size
 - persistence.storageClass
 - podAnnotations
@@ -58,6 +60,8 @@ used:
 - podSecurityContext.fsGroup
 - priorityClassName
 - quorate
+- readiness.enabled
+- readiness.image
 - resources
 - runtimeClassName
 - service.annotations
@@ -69,7 +73,47 @@ used:
 - tolerations
 - topologySpreadConstraints
 
-# Values without an effect here.
+# Values of Bitnami's chart before version 6, with their current names and the default of those.
+renamed:
+  pdb.enabled: {to: [pdb.create], default: true}
+  securityContext.enabled: {to: [podSecurityContext.enabled, containerSecurityContext.enabled]}
+  securityContext.fsGroup: {to: [podSecurityContext.fsGroup]}
+  securityContext.runAsNonRoot: {to: [containerSecurityContext.runAsNonRoot]}
+  securityContext.runAsUser: {to: [containerSecurityContext.runAsUser]}
+  statefulset.replicaCount: {to: [replicaCount], default: 1}
+  statefulset.updateStrategy: {to: [updateStrategy.type]}
+
+# Values that may contain templates, or be a string that expands to YAML, with their types. `strings` is a map of strings.
+templated:
+  affinity: map
+  commonAnnotations: strings
+  commonLabels: strings
+  extraEnvVars: list
+  metrics.podAnnotations: strings
+  metrics.podMonitor.additionalLabels: strings
+  metrics.podMonitor.relabelings: list
+  metrics.prometheusRule.additionalLabels: strings
+  nodeSelector: strings
+  podAnnotations: strings
+  podLabels: strings
+  resources: map
+  service.annotations: strings
+  service.headless.annotations: strings
+  tolerations: list
+  topologySpreadConstraints: list
+  updateStrategy: map
+
+# The CPU and memory for each resourcesPreset. The value resources takes precedence.
+resourcesPresets:
+  nano: {requests: {cpu: 100m, memory: 128Mi}, limits: {cpu: 150m, memory: 192Mi}}
+  micro: {requests: {cpu: 250m, memory: 256Mi}, limits: {cpu: 375m, memory: 384Mi}}
+  small: {requests: {cpu: 500m, memory: 512Mi}, limits: {cpu: 750m, memory: 768Mi}}
+  medium: {requests: {cpu: 500m, memory: 1Gi}, limits: {cpu: 750m, memory: 1536Mi}}
+  large: {requests: {cpu: 1, memory: 2Gi}, limits: {cpu: 1500m, memory: 3Gi}}
+  xlarge: {requests: {cpu: 1, memory: 3Gi}, limits: {cpu: 3, memory: 6Gi}}
+  2xlarge: {requests: {cpu: 1, memory: 3Gi}, limits: {cpu: 6, memory: 12Gi}}
+
+# Values without an effect here. The notes of a release list those that are set.
 ignored:
 # Parent charts keep these beside the values of their subchart.
 - auth.tls
@@ -81,6 +125,7 @@ ignored:
 - timeout
 - user
 # They belong to Bitnami's image and scripts. The operator does their work.
+- allowNoneAuthentication
 - auth.client.caFilename
 - auth.client.certFilename
 - auth.client.certKeyFilename
@@ -91,6 +136,15 @@ ignored:
 - auth.peer.enableAuthentication
 - auth.peer.useAutoTLS
 - auth.rbac.allowNoneAuthentication
+- containerPorts.metrics
+- defrag.cronjob.concurrencyPolicy
+- defrag.cronjob.containerSecurityContext
+- defrag.cronjob.failedJobsHistoryLimit
+- defrag.cronjob.podSecurityContext
+- defrag.cronjob.resourcesPreset
+- defrag.cronjob.restartPolicy
+- defrag.cronjob.successfulJobsHistoryLimit
+- etcd.initialClusterState
 - image.debug
 - image.digest
 - image.registry
@@ -106,8 +160,11 @@ ignored:
 - preUpgradeJob
 - readinessProbe
 - removeMemberOnContainerTermination
+- service.ports.metrics
+- serviceAccount.automountServiceAccountToken
 - serviceAccount.create
 - startupProbe
+- statefulset.podManagementPolicy
 - usePasswordFiles
 - volumePermissions
 
@@ -135,7 +192,8 @@ limited:
   persistence.enabled: {to: [true], hint: a member without a volume loses its identity with every restart}
   podAntiAffinityPreset: {to: [soft, hard]}
   replicaCount: {to: [0, 1, 3, 5, 7, 9], hint: an even number raises the quorum without tolerating another failure}
-  resourcesPreset: {to: [none], hint: set resources instead}
+  resourcesPreset: {to: [none, nano, micro, small, medium, large, xlarge, 2xlarge], hint: set resources instead}
+  service.dnsBase: {to: [svc.cluster.local], hint: set clusterDomain instead}
   service.enabled: {to: [true]}
   service.externalTrafficPolicy: {to: [Cluster]}
   service.peerPort: {to: [2380]}
@@ -150,12 +208,15 @@ limited:
 hints:
   args: set etcd's flags in cluster.extraArgs
   auth.client.existingSecret: use cluster.tls.client.secretRef or cluster.tls.client.certManager
+  auth.enabled: set auth.rbac.create
   auth.peer.existingSecret: use cluster.tls.peer.secretRef or cluster.tls.peer.certManager
   configuration: set etcd's flags in cluster.options and cluster.extraArgs
   disasterRecovery: set backup, and cluster.recovery
+  envVarsConfigMap: list the variables in extraEnvVars
   existingConfigmap: set etcd's flags in cluster.options and cluster.extraArgs
   extraEnvVarsCM: list the variables in extraEnvVars
   extraEnvVarsSecret: list the variables in extraEnvVars
+  metrics.serviceMonitor: set metrics.podMonitor
   nodeAffinityPreset: set affinity or nodeSelector
   persistentVolumeClaimRetentionPolicy: set cluster.deletionPolicy and cluster.storage.reclaimPolicy
   podAffinityPreset: set affinity

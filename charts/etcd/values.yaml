@@ -1,4 +1,4 @@
-# The values have the names and defaults of Bitnami's etcd chart, except for the last three. Others of its values are listed in
+# The values have the names and defaults of Bitnami's etcd chart, except for the last four. Others of its values are listed in
 # accepted-values.yaml. Rendering fails for a value that this chart cannot honour.
 
 # The cluster is called <release>-etcd, or <release> if that contains "etcd".
@@ -58,6 +58,8 @@ persistence:
   size: 8Gi
   # Empty: global.defaultStorageClass, global.storageClass, or the default class.
   storageClass: ""
+  # Start empty although an earlier installation left volumes with data. Bitnami's chart does not have this value.
+  ignoreRetainedVolumes: false
 
 # Requests and limits of each member.
 resources: {}
@@ -110,6 +112,12 @@ metrics:
 
 # More objects to create. They are rendered as templates.
 extraDeploy: []
+
+# A small pod that becomes ready when the cluster does, so that `helm --wait` of Helm 3 waits for the cluster.
+readiness:
+  enabled: true
+  # The operator's image with its tag. With quorate.enabled: false, the pod is created only if this is set.
+  image: ""
 
 # Fields of the EtcdCluster's spec (kubectl explain etcdcluster.spec). They are merged over those from the values above.
 cluster: {}

@@ -95,12 +95,13 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
         context.metrics.reconcile(label(&result), clock::since(started));
         let (pause, min_pause) = match &result {
             // The object disappears in a moment, and its worker with it.
-            Ok(Some(outcome)) if outcome.released => (Duration::from_secs(5), Duration::ZERO),
-            Ok(outcome) => {
+            Ok(Reconciled::Done(outcome)) if outcome.released => (Duration::from_secs(5), Duration::ZERO),
+            Ok(reconciled) => {
                 failures = 0;
-                let (pace, requeue) = outcome
-                    .as_ref()
-                    .map_or((Pace::Routine, Duration::ZERO), |done| (done.pace, done.requeue));
+                let (pace, requeue) = match reconciled {
+                    Reconciled::Done(outcome) => (outcome.pace, outcome.requeue),
+                    Reconciled::Invalid | Reconciled::Ignored => (Pace::Routine, Duration::ZERO),
+                };
                 if pace == Pace::Active {
                     last_activity = clock::now();
                 }
@@ -127,15 +128,24 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
     }
 }
 
+enum Reconciled {
+    Done(Outcome),
+    /// The spec is invalid, and none was ever accepted.
+    Invalid,
+    /// The cluster is reserved for another release of the operator.
+    Ignored,
+}
+
 /// The result as a metric label.
-fn label(result: &Result<Option<Outcome>, String>) -> &'static str {
+fn label(result: &Result<Reconciled, String>) -> &'static str {
     match result {
         Err(_) => "failed",
-        Ok(None) => "invalid",
-        Ok(Some(outcome)) if outcome.released => "released",
-        Ok(Some(outcome)) if outcome.settled => "settled",
-        Ok(Some(outcome)) if outcome.step.is_some() => "stepped",
-        Ok(Some(_)) => "waiting",
+        Ok(Reconciled::Invalid) => "invalid",
+        Ok(Reconciled::Ignored) => "ignored",
+        Ok(Reconciled::Done(outcome)) if outcome.released => "released",
+        Ok(Reconciled::Done(outcome)) if outcome.settled => "settled",
+        Ok(Reconciled::Done(outcome)) if outcome.step.is_some() => "stepped",
+        Ok(Reconciled::Done(_)) => "waiting",
     }
 }
 
@@ -160,8 +170,12 @@ impl ClusterWorker {
         }
     }
 
-    /// Reconciles once. `None`: the spec is invalid, and none was ever accepted.
-    async fn reconcile(&mut self, context: &Context, object: Arc<EtcdCluster>) -> Result<Option<Outcome>, String> {
+    /// Reconciles once.
+    async fn reconcile(&mut self, context: &Context, object: Arc<EtcdCluster>) -> Result<Reconciled, String> {
+        let is_reserved = self.runtime.is_reserved_elsewhere(&object).await;
+        if is_reserved.map_err(|error| error.to_string())? {
+            return Ok(Reconciled::Ignored);
+        }
         let backups = backups_of(context, &object);
         let rejected = self
             .runtime
@@ -176,7 +190,7 @@ impl ClusterWorker {
         if let Some(why) = &rejected {
             let is_kept = self.runtime.keep_accepted(&object, backups, why).await;
             if !is_kept.map_err(|error| error.to_string())? {
-                return refuse(context, &object, why).await.map(|()| None);
+                return refuse(context, &object, why).await.map(|()| Reconciled::Invalid);
             }
         }
         let outcome = reconcile(&mut self.runtime, &mut self.events).await;
@@ -186,7 +200,7 @@ impl ClusterWorker {
             context.metrics.step(step.kind, step.succeeded);
         }
         self.last_error = problem.unwrap_or_default();
-        Ok(Some(outcome))
+        Ok(Reconciled::Done(outcome))
     }
 
     /// Emits an event for an error, once until the error changes.

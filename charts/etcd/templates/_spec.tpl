@@ -1,23 +1,32 @@
+{{- /* The spec of the EtcdCluster, as YAML. */ -}}
+{{- define "quorate.etcd.mergedSpec" -}}
+{{- $spec := include "quorate.etcd.spec" . | fromYaml }}
+{{- with $spec.Error }}{{ fail (print "the values do not form an EtcdCluster: " .) }}{{ end }}
+{{- include "quorate.etcd.merge" (dict "into" $spec "from" .Values.cluster) }}
+{{- /* A pod accepts `cpu: 0.5`, but a quantity in a custom resource must be an integer or a string. */}}
+{{- range pick ($spec.resources | default dict) "requests" "limits" }}{{ include "quorate.etcd.stringify" (. | default dict) }}{{ end }}
+{{- toYaml $spec }}
+{{- end }}
+
 {{- /* The spec of the EtcdCluster, before the value `cluster` is merged over it. */ -}}
 {{- define "quorate.etcd.spec" -}}
 {{- $values := .Values }}
-{{- $all := .Values.AsMap }}
 {{- $global := $values.global | default dict -}}
 replicas: {{ int $values.replicaCount }}
 {{- if ne $values.clusterDomain "cluster.local" }}
 clusterDomain: {{ $values.clusterDomain | quote }}
 {{- end }}
-{{- with dig "image" "pullPolicy" "" $all }}
+{{- with dig "image" "pullPolicy" "" $values }}
 imagePullPolicy: {{ . }}
 {{- end }}
-{{- with concat ($global.imagePullSecrets | default list) (dig "image" "pullSecrets" list $all | default list) | uniq }}
+{{- with concat ($global.imagePullSecrets | default list) (dig "image" "pullSecrets" list $values | default list) | uniq }}
 imagePullSecrets:
 {{- range . }}
 - {{ kindIs "map" . | ternary . (dict "name" .) | toJson }}
 {{- end }}
 {{- end }}
 storage:
-  size: {{ $values.persistence.size | quote }}
+  size: {{ include "quorate.etcd.text" $values.persistence.size | quote }}
   {{- with coalesce $values.persistence.storageClass $global.defaultStorageClass $global.storageClass }}
   storageClassName: {{ . | quote }}
   {{- end }}
@@ -30,7 +39,7 @@ tls: {insecure: true}
 auth: {{- include "quorate.etcd.auth" . | nindent 2 }}
 {{- end }}
 {{ include "quorate.etcd.options" . }}
-{{- with $values.resources }}
+{{- with $values.resources | default (get .Accepted.resourcesPresets (toString $values.resourcesPreset)) }}
 resources: {{ toJson . }}
 {{- end }}
 {{- with include "quorate.etcd.podTemplate" . | trim }}
@@ -41,7 +50,7 @@ service:
     type: {{ $values.service.type }}
     ordinalNames: true
     {{- with $values.service.annotations }}
-    annotations: {{ tpl (toYaml .) $ | fromYaml | toJson }}
+    annotations: {{ toJson . }}
     {{- end }}
     {{- with $values.commonLabels }}
     labels: {{ toJson . }}
@@ -52,18 +61,18 @@ networkPolicy: {enabled: true, clientSelectors: [{namespaceSelector: {}}]}
 {{- else }}
 networkPolicy: {enabled: false}
 {{- end }}
-{{- if eq (dig "updateStrategy" "type" "" $all) "OnDelete" }}
+{{- if eq (dig "updateStrategy" "type" "" $values) "OnDelete" }}
 updateStrategy: {type: OnDelete}
 {{- end }}
-{{- if dig "defrag" "enabled" false $all }}
-maintenance: {defrag: {schedule: {{ dig "defrag" "cronjob" "schedule" "@daily" $all | quote }}, rule: {all: true}}}
+{{- if dig "defrag" "enabled" false $values }}
+maintenance: {defrag: {schedule: {{ dig "defrag" "cronjob" "schedule" "@daily" $values | quote }}, rule: {all: true}}}
 {{- end }}
-{{- if dig "startFromSnapshot" "enabled" false $all }}
+{{- if dig "startFromSnapshot" "enabled" false $values }}
 bootstrap:
   restore:
     source:
       pvc:
-        claimName: {{ required "startFromSnapshot.existingClaim must name the volume with the snapshot" $values.startFromSnapshot.existingClaim | quote }}
+        claimName: {{ tpl (required "startFromSnapshot.existingClaim must name the volume with the snapshot" $values.startFromSnapshot.existingClaim) . | quote }}
         subPath: {{ required "startFromSnapshot.snapshotFilename must name the snapshot" $values.startFromSnapshot.snapshotFilename | quote }}
 {{- end }}
 {{- end }}
@@ -95,7 +104,7 @@ token:
   {{- if or (not (hasPrefix "ETCD_" .name)) .valueFrom }}
     {{- fail (printf "extraEnvVars: %s is not supported: members take only ETCD_* variables with a value" .name) }}
   {{- end }}
-  {{- $_ := set $settings (trimPrefix "ETCD_" .name | lower | replace "_" "-") (tpl (include "quorate.etcd.text" .value) $) }}
+  {{- $_ := set $settings (trimPrefix "ETCD_" .name | lower | replace "_" "-") (include "quorate.etcd.text" .value) }}
 {{- end }}
 {{- $mode := get $settings "auto-compaction-mode" | default "periodic" }}
 {{- $retention := get $settings "auto-compaction-retention" }}
@@ -107,7 +116,7 @@ token:
 {{- $texts := dict "log-level" "logLevel" "metrics" "metrics" "quota-backend-bytes" "quotaBackendBytes" "max-request-bytes" "maxRequestBytes" }}
 {{- $numbers := dict "snapshot-count" "snapshotCount" "max-concurrent-streams" "maxConcurrentStreams" }}
 {{- $milliseconds := dict "heartbeat-interval" "heartbeatInterval" "election-timeout" "electionTimeout" }}
-{{- $flags := (.Files.Get "accepted-values.yaml" | fromYaml).flags }}
+{{- $flags := .Accepted.flags }}
 {{- $args := dict }}
 {{- range $flag, $value := omit $settings "auto-compaction-mode" "auto-compaction-retention" }}
   {{- if hasKey $texts $flag }}{{ $_ := set $options (get $texts $flag) $value }}
@@ -126,18 +135,18 @@ extraArgs: {{ toJson . }}
 
 {{- define "quorate.etcd.podTemplate" -}}
 {{- $values := .Values }}
-{{- $annotations := tpl (toYaml ($values.podAnnotations | default dict)) . | fromYaml }}
+{{- $annotations := $values.podAnnotations | default dict }}
 {{- if $values.metrics.enabled }}
-  {{- $annotations = merge $annotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381") }}
+  {{- $annotations = merge (dict) $annotations (dict "prometheus.io/port" "2381") ($values.metrics.podAnnotations | default dict) (dict "prometheus.io/scrape" "true") }}
 {{- end }}
-{{- $labels := merge (tpl (toYaml ($values.podLabels | default dict)) . | fromYaml) ($values.commonLabels | default dict) }}
+{{- $labels := merge (dict) ($values.podLabels | default dict) ($values.commonLabels | default dict) }}
 {{- $affinity := $values.affinity }}
 {{- if and (not $affinity) (eq $values.podAntiAffinityPreset "hard") }}
   {{- $members := dict "quorate.dev/cluster" (include "quorate.etcd.name" .) "quorate.dev/role" "member" }}
   {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" $members) }}
   {{- $affinity = dict "podAntiAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term)) }}
 {{- end }}
-{{- $spec := pick $values.AsMap "nodeSelector" "tolerations" "topologySpreadConstraints" "priorityClassName" "runtimeClassName" }}
+{{- $spec := pick $values "nodeSelector" "tolerations" "topologySpreadConstraints" "priorityClassName" "runtimeClassName" }}
 {{- $_ := set $spec "affinity" $affinity }}
 {{- $_ = set $spec "terminationGracePeriodSeconds" (int $values.terminationGracePeriodSeconds) }}
 {{- $_ = set $spec "securityContext" (include "quorate.etcd.securityContext" . | fromYaml) }}
@@ -154,7 +163,7 @@ extraArgs: {{ toJson . }}
 {{- define "quorate.etcd.securityContext" -}}
 {{- $ids := dict }}
 {{- range $section, $fields := dict "podSecurityContext" (list "fsGroup") "containerSecurityContext" (list "runAsUser" "runAsGroup") }}
-  {{- $context := get $.Values.AsMap $section | default dict }}
+  {{- $context := get $.Values $section | default dict }}
   {{- if dig "enabled" true $context }}
     {{- range $field := $fields }}{{ with get $context $field }}{{ $_ := set $ids $field (int64 .) }}{{ end }}{{ end }}
   {{- end }}

@@ -1,6 +1,6 @@
 {{- /* Fails with a list of all values that the chart cannot honour. */ -}}
 {{- define "quorate.etcd.validate" -}}
-{{- $accepted := .Files.Get "accepted-values.yaml" | fromYaml }}
+{{- $accepted := .Accepted }}
 {{- $state := dict "accepted" $accepted "free" (concat $accepted.used $accepted.ignored) "problems" list }}
 {{- include "quorate.etcd.validateSection" (dict "state" $state "prefix" "" "values" (omit .Values "Chart")) }}
 {{- $problems := concat $state.problems (include "quorate.etcd.otherProblems" . | splitList "\n" | compact) }}
@@ -19,6 +19,8 @@
   {{- $limit := get $state.accepted.limited $path }}
   {{- $isSection := and (kindIs "map" $value) (contains (printf " %s." $path) (print " " (join " " $known))) }}
   {{- $isDisabled := and (kindIs "map" $value) (eq (toJson (get $value "enabled")) "false") }}
+  {{- /* Only some sections have a switch. In auth.rbac, `create` overrides it. */}}
+  {{- $hasSwitch := or (not $isSection) (and (has (print $path ".enabled") $state.free) (ne $path "auth.rbac")) }}
   {{- $problem := "" }}
   {{- if has $path $state.free }}
   {{- else if $limit }}
@@ -29,10 +31,10 @@
       {{- $problem = printf "%s cannot be %s, only %s" $path $text (join ", " $choices) }}
       {{- with $limit.hint }}{{ $problem = printf "%s: %s" $problem . }}{{ end }}
     {{- end }}
-  {{- else if and $isDisabled (not (hasKey $state.accepted.limited (print $path ".enabled"))) }}
+  {{- else if and $isDisabled $hasSwitch }}
   {{- else if $isSection }}
     {{- include "quorate.etcd.validateSection" (dict "state" $state "prefix" (print $path ".") "values" $value) }}
-  {{- else if and $value (or (not (kindIs "map" $value)) (values $value | compact)) }}
+  {{- else if or (eq $key "enabled") (and $value (or (not (kindIs "map" $value)) (values $value | compact))) }}
     {{- $hint := get $state.accepted.hints $path | default (get $state.accepted.hints (trimSuffix "." $prefix)) }}
     {{- $problem = printf "%s is not supported: %s" $path ($hint | default "remove it; the value cluster sets any field of the EtcdCluster") }}
   {{- end }}
@@ -47,17 +49,20 @@
 {{- if or (gt (len $name) 40) (not (regexMatch "^[a-z]([-a-z0-9]*[a-z0-9])?$" $name)) }}
 the name {{ $name }} must start with a letter and have at most 40 characters of a-z, 0-9 and -: set fullnameOverride
 {{- end }}
-{{- $repository := dig "image" "repository" "" $values.AsMap }}
+{{- $repository := dig "image" "repository" "" $values }}
 {{- if and $repository (not (regexMatch "(^|/)(bitnami[a-z]*|milvusdb)/etcd$" $repository)) }}
 image.repository {{ $repository }} would not be used: remove it, and set cluster.image (with cluster.engine and cluster.version for upstream etcd)
 {{- end }}
-{{- $registry := dig "global" "imageRegistry" "" $values.AsMap }}
+{{- $registry := dig "global" "imageRegistry" "" $values }}
 {{- if and $registry $values.quorate.enabled }}
   {{- range list "image" "serverImage" }}
   {{- if not (hasPrefix (print $registry "/") (get $values.quorate .).repository) }}
 global.imageRegistry does not apply to the operator: set quorate.{{ . }}.repository to its copy in {{ $registry }}
   {{- end }}
   {{- end }}
+{{- end }}
+{{- if and $values.auth.rbac.create (eq (toJson $values.auth.rbac.enabled) "false") }}
+auth.rbac.enabled: false disables authentication only in old versions of Bitnami's chart: also set auth.rbac.create: false, or set auth.rbac.enabled: true to keep authentication
 {{- end }}
 {{- if and (dig "peer" "secureTransport" false $values.auth) (not $values.auth.client.secureTransport) }}
 auth.peer.secureTransport needs auth.client.secureTransport: TLS applies to both sides or to neither
@@ -68,11 +73,32 @@ auth.client.enableAuthentication needs auth.client.secureTransport: set both
 {{- if eq (toString $values.persistence.storageClass) "-" }}
 persistence.storageClass cannot be "-": name a storage class, because members get new volumes when they are replaced
 {{- end }}
-{{- if and (not (hasKey ($values.cluster | default dict) "bootstrap")) (not (dig "startFromSnapshot" "enabled" false $values.AsMap)) }}
+{{- if and (not (hasKey ($values.cluster | default dict) "bootstrap")) (not (dig "startFromSnapshot" "enabled" false $values)) }}
   {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
   {{- $volume := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name) }}
   {{- if or $set $volume }}
 an etcd called {{ $name }} has a StatefulSet or volumes in this namespace, and this chart would start empty in its place: adopt or restore it with cluster.bootstrap (see the chart's README), or delete them
   {{- end }}
+  {{- with and (not $values.persistence.ignoreRetainedVolumes) (include "quorate.etcd.retainedVolumes" . | fromJsonArray) }}
+an earlier installation left its data in the volumes {{ join ", " . }}, and this one would start empty: to restore the data, add --set-json 'cluster.bootstrap.restore={"source":{"pvc":{"claimName":"{{ first . }}","subPath":"data/member/snap/db"}},"skipHashCheck":true}'; to start empty, delete the volumes or set persistence.ignoreRetainedVolumes=true
+  {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /* The claims with data of a deleted cluster of this name as a JSON list, newest first. It is empty while the cluster exists. */ -}}
+{{- define "quorate.etcd.retainedVolumes" -}}
+{{- $name := include "quorate.etcd.name" . }}
+{{- $byAge := dict }}
+{{- if not (and (.Capabilities.APIVersions.Has "quorate.dev/v1alpha1") (lookup "quorate.dev/v1alpha1" "EtcdCluster" .Release.Namespace $name)) }}
+  {{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+    {{- $state := dig "annotations" "quorate.dev/volume" "{}" .metadata | fromJson }}
+    {{- $hasData := and $state.wrote (not (or $state.lost $state.retired .metadata.deletionTimestamp)) }}
+    {{- if and $hasData (eq (dig "labels" "quorate.dev/cluster" "" .metadata) $name) }}
+      {{- $_ := set $byAge (print .metadata.creationTimestamp .metadata.name) .metadata.name }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- $names := list }}
+{{- range $byAge }}{{ $names = prepend $names . }}{{ end }}
+{{- toJson $names }}
 {{- end }}

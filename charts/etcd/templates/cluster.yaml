@@ -1,12 +1,15 @@
+{{- include "quorate.etcd.normalize" . }}
 {{- include "quorate.etcd.validate" . }}
 {{- $name := include "quorate.etcd.name" . }}
-{{- $spec := include "quorate.etcd.spec" . | fromYaml }}
-{{- with $spec.Error }}{{ fail (print "the values do not form an EtcdCluster: " .) }}{{ end }}
-{{- include "quorate.etcd.merge" (dict "into" $spec "from" .Values.cluster) }}
+{{- $spec := include "quorate.etcd.mergedSpec" . }}
+{{- $annotations := dict "quorate.dev/spec-hash" (sha256sum $spec) }}
+{{- if and .Values.quorate.enabled .Values.quorate.leaderElection }}
+  {{- $_ := set $annotations "quorate.dev/operator-lease" (include "quorate.name" .Subcharts.quorate) }}
+{{- end }}
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
-metadata: {{- include "quorate.etcd.metadata" (dict "root" . "name" $name) | nindent 2 }}
-spec: {{- toYaml $spec | nindent 2 }}
+metadata: {{- include "quorate.etcd.metadata" (dict "root" . "name" $name "annotations" $annotations) | nindent 2 }}
+spec: {{- $spec | nindent 2 }}
 {{- with .Values.backup }}
 ---
 apiVersion: quorate.dev/v1alpha1

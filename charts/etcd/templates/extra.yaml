@@ -1,3 +1,4 @@
+{{- include "quorate.etcd.normalize" . }}
 {{- range .Values.extraDeploy }}
 ---
 {{ tpl (kindIs "string" . | ternary . (toYaml .)) $ }}

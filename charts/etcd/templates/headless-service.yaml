@@ -1,3 +1,4 @@
+{{- include "quorate.etcd.normalize" . }}
 {{- $name := printf "%s-headless" (include "quorate.etcd.name" .) }}
 # It has no selector: the operator publishes its names (service.client.ordinalNames of the EtcdCluster).
 apiVersion: v1

@@ -1,3 +1,4 @@
+{{- include "quorate.etcd.normalize" . }}
 {{- $name := include "quorate.etcd.name" . }}
 {{- $metrics := .Values.metrics }}
 {{- if and $metrics.enabled $metrics.podMonitor.enabled }}
@@ -31,5 +32,5 @@ metadata: {{- include "quorate.etcd.metadata" (dict "root" . "name" $name "names
 spec:
   groups:
   - name: {{ $name }}
-    rules: {{- tpl (toYaml $rule.rules) . | nindent 4 }}
+    rules: {{- tpl (kindIs "string" $rule.rules | ternary $rule.rules (toYaml $rule.rules)) . | nindent 4 }}
 {{- end }}

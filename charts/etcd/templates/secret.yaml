@@ -1,3 +1,4 @@
+{{- include "quorate.etcd.normalize" . }}
 {{- if and (include "quorate.etcd.hasPassword" .) (not .Values.auth.rbac.existingSecret) }}
 {{- $name := include "quorate.etcd.name" . }}
 {{- $stored := lookup "v1" "Secret" .Release.Namespace $name | dig "data" "etcd-root-password" "" | b64dec }}

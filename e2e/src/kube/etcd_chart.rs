@@ -77,8 +77,10 @@ async fn run(k8s: &Kubernetes) -> anyhow::Result<String> {
         .await?;
 
     let start = Instant::now();
-    install(k8s, &[]).await?;
+    install(k8s, &["--wait"]).await?;
     let cluster = Cluster::new(k8s, NAMESPACE, "app-etcd");
+    let status = &cluster.object().await?["status"];
+    ensure!(status["readyReplicas"] == 3, "helm --wait has returned early: {status}");
     let pods = cluster.wait_settled(3, TIMEOUT).await?;
     let settled = start.elapsed().as_secs_f64();
     let generated = password(k8s).await?;

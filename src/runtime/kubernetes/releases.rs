@@ -4,16 +4,23 @@
 //! Invariants:
 //! 1. A cluster belongs to the release that wrote its record. Another one neither changes it nor its objects.
 //! 2. A release has stopped if its Lease is gone, or was not renewed for [`TAKEOVER_AFTER`], measured by this process's own clock.
+//! 3. A cluster that is reserved for one release is not claimed by another, unless it is being deleted. A reservation does not take a
+//!    cluster away from a running release that manages it already.
 
+use super::names::{CLUSTER, RELEASE};
 use super::{Failure, KubernetesRuntime};
+use crate::api::EtcdCluster;
 use crate::clock::{self, Instant};
 use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
-use kube::api::Api;
+use kube::api::{Api, ListParams};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+/// Annotation of a cluster: the name of a Lease in its namespace. It reserves the cluster for the release with that Lease.
+const RESERVATION: &str = "quorate.dev/operator-lease";
 /// Longer than an upgrade of the other release, which must not lose its clusters.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(120);
 
@@ -51,6 +58,38 @@ impl OtherRelease {
 }
 
 impl KubernetesRuntime {
+    /// Whether the cluster is reserved for another release. Unlike a conflict between releases, that is not an error.
+    pub async fn is_reserved_elsewhere(&self, cluster: &EtcdCluster) -> Result<bool, Failure> {
+        let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
+        let reserved_for = cluster
+            .annotations()
+            .get(RESERVATION)
+            .map(|lease| format!("{namespace}/{lease}"));
+        // The deletion of a namespace also deletes the operator in it, so another one may have to remove the finalizer.
+        if reserved_for.is_none()
+            || reserved_for == self.shared.release
+            || cluster.metadata.deletion_timestamp.is_some()
+        {
+            return Ok(false);
+        }
+        if !self.shared.managed_elsewhere.contains(&namespace, &name) {
+            let maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), &namespace);
+            let maps = maps
+                .list_metadata(&ListParams::default().labels(&format!("{CLUSTER}={name}")))
+                .await?;
+            let uid = cluster.uid().unwrap_or_default();
+            let records = maps
+                .iter()
+                .filter(|map| map.owner_references().iter().any(|owner| owner.uid == uid));
+            let mut writers = records.filter_map(|record| record.annotations().get(RELEASE));
+            if writers.any(|writer| Some(writer) == self.shared.release.as_ref()) {
+                return Ok(false);
+            }
+            self.shared.managed_elsewhere.clusters().insert((namespace, name));
+        }
+        Ok(true)
+    }
+
     /// Refuses a cluster that another release manages.
     pub(super) async fn must_be_managed_here(&mut self) -> Result<(), Failure> {
         let refused = self.check_release().await;
