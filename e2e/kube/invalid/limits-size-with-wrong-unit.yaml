@@ -1,4 +1,5 @@
 # error: use a value such as 512Mi
+# local error: spec.clients[0].limits.readBytesPerSecond: "20MB" is not a size
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:
