@@ -10,10 +10,12 @@
 //! - A restore never uses an artifact that differs from its manifest, or from what was planned.
 
 pub mod cloud;
+mod connector;
 pub mod continuous;
 mod directory;
 pub mod fetch;
 pub mod identity;
+mod idle;
 pub mod location;
 pub mod manifest;
 pub mod mounts;

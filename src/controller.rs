@@ -31,6 +31,8 @@ pub mod workers;
 use crate::api::{EtcdBackup, EtcdCluster};
 use crate::clock;
 use crate::environment::{DedicatedRuntime, Environment, SystemEnvironment};
+use crate::kube_client;
+use crate::proxy::Proxies;
 use crate::runtime::kubernetes::cache::{Cache, Key};
 use crate::runtime::kubernetes::events::Recorder;
 use crate::runtime::kubernetes::watched::Watched;
@@ -40,7 +42,6 @@ use clap::Args;
 use guard::Guard;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::version::Info;
-use kube::client::ClientBuilder;
 use kube::{Api, Client};
 use leadership::Leadership;
 use lease::{Election, Gate, LeaseConfig};
@@ -134,12 +135,15 @@ pub struct Context {
 
 /// Runs until `stop` is set. Fails if the lease is lost.
 pub async fn run(options: Options, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
-    let config = kube::Config::infer()
-        .await
-        .context("finding the API server: run in a pod, or set KUBECONFIG")?;
+    let config = kube_client::infer().await?;
     // An API server that does not respond is reported by whatever needs it next.
     if let Ok(version) = read_only_client(config.clone())?.apiserver_version().await {
         check_version(&version)?;
+    }
+    if Proxies::from_env().has_credentials() {
+        tracing::warn!(
+            "job pods inherit the proxy URL without its credentials: set them in podTemplate.spec.env of each EtcdBackup"
+        );
     }
     let namespace = config.default_namespace.clone();
     let connect = move |guard: Guard| connect(config.clone(), &guard);
@@ -167,7 +171,7 @@ pub fn read_only_client(config: kube::Config) -> anyhow::Result<Client> {
 fn connect(mut config: kube::Config, guard: &Guard) -> anyhow::Result<Client> {
     // The client would repeat writes below the guard, when the lease may be lost. Reconciliations are repeated anyway.
     config.default_retry = false;
-    let builder = ClientBuilder::try_from(config).context("creating the Kubernetes client")?;
+    let builder = kube_client::builder(config)?;
     // The lease has a client, and so a limit, of its own.
     let limit = ConcurrencyLimitLayer::new(REQUESTS_MAX);
     Ok(builder.with_layer(guard).with_layer(&limit).build())
@@ -202,6 +206,7 @@ pub async fn run_in(
         cluster_domain: cluster_domain(options.cluster_domain.as_deref()),
         operator_namespace: options.operator_namespace.clone().or_else(pod),
         client_namespaces: options.client_namespaces.clone(),
+        proxy_variables: environment.proxies().inherited(),
     };
     let routine = Guard::new(gate.clone(), Arc::clone(&metrics));
     let context = Arc::new(Context {

@@ -5,6 +5,7 @@
 
 use crate::etcd_client::api::{Dialer, TcpDialer};
 use crate::planner::Timestamp;
+use crate::proxy::Proxies;
 use std::convert::Infallible;
 use std::fmt::Debug;
 use std::future::Future;
@@ -23,6 +24,10 @@ pub trait Environment: Debug + Send + Sync {
 
     /// A runtime for work that must not wait behind other tasks of this process. Fails if the system cannot create a thread.
     fn dedicated_runtime(&self) -> std::io::Result<DedicatedRuntime>;
+
+    fn proxies(&self) -> Proxies {
+        Proxies::default()
+    }
 
     fn timestamp(&self) -> Timestamp {
         self.now().into()
@@ -43,6 +48,10 @@ impl Environment for SystemEnvironment {
 
     fn dialer(&self) -> Arc<dyn Dialer> {
         Arc::new(TcpDialer)
+    }
+
+    fn proxies(&self) -> Proxies {
+        Proxies::from_env()
     }
 
     fn dedicated_runtime(&self) -> std::io::Result<DedicatedRuntime> {

@@ -17,11 +17,13 @@ pub mod environment;
 pub mod etcd_client;
 pub mod files;
 pub mod http_server;
+pub mod kube_client;
 #[cfg(feature = "local")]
 pub mod object_store;
 pub mod planner;
 pub mod platform;
 pub mod process;
+pub mod proxy;
 pub mod reconciler;
 pub mod runtime;
 pub mod status_page;

@@ -71,9 +71,7 @@ async fn listen(port: u16) -> anyhow::Result<TcpListener> {
 
 /// Serves the page for the clusters of an operator.
 pub async fn start_for_operator(options: &controller::Options, port: u16) -> anyhow::Result<RunningPage> {
-    let config = kube::Config::infer()
-        .await
-        .context("finding the API server: run in a pod, or set KUBECONFIG")?;
+    let config = crate::kube_client::infer().await?;
     let mut namespaces = options.namespace.clone();
     // An empty environment variable is parsed as one empty name.
     namespaces.retain(|namespace| !namespace.is_empty());

@@ -40,6 +40,13 @@ clientNamespaces: []
 # DNS domain of the Kubernetes cluster. Empty: detected automatically.
 clusterDomain: ""
 
+# The proxy through which job pods reach backup stores, e.g. http://proxy.example.org:3128. The URLs must not contain credentials.
+proxy:
+  httpProxy: ""
+  httpsProxy: ""
+  # Hosts, domains and CIDRs that are reached directly, separated by commas. The API server and Service domains are added.
+  noProxy: ""
+
 # Resync interval for healthy clusters, in seconds. Changes are reconciled at once.
 resyncSeconds: 15
 

@@ -135,7 +135,34 @@ fn reject_reserved_keys(check: &mut Checker, path: &str, map: &BTreeMap<String, 
     }
 }
 
+/// Why a pod template must not set this environment variable.
+pub fn reserved_variable(name: &str) -> Option<&'static str> {
+    // These determine which file is sent to which address as the pod's identity.
+    const IDENTITY: [&str; 6] = [
+        "AWS_CONTAINER_",
+        "AWS_ENDPOINT_URL_STS",
+        "AWS_WEB_IDENTITY_TOKEN_FILE",
+        "AZURE_AUTHORITY_HOST",
+        "AZURE_FEDERATED_TOKEN_FILE",
+        "GCE_METADATA_HOST",
+    ];
+    if name.is_empty() || name.contains('=') {
+        Some("is not a variable name: use letters, digits and _")
+    } else if name.starts_with("ETCD_") || name.starts_with("QUORATE_") {
+        Some("is reserved for the operator: remove it, and configure members with spec.options or spec.extraArgs")
+    } else if IDENTITY.iter().any(|prefix| name.starts_with(prefix)) {
+        Some("is reserved for the cloud's workload identity: remove it, and set serviceAccountName")
+    } else {
+        None
+    }
+}
+
 fn pod_template(check: &mut Checker, template: Option<&PodTemplate>) {
+    for variable in template.iter().flat_map(|t| &t.spec).flat_map(|spec| &spec.env) {
+        if let Some(why) = reserved_variable(&variable.name) {
+            check.reject("spec.podTemplate.spec.env", format!("{:?} {why}", variable.name));
+        }
+    }
     if let Some(metadata) = template.and_then(|t| t.metadata.as_ref()) {
         reject_reserved_keys(check, "spec.podTemplate.metadata.labels", &metadata.labels);
         reject_reserved_keys(check, "spec.podTemplate.metadata.annotations", &metadata.annotations);

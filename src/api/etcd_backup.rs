@@ -158,7 +158,21 @@ pub const CHECK: &str = "quorate.dev/check";
 /// The entry of `status.artifact.store` with the time of the last check.
 pub const CHECKED_AT: &str = "checkedAt";
 
+/// The condition reason while a pod is rejected, does not start, or is on a node that is not ready.
+pub const POD_BLOCKED: &str = "PodBlocked";
+
 impl EtcdBackup {
+    /// What keeps the pod of this object from running.
+    pub fn pod_problem(&self) -> Option<&str> {
+        let blocked = self
+            .status
+            .as_ref()?
+            .conditions
+            .iter()
+            .find(|known| known.reason == POD_BLOCKED)?;
+        Some(&blocked.message)
+    }
+
     pub fn phase(&self) -> BackupPhase {
         let default = match self.spec.schedule {
             Some(_) => BackupPhase::Scheduled,

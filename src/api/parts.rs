@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Affinity, PodSecurityContext, Toleration, TopologySpreadConstraint};
+use k8s_openapi::api::core::v1::{Affinity, EnvVar, PodSecurityContext, Toleration, TopologySpreadConstraint};
 use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -72,6 +72,19 @@ pub struct ObjectNames<K> {
 }
 
 impl Store {
+    /// Whether the credentials come from the pod's ServiceAccount instead of a Secret.
+    pub fn uses_cloud_identity(&self) -> bool {
+        self.s3.as_ref().is_some_and(|s3| s3.credentials_secret_ref.is_none())
+            || self
+                .gcs
+                .as_ref()
+                .is_some_and(|gcs| gcs.credentials_secret_ref.is_none())
+            || self
+                .azure
+                .as_ref()
+                .is_some_and(|azure| azure.credentials_secret_ref.is_none())
+    }
+
     /// `None` for volumes and directories.
     pub fn object_names(&self) -> Option<ObjectNames<&Option<String>>> {
         let names = |field, key, prefix| ObjectNames { field, key, prefix };
@@ -226,6 +239,10 @@ pub struct PodSpec {
     /// Replaces the default, which meets the `restricted` Pod Security Standard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_context: Option<PodSecurityContext>,
+    /// Environment variables of the container. Proxy variables replace those of the operator, and members do not get them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    pub env: Vec<EnvVar>,
     /// Name of the runtime class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime_class_name: Option<String>,

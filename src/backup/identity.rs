@@ -14,11 +14,13 @@ use aws_credential_types::Credentials;
 use aws_credential_types::provider::error::CredentialsError;
 use aws_credential_types::provider::{self, ProvideCredentials, future};
 use aws_sdk_s3::primitives::ByteStream;
-use aws_smithy_runtime_api::client::http::{HttpConnector, HttpConnectorSettings};
+use aws_smithy_runtime_api::client::http::HttpConnector;
 use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 use aws_smithy_types::body::SdkBody;
 
+use super::connector::StoreConnector;
 use super::s3;
+use crate::proxy::Proxies;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -140,8 +142,12 @@ impl CloudIdentity {
     async fn credentials(&self) -> provider::Result {
         let unavailable = |reason: String| CredentialsError::provider_error(format!("{self:?}: {reason}"));
         let request = self.request()?;
-        let settings = HttpConnectorSettings::default();
-        let http = s3::connector(s3::CA_FIELD, self.ca_pem.as_deref(), settings, false)
+        let proxies = match self.endpoint {
+            Endpoint::Sts { .. } => Proxies::from_env(),
+            // The agent runs on the pod's node.
+            Endpoint::Agent { .. } => Proxies::default(),
+        };
+        let http = StoreConnector::new(s3::CA_FIELD, self.ca_pem.as_deref(), false, proxies)
             .map_err(|error| refused(error.to_string()))?;
         let call = async {
             let response = http

@@ -12,7 +12,7 @@ use super::location::{Secrets, StoreContext, StoreLocation};
 pub use super::run::Outcome;
 use super::run::{self, BackupTools, Source};
 use super::source::{self, Selection};
-use super::{Etcdutl, store, trial};
+use super::{Etcdutl, idle, store, trial};
 use crate::api::EtcdBackup;
 use crate::api::parts::Store as StoreSpec;
 use crate::etcd_client::login::Login;
@@ -133,7 +133,7 @@ pub struct ReadArgs {
     /// Location of the backups as JSON
     #[arg(long)]
     pub source: String,
-    /// The query as JSON. Without it, the process only keeps its pod running
+    /// The query as JSON. Without it, the process keeps its pod running until queries stop
     #[arg(long)]
     pub query: Option<String>,
     #[command(flatten)]
@@ -257,8 +257,9 @@ async fn record(options: &BackupArgs, policy: EtcdBackup, etcdutl: Etcdutl) -> a
 /// Writes the excerpt of a query to stdout. The plugin runs it with `exec`, so that no value reaches a log.
 pub async fn read_history(options: &ReadArgs, etcdutl: &Etcdutl) -> anyhow::Result<()> {
     let Some(query) = &options.query else {
-        return std::future::pending().await;
+        return Ok(idle::wait(&options.mounts.spool).await?);
     };
+    let _busy = idle::mark_busy(&options.mounts.spool)?;
     let query: Query =
         serde_json::from_str(query).context("--query cannot be read: use a plugin with the operator's version")?;
     let mut excerpt = tempfile::tempfile_in(&options.mounts.spool)?;

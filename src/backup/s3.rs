@@ -5,7 +5,6 @@
 //! - A failed upload is aborted: it leaves neither a partial object nor billable parts.
 //! - Requests are signed and use TLS; plain http only if the manifest allows it.
 //! - Credentials never appear in errors, logs or `Debug` output.
-//! - If node addresses are refused, the check applies to the address that is actually connected to.
 
 use std::time::Duration;
 
@@ -19,17 +18,16 @@ use aws_sdk_s3::config::{BehaviorVersion, Region, RequestChecksumCalculation, Re
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use aws_sdk_s3::primitives::ByteStream;
 use aws_sdk_s3::types::{CompletedMultipartUpload, CompletedPart, ServerSideEncryption};
-use aws_smithy_http_client::Connector;
-use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
-use aws_smithy_http_client::tls::{Provider, TlsContext, TrustStore};
-use aws_smithy_runtime_api::client::http::HttpConnectorSettings;
+use aws_smithy_runtime_api::client::http::{SharedHttpConnector, http_client_fn};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use md5::{Digest, Md5};
 use tokio::io::AsyncRead;
 
+use super::connector::StoreConnector;
 use super::store::{Error, PART, Reader, in_time, read_part};
 use crate::address;
+use crate::proxy::Proxies;
 
 mod versions;
 
@@ -104,38 +102,6 @@ pub(super) fn check_endpoint(
     Ok(())
 }
 
-/// Trusts the given CAs, or those of the system.
-fn trust(field: &'static str, ca_pem: Option<&str>) -> Result<TlsContext, Error> {
-    let trust = match ca_pem {
-        Some(pem) => TrustStore::empty().with_pem_certificate(pem.as_bytes()),
-        None => TrustStore::default(),
-    };
-    TlsContext::builder()
-        .with_trust_store(trust)
-        .build()
-        .map_err(|error| Error::Invalid {
-            field,
-            reason: format!("the CA bundle is not usable: {error}"),
-        })
-}
-
-/// A connector for requests outside the S3 client. `field` names the CAs.
-pub(super) fn connector(
-    field: &'static str,
-    ca_pem: Option<&str>,
-    settings: HttpConnectorSettings,
-    refuse_node_addresses: bool,
-) -> Result<Connector, Error> {
-    let builder = Connector::builder()
-        .connector_settings(settings)
-        .tls_provider(Provider::Rustls(CryptoMode::Ring))
-        .tls_context(trust(field, ca_pem)?);
-    Ok(match refuse_node_addresses {
-        true => builder.build_with_resolver(address::Resolver),
-        false => builder.build(),
-    })
-}
-
 /// The underlying error if the cloud identity did not provide credentials.
 fn credentials_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a CredentialsError> {
     let mut causes = std::iter::successors(Some(error), |error| error.source());
@@ -158,17 +124,15 @@ impl Bucket {
             let (field, refuse) = ("destination.s3.endpoint", location.refuse_node_addresses);
             check_endpoint(field, endpoint, location.allow_http, refuse)?;
         }
-        let http = aws_smithy_http_client::Builder::new()
-            .tls_provider(Provider::Rustls(CryptoMode::Ring))
-            .tls_context(trust(CA_FIELD, location.ca_pem.as_deref())?);
-        let http = if location.refuse_node_addresses {
-            http.build_with_resolver(address::Resolver)
-        } else {
-            http.build_https()
-        };
+        let connector = StoreConnector::new(
+            CA_FIELD,
+            location.ca_pem.as_deref(),
+            location.refuse_node_addresses,
+            Proxies::from_env(),
+        )?;
+        let connector = SharedHttpConnector::new(connector);
+        let http = http_client_fn(move |_, _| connector.clone());
         let timeouts = TimeoutConfig::builder()
-            .connect_timeout(Duration::from_secs(10))
-            .read_timeout(Duration::from_secs(60))
             .operation_attempt_timeout(Duration::from_secs(300))
             .build();
         let mut config = aws_sdk_s3::Config::builder()

@@ -92,15 +92,24 @@ fn is_named(backup: &str, name: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 
+/// A store that may hold a backup.
+#[derive(Debug)]
+pub struct Candidate<'a> {
+    pub store: Store,
+    pub selection: Selection,
+    /// The EtcdBackup that has this store as its destination.
+    pub object: Option<&'a EtcdBackup>,
+}
+
 /// The stores that may hold a backup for `cluster`, the most likely one first. `objects` are all known `EtcdBackup`s;
 /// `found_in` names the one in whose destination a search has found the backup.
-pub fn locate(
+pub fn locate<'a>(
     source: &BackupSource,
     (expected, target): (Option<&Fingerprint>, Option<Target>),
     (cluster, spec): (&str, &EtcdClusterSpec),
-    objects: &[&EtcdBackup],
+    objects: &[&'a EtcdBackup],
     found_in: Option<&str>,
-) -> Result<Vec<(Store, Selection)>, String> {
+) -> Result<Vec<Candidate<'a>>, String> {
     let restore = spec.bootstrap.as_ref().and_then(|bootstrap| bootstrap.restore.as_ref());
     let requested = restore
         .and_then(|restore| restore.target.as_ref())
@@ -115,10 +124,12 @@ pub fn locate(
     };
     let BackupSource::Backup(name) = source else {
         let store = restore.and_then(|restore| restore.source.clone());
-        return Ok(vec![(
-            store.ok_or("spec.bootstrap.restore.source is not set")?,
+        let store = store.ok_or("spec.bootstrap.restore.source is not set")?;
+        return Ok(vec![Candidate {
+            store,
             selection,
-        )]);
+            object: None,
+        }]);
     };
     let named = |name: &str| {
         objects
@@ -131,7 +142,11 @@ pub fn locate(
             convert::fingerprint(object).filter(|stored| expected.is_none_or(|expected| expected == stored))
     {
         (selection.key, selection.expected) = (object.artifact_key().map(str::to_owned), Some(stored.encode()));
-        return Ok(vec![(object.spec.destination.clone(), selection)]);
+        return Ok(vec![Candidate {
+            store: object.spec.destination.clone(),
+            selection,
+            object: Some(object),
+        }]);
     }
     // The object of a scheduled backup may be gone.
     let mut candidates: Vec<&EtcdBackup> = match found_in.and_then(named).or(named(name)) {
@@ -149,15 +164,13 @@ pub fn locate(
     if expected.is_none() && named(name).is_some_and(|object| object.spec.schedule.is_some()) {
         selection.target.get_or_insert(Target::Latest);
     }
-    let search = |object: &EtcdBackup| {
-        let cluster = object.spec.cluster_ref.as_ref().map(|of| of.name.clone());
-        (
-            object.spec.destination.clone(),
-            Selection {
-                cluster,
-                ..selection.clone()
-            },
-        )
+    let search = |object: &'a EtcdBackup| Candidate {
+        store: object.spec.destination.clone(),
+        selection: Selection {
+            cluster: object.spec.cluster_ref.as_ref().map(|of| of.name.clone()),
+            ..selection.clone()
+        },
+        object: Some(object),
     };
     Ok(candidates.into_iter().map(search).collect())
 }

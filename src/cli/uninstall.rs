@@ -5,10 +5,11 @@
 use crate::api::decode::Decoded;
 use crate::api::{EtcdBackup, EtcdCluster};
 use crate::clock;
+use crate::kube_client;
 use anyhow::Context;
 use clap::Args;
 use kube::api::DeleteParams;
-use kube::{Api, Client, Resource};
+use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 use std::time::Duration;
@@ -25,7 +26,7 @@ pub struct Options {
 }
 
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let client = Client::try_default().await.context("connecting to the API server")?;
+    let client = kube_client::builder(kube_client::infer().await?)?.build();
     delete(
         &Api::<Decoded<EtcdCluster>>::default_namespaced(client.clone()),
         &options.cluster,

@@ -4,12 +4,16 @@
 //! pod    the manifest of a job's pod (pure)      job   what that pod shows (pure)
 //! last   keeps the policy for a cluster's last backup (pure)
 //! report queries the pod of a recorder           queue  spreads out and limits scheduled backups
+//! origin the members that a job reads from        login  how a pod logs in to them (pure)
 //! ```
-//! Invariant: a status is written with the resource version that it is based on.
+//! Invariants:
+//! 1. A status is written with the resource version that it is based on.
+//! 2. Between reconciliations, only a pod that is starting or running holds a slot in the queue or a permit for checks.
 
 mod job;
 mod last;
 pub mod login;
+mod origin;
 pub mod pod;
 mod queue;
 mod report;
@@ -18,38 +22,34 @@ pub use pod::BACKUP_LABEL;
 
 use super::Context;
 use super::workers::{Queued, Requeue, WakeReason, Work};
-use crate::address;
 use crate::api::decode::{self, Decoded};
 use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, PRUNE};
-use crate::api::parts::NameRef;
-use crate::api::schedule::{Schedule, parse_rfc3339};
+use crate::api::schedule::Schedule;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, Report};
 use crate::backup::location::KEY_FIELD;
 use crate::backup::mounts;
 use crate::clock::{self, Instant};
-use crate::planner::backup::{Request, Run};
-use crate::planner::{ClusterSpec, Timestamp};
+use crate::planner::Timestamp;
+use crate::planner::backup::Request;
 use crate::reconciler::backups::lifecycle::{self, FINALIZER, Next};
 use crate::reconciler::backups::{
-    self, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, REQUEUE_WAITING, RESYNC,
+    self, Admission, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, REQUEUE_WAITING, RESYNC,
 };
 use crate::reconciler::runtime::{Error, Event};
 use crate::runtime::kubernetes::cache::Key;
-use crate::runtime::kubernetes::names::Names;
-use crate::runtime::kubernetes::{self, account};
+use crate::runtime::kubernetes::jobs::{self, Progress};
+use crate::runtime::kubernetes::{self, Failure};
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::PartialObjectMeta;
 use kube::{Api, Client, Resource, ResourceExt};
-use login::LoginSource;
 use pod::Origin;
 use queue::{Queue, Slot};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -57,8 +57,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 const KEY_INTERVAL: Duration = Duration::from_secs(60);
 /// A backup that has been queued for this long reports it in its status.
 const QUEUED_REPORT_DELAY: Duration = Duration::from_secs(10);
-/// A pod that has not started after this long no longer counts against the limit, so that it cannot hold up other clusters' backups.
-const POD_START_MAX: Duration = Duration::from_secs(60);
+/// A rejection may differ each time, and each new status wakes the worker. This pause prevents a hot loop.
+const REJECTED_PAUSE: Duration = Duration::from_secs(5);
 /// The first pause after a failure, and the longest.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
@@ -130,8 +130,15 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
         };
         let result = Box::pin(runtime.reconcile(&cached, &mut permit)).await;
         // After an error, a job that was running is assumed to continue.
-        let is_taking =
-            runtime.is_taking.into_inner() || (result.is_err() && slot.is_some() && has_pod(&context, &key));
+        let activity = runtime.activity.get().copied();
+        let is_active = |purpose, was_active: bool| {
+            activity.map_or_else(
+                || result.is_err() && was_active && has_pod(&context, &key, purpose),
+                |known| known == Activity::Active(purpose),
+            )
+        };
+        let is_taking = is_active(Purpose::Take, slot.is_some());
+        permit = permit.filter(|_| is_active(Purpose::Check, true));
         slot = is_taking.then(|| slot.unwrap_or_else(|| context.backup_workers.queue.occupy()));
         let pause = match result {
             Ok(Some(pause)) => {
@@ -149,15 +156,20 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
                 pause
             }
         };
-        if requeue.wait(pause, Duration::ZERO).await == WakeReason::Shutdown {
+        let min_pause = if activity == Some(Activity::Rejected) {
+            REJECTED_PAUSE
+        } else {
+            Duration::ZERO
+        };
+        if requeue.wait(pause, min_pause).await == WakeReason::Shutdown {
             return;
         }
     }
 }
 
-/// Whether the cache has the pod that takes a backup.
-fn has_pod(context: &Context, backup: &Key) -> bool {
-    let key = Key::new(&backup.namespace, &pod::name(&backup.name, Purpose::Take));
+/// Whether the cache has a backup's pod for this purpose.
+fn has_pod(context: &Context, backup: &Key, purpose: Purpose) -> bool {
+    let key = Key::new(&backup.namespace, &pod::name(&backup.name, purpose));
     context.runtime.watched.pods.get(&key).is_some()
 }
 
@@ -194,14 +206,29 @@ fn pinned(object: &impl ResourceExt) -> DeleteParams {
     })
 }
 
+fn owns(object: &EtcdBackup, pod: &Pod) -> bool {
+    pod.owner_references()
+        .iter()
+        .any(|owner| Some(&owner.uid) == object.metadata.uid.as_ref())
+}
+
+/// What a reconciliation has learned about the pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Activity {
+    /// It is starting or running, and counts against the limit for its purpose.
+    Active(Purpose),
+    /// It is blocked, has ended or is being deleted.
+    Inactive,
+    Rejected,
+}
+
 struct KubernetesBackups<'a> {
     context: &'a Context,
     name: &'a str,
     namespace: &'a str,
     api: Api<Decoded<EtcdBackup>>,
     pods: Api<Pod>,
-    /// This reconciliation has found or started a pod that counts against the limit on concurrent backups.
-    is_taking: AtomicBool,
+    activity: OnceLock<Activity>,
 }
 
 impl<'a> KubernetesBackups<'a> {
@@ -212,7 +239,7 @@ impl<'a> KubernetesBackups<'a> {
             namespace: &key.namespace,
             api: Api::namespaced(context.clients.backups.clone(), &key.namespace),
             pods: Api::namespaced(context.clients.backups.clone(), &key.namespace),
-            is_taking: AtomicBool::new(false),
+            activity: OnceLock::new(),
         }
     }
 
@@ -220,7 +247,7 @@ impl<'a> KubernetesBackups<'a> {
     fn is_due(&self, cached: &EtcdBackup) -> bool {
         cached.spec.schedule.is_none()
             && matches!(lifecycle::decide(cached, None, "", self.now()), Next::Start(attempt) if attempt.purpose == Purpose::Take)
-            && !has_pod(self.context, &Key::of(cached))
+            && !has_pod(self.context, &Key::of(cached), Purpose::Take)
     }
 
     /// Whether a backup is ready to start, and was created for a tick of its policy. Others do not wait: a user, a deletion or a
@@ -268,7 +295,7 @@ impl<'a> KubernetesBackups<'a> {
         self.is_due(cached) && matches!(self.origin(cached), Err(Obstacle::NoMember(why)) if reported == Some(&why))
     }
 
-    /// `permit` is held from the start of a check to its result.
+    /// Acquires `permit` before it starts a check.
     async fn reconcile(
         &self,
         cached: &EtcdBackup,
@@ -280,14 +307,17 @@ impl<'a> KubernetesBackups<'a> {
         {
             return Ok(Some(RESYNC));
         }
+        self.delete_abandoned_readers(cached).await;
         if cached.spec.schedule.is_none() {
             let next = lifecycle::decide(cached, None, &self.key_version(cached).await?, self.now());
             let is_check = matches!(&next, Next::Start(attempt) if attempt.purpose == Purpose::Check);
-            *permit = permit
-                .take()
-                .or_else(|| self.context.backup_workers.checks.try_acquire().ok())
-                .filter(|_| is_check);
+            let has_check_pod = has_pod(self.context, &Key::of(cached), Purpose::Check);
+            if is_check && permit.is_none() {
+                *permit = self.context.backup_workers.checks.try_acquire().ok();
+            }
             match next {
+                // An existing pod is supervised even without a permit.
+                _ if has_check_pod => {}
                 _ if is_check && permit.is_none() => return Ok(Some(REQUEUE_WAITING)),
                 Next::Wait(pause) if !may_have_pod(cached, self.now()) => return Ok(Some(pause)),
                 _ => {}
@@ -314,17 +344,57 @@ impl<'a> KubernetesBackups<'a> {
 
     /// The existing pod for a purpose.
     async fn pod(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Pod>, Error> {
-        let name = pod::name(self.name, purpose);
-        let is_ours = |pod: &Pod| {
-            pod.owner_references()
-                .iter()
-                .any(|owner| Some(&owner.uid) == object.metadata.uid.as_ref())
+        let found = self.pods.get_opt(&pod::name(self.name, purpose)).await?;
+        Ok(found.filter(|pod| owns(object, pod)))
+    }
+
+    fn desired_pod(&self, object: &EtcdBackup, attempt: &Attempt) -> Result<Pod, Obstacle> {
+        let job = if attempt.purpose.reads_cluster() {
+            pod::for_attempt(object, attempt, &self.origin(object)?)
+        } else {
+            let policy = policy_of(object).and_then(|name| self.context.backups.get(&Key::new(self.namespace, &name)));
+            let policy = policy.map(|policy| attempt.purpose.view(&policy));
+            let object = jobs::effective_backup(&attempt.purpose.view(object), policy.as_ref());
+            let origin = Origin {
+                pull_secrets: self.pull_secrets(&object),
+                ..Origin::default()
+            };
+            pod::for_attempt(&object, attempt, &origin)
         };
-        match self.pods.get_opt(&name).await? {
-            Some(pod) if !is_ours(&pod) => Err(Error::refused(format!(
-                "pod {name} already exists and is not owned by this EtcdBackup: delete or rename it"
-            ))),
-            found => Ok(found),
+        Ok(job.render(&self.context.runtime.settings))
+    }
+
+    fn progress(&self, pod: &Pod) -> Progress {
+        jobs::progress(pod, &self.context.runtime.watched.nodes, self.now())
+    }
+
+    fn job_of(&self, object: &EtcdBackup, pod: &Pod, purpose: Purpose) -> Job {
+        job::job(pod, purpose, self.progress(pod), |attempt| {
+            self.desired_pod(object, attempt)
+                .is_ok_and(|desired| jobs::is_outdated(pod, &desired))
+        })
+    }
+
+    /// Deletes the pods that an interrupted `kubectl quorate history` has left. They exit when they get no more queries.
+    async fn delete_abandoned_readers(&self, object: &EtcdBackup) {
+        let is_reader = |pod: &Pod| owns(object, pod) && pod.labels().contains_key(pod::READER_LABEL);
+        for pod in self
+            .context
+            .runtime
+            .watched
+            .pods
+            .filter(Some(self.namespace), is_reader)
+        {
+            let is_abandoned = match self.progress(&pod) {
+                Progress::Starting | Progress::Running => false,
+                Progress::Blocked(_) | Progress::Unreachable(_) => {
+                    self.now().since(kubernetes::creation_time(&*pod)) > pod::READER_START_TIMEOUT * 2
+                }
+                Progress::Succeeded(_) | Progress::Failed(_) => true,
+            };
+            if is_abandoned && let Err(error) = jobs::delete(&self.pods, &pod, self.now()).await {
+                tracing::warn!(pod = pod.name_any(), %error, "cannot delete an abandoned pod");
+            }
         }
     }
 
@@ -350,6 +420,13 @@ impl<'a> KubernetesBackups<'a> {
                     .client_tls_secret_ref
                     .iter()
                     .map(|named| ("spec.clientTLSSecretRef".to_owned(), named.name.clone())),
+            )
+            .chain(
+                object
+                    .spec
+                    .password_secret_ref
+                    .iter()
+                    .map(|named| ("spec.passwordSecretRef".to_owned(), named.name.clone())),
             );
         for (field, name) in named {
             if api.get_opt(&name).await?.is_none() {
@@ -362,124 +439,6 @@ impl<'a> KubernetesBackups<'a> {
             }
         }
         Ok(None)
-    }
-
-    /// The members to read from, or the reason why there are none. A recorder outlives members, so it uses their Service.
-    fn origin(&self, object: &EtcdBackup) -> Result<Origin, Obstacle> {
-        if let Some(endpoints) = &object.spec.endpoints {
-            for endpoint in endpoints {
-                address::check_host(address::host(endpoint))
-                    .map_err(|why| Obstacle::Invalid(format!("spec.endpoints: {why}")))?;
-            }
-            return Ok(Origin {
-                cluster: policy_of(object).unwrap_or_else(|| self.name.to_owned()),
-                endpoints: endpoints.clone(),
-                cluster_id: None,
-                cluster_uid: None,
-                tls_secret: object
-                    .spec
-                    .client_tls_secret_ref
-                    .as_ref()
-                    .map(|named| named.name.clone()),
-                login: LoginSource::of_user(object.spec.user.as_ref(), object.spec.password_secret_ref.as_ref()),
-                db_bytes: None,
-                pull_secrets: self.pull_secrets(object),
-            });
-        }
-        let name = object
-            .spec
-            .cluster_ref
-            .as_ref()
-            .map(|to| to.name.clone())
-            .unwrap_or_default();
-        let key = Key {
-            namespace: self.namespace.to_owned(),
-            name: name.clone(),
-        };
-        let cluster = self.context.clusters.get(&key).ok_or_else(|| {
-            Obstacle::NoCluster(format!(
-                "spec.clusterRef: EtcdCluster {name:?} does not exist in this namespace"
-            ))
-        })?;
-        // Only fields that cannot change are used, so that a rejected spec does not stop backups.
-        let mut desired = ClusterSpec::new(&name, &cluster.uid().unwrap_or_default(), 0);
-        self.namespace.clone_into(&mut desired.namespace);
-        let (spec, cluster_uid) = (&cluster.spec, convert::lineage_start(&cluster).and(cluster.uid()));
-        let adopted = spec
-            .bootstrap
-            .as_ref()
-            .and_then(|bootstrap| bootstrap.adopt.as_ref())
-            .map(|adopt| &adopt.client_tls_secret_ref);
-        let source = spec
-            .external
-            .as_ref()
-            .map(|external| &external.client_tls_secret_ref)
-            .or(adopted);
-        let status = cluster.status.clone().unwrap_or_default();
-        let serving = status.members.iter();
-        let is_recorder = object.spec.continuous.is_some();
-        let serving = serving.filter(|member| member.role == "Voter" && member.health == "Healthy");
-        let (external, own): (Vec<_>, Vec<_>) = serving.partition(|member| member.client_url.is_some());
-        let external = match is_recorder {
-            true => status
-                .members
-                .iter()
-                .filter(|member| member.client_url.is_some())
-                .collect(),
-            false => external,
-        };
-        let has_service = is_recorder && spec.external.is_none();
-        if own.is_empty() && external.is_empty() && !has_service {
-            return Err(Obstacle::NoMember(format!(
-                "waiting for a healthy member of EtcdCluster {name}"
-            )));
-        }
-        let login = LoginSource::of_cluster(spec, &Names::new(&desired, ""));
-        if let (true, Some(source)) = (own.is_empty() && !external.is_empty(), source) {
-            return Ok(Origin {
-                login,
-                db_bytes: status.db_size,
-                pull_secrets: self.pull_secrets(object),
-                cluster: name,
-                endpoints: external.iter().filter_map(|member| member.client_url.clone()).collect(),
-                cluster_id: status.cluster_id.clone(),
-                cluster_uid,
-                tls_secret: source.as_ref().map(|secret| secret.name.clone()),
-            });
-        }
-        let names = Names::new(
-            &desired,
-            cluster
-                .spec
-                .cluster_domain
-                .as_deref()
-                .unwrap_or(&self.context.runtime.settings.cluster_domain),
-        );
-        let scheme = if spec.tls.insecure { "http" } else { "https" };
-        let hosts: Vec<String> = match is_recorder {
-            true => vec![names.client_host()],
-            false => own.iter().map(|member| names.member_host(&member.name)).collect(),
-        };
-        let endpoints = hosts.iter().map(|host| format!("{scheme}://{host}:2379")).collect();
-        Ok(Origin {
-            db_bytes: status.db_size,
-            pull_secrets: self.pull_secrets(object),
-            cluster: name,
-            endpoints,
-            cluster_id: status.cluster_id,
-            cluster_uid,
-            login,
-            // The certificate of root: with etcd's auth enabled, only root may read all keys.
-            tls_secret: (!spec.tls.insecure).then(|| names.operator_secret()),
-        })
-    }
-
-    /// Pull secrets for the operator's image.
-    fn pull_secrets(&self, object: &EtcdBackup) -> Vec<NameRef> {
-        let own = &object.spec.image_pull_secrets;
-        let of_cluster = cluster_of(object).filter(|_| own.is_empty());
-        let cluster = of_cluster.and_then(|key| self.context.clusters.get(&key));
-        cluster.map_or_else(|| own.clone(), |cluster| cluster.spec.image_pull_secrets.clone())
     }
 
     /// Reports the fields that cannot be decoded. Returns whether the object must be left as it is: without those fields, a stored backup
@@ -512,15 +471,14 @@ impl BackupRuntime for KubernetesBackups<'_> {
         self.context.runtime.environment.timestamp()
     }
 
-    fn runs(&self, _: &EtcdBackup) -> Vec<Run> {
+    fn children(&self, _: &EtcdBackup) -> Vec<Arc<EtcdBackup>> {
         let is_child = |child: &EtcdBackup| {
             child
                 .labels()
                 .get(convert::SCHEDULED_BY_LABEL)
                 .is_some_and(|name| name == self.name)
         };
-        let own = self.context.backups.filter(Some(self.namespace), is_child);
-        own.iter().filter_map(|child| convert::run(child)).collect()
+        self.context.backups.filter(Some(self.namespace), is_child)
     }
 
     fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp> {
@@ -554,6 +512,20 @@ impl BackupRuntime for KubernetesBackups<'_> {
 
     async fn create(&self, policy: &EtcdBackup, request: &Request) -> Result<(), Error> {
         Ok(kubernetes::backups::create(&self.api, &self.context.runtime.events, policy, request, false).await?)
+    }
+
+    async fn replace(&self, outdated: &EtcdBackup, successor: EtcdBackup) -> Result<(), Error> {
+        tolerate(
+            self.api.create(&PostParams::default(), &Decoded(successor)).await,
+            &[409],
+        )?;
+        let mark =
+            json!({ "metadata": { "resourceVersion": outdated.resource_version(), "annotations": { PRUNE: "true" } } });
+        let marked = self
+            .api
+            .patch(&outdated.name_any(), &PatchParams::default(), &Patch::Merge(mark))
+            .await;
+        tolerate(marked, &[404, 409])
     }
 
     async fn prune(&self, _: &EtcdBackup, name: &str) -> Result<(), Error> {
@@ -611,16 +583,11 @@ impl BackupRuntime for KubernetesBackups<'_> {
         };
         for &purpose in purposes {
             if let Some(pod) = self.pod(object, purpose).await? {
-                let job = job::job(&pod, purpose);
-                let is_active = match job.state {
-                    JobState::Starting(_) => self.now().since(job.created) < POD_START_MAX,
-                    JobState::Running | JobState::Verifying => true,
-                    JobState::Ended(_) => false,
-                };
-                self.is_taking.store(
-                    purpose == Purpose::Take && is_active && !job.terminating,
-                    Ordering::Relaxed,
-                );
+                let job = self.job_of(object, &pod, purpose);
+                self.activity.get_or_init(|| match job.state {
+                    JobState::Starting | JobState::Running if !job.terminating => Activity::Active(purpose),
+                    _ => Activity::Inactive,
+                });
                 return Ok(Some(job));
             }
         }
@@ -639,27 +606,32 @@ impl BackupRuntime for KubernetesBackups<'_> {
         Ok(missing.or_else(|| self.origin(object).err().filter(|_| purpose.reads_cluster())))
     }
 
-    async fn start_job(&self, object: &EtcdBackup, attempt: &Attempt) -> Result<(), Error> {
-        let origin = match attempt.purpose {
-            Purpose::Take | Purpose::Record => self
-                .origin(object)
-                .map_err(|_| Error::refused("the cluster has changed"))?,
-            Purpose::Check | Purpose::Remove => Origin {
-                pull_secrets: self.pull_secrets(object),
-                ..Origin::default()
+    async fn start_job(&self, object: &EtcdBackup, attempt: &Attempt) -> Result<Admission, Error> {
+        let pod = self
+            .desired_pod(object, attempt)
+            .map_err(|_| Error::refused("the cluster has changed"))?;
+        let name = pod.name_any();
+        let admission = match jobs::create(&self.context.clients.backups, &pod).await {
+            Ok(_) => Admission::Accepted,
+            Err(kube::Error::Api(status)) if status.code == 409 => match self.pods.get_opt(&name).await? {
+                Some(live) if owns(object, &live) => Admission::Accepted,
+                Some(_) => Admission::Rejected(format!(
+                    "pod {name} already exists and is not owned by this EtcdBackup: delete it"
+                )),
+                // Concurrent updates of a ResourceQuota cause conflicts too.
+                None => return Err(kube::Error::Api(status).into()),
             },
+            // An unreachable admission webhook causes status 500.
+            Err(kube::Error::Api(status)) if status.code != 429 => {
+                Admission::Rejected(format!("pod {name} was rejected: {}", status.message))
+            }
+            Err(error) => return Err(error.into()),
         };
-        let pod = pod::render(object, attempt, &origin, &self.context.runtime.settings.operator_image);
-        account::ensure(
-            &Api::namespaced(self.context.clients.backups.clone(), self.namespace),
-            &pod,
-        )
-        .await?;
-        let created =
-            kubernetes::pod_security::create(&self.context.clients.backups, &PostParams::default(), &pod).await;
-        self.is_taking
-            .store(attempt.purpose == Purpose::Take && created.is_ok(), Ordering::Relaxed);
-        tolerate(created, &[409])
+        self.activity.get_or_init(|| match admission {
+            Admission::Accepted => Activity::Active(attempt.purpose),
+            Admission::Rejected(_) => Activity::Rejected,
+        });
+        Ok(admission)
     }
 
     fn recorder_settings(&self, policy: &EtcdBackup) -> String {
@@ -669,7 +641,13 @@ impl BackupRuntime for KubernetesBackups<'_> {
             db_bytes: None,
             ..origin
         });
-        format!("{} {:?}", self.context.runtime.settings.operator_image, origin.ok())
+        let settings = &self.context.runtime.settings;
+        format!(
+            "{} {:?} {:?}",
+            settings.operator_image,
+            settings.proxy_variables,
+            origin.ok()
+        )
     }
 
     async fn report(&self, policy: &EtcdBackup, known: Known) -> Result<Report, String> {
@@ -690,18 +668,11 @@ impl BackupRuntime for KubernetesBackups<'_> {
     async fn delete_job(&self, object: &EtcdBackup, job: &Job) -> Result<(), Error> {
         let purpose = job.attempt.purpose;
         match self.pod(object, purpose).await? {
-            Some(pod) if job::job(&pod, purpose) == *job => {
-                let mut parameters = pinned(&pod);
-                // The pod of a failed node never ends. Two recorders can overlap, so the next one need not wait for it.
-                let end = pod
-                    .metadata
-                    .deletion_timestamp
-                    .as_ref()
-                    .and_then(|end| parse_rfc3339(&end.0.to_string()));
-                if purpose == Purpose::Record && end.is_some_and(|end| end < self.now()) {
-                    parameters.grace_period_seconds = Some(0);
+            Some(pod) if self.job_of(object, &pod, purpose) == *job => {
+                match jobs::delete(&self.pods, &pod, self.now()).await {
+                    Err(Failure::Api(kube::Error::Api(status))) if status.code == 409 => Ok(()),
+                    result => Ok(result?),
                 }
-                tolerate(self.pods.delete(&pod.name_any(), &parameters).await, &[404, 409])
             }
             _ => Ok(()),
         }

@@ -1,7 +1,8 @@
 //! Backup scheduling and retention. Cron expressions are evaluated outside and passed in as ticks.
 //!
 //! Invariants:
-//! - A tick creates at most one backup: the name is derived from policy and tick, and creating an existing name fails.
+//! - A tick creates at most one backup: the name is derived from policy and tick, and creating an existing name fails. Only the
+//!   replacement of a backup that has not started has another name.
 //! - A policy has at most one backup in progress.
 //! - Retention never deletes the last verified backup, the last one with keys, or a backup of an earlier cluster.
 
@@ -67,7 +68,7 @@ pub struct Run {
     pub keys: u64,
     /// When the stored backup was last checked.
     pub checked: Option<Timestamp>,
-    /// Why its last attempt failed, or why it is unusable.
+    /// Why its last attempt failed or is blocked, or why it is unusable.
     pub problem: Option<String>,
 }
 

@@ -37,6 +37,7 @@ pub enum Ensure {
     ClientService(ClientService),
     /// The names that the pods of a StatefulSet would have, for the client Service.
     OrdinalNames,
+    NoOrdinalNames,
     DisruptionBudget {
         max_unavailable: u32,
         /// The same limit as a number of voters that must stay, based on the larger of current and desired voters.
@@ -62,7 +63,7 @@ impl Ensure {
             Ensure::UnboundVolumes => "unbound PersistentVolumeClaims",
             Ensure::PeerService => "peer Service",
             Ensure::ClientService(_) => "client Service",
-            Ensure::OrdinalNames => "ordinal names",
+            Ensure::OrdinalNames | Ensure::NoOrdinalNames => "ordinal names",
             Ensure::DisruptionBudget { .. } | Ensure::NoDisruptionBudget => "PodDisruptionBudget",
             Ensure::NetworkPolicy { .. } | Ensure::NoNetworkPolicy => "NetworkPolicy",
         }
@@ -92,7 +93,9 @@ pub fn ensure(spec: &ClusterSpec, state: &ClusterState, journal: &Journal) -> Ve
         all.push(Ensure::ClientService(spec.client_service.clone()));
     }
     // The members of an adopted StatefulSet find each other by these names.
-    if spec.client_service.ordinal_names && !spec.has_external_members(journal) {
+    if !spec.client_service.ordinal_names {
+        all.push(Ensure::NoOrdinalNames);
+    } else if !spec.has_external_members(journal) {
         all.push(Ensure::OrdinalNames);
     }
     all.extend(spec.passwords.clone().map(Ensure::Login));

@@ -58,7 +58,7 @@ impl Kubernetes {
             namespaces: vec![namespace.unwrap_or_else(|| config.default_namespace.clone())],
             is_in_pod_network: false,
             api_server_cas: config.root_cert.clone().unwrap_or_default(),
-            client: Client::try_from(config).context("creating the Kubernetes client")?,
+            client: crate::kube_client::builder(config)?.build(),
         })
     }
 

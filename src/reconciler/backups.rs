@@ -15,18 +15,21 @@ mod policy;
 mod recorder;
 
 use super::runtime::{Error, Event};
-use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus};
+use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, POD_BLOCKED};
 use crate::api::schedule::rfc3339;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, Report};
 use crate::backup::run::Outcome;
 use crate::planner::Timestamp;
-use crate::planner::backup::{Request, Run};
+use crate::planner::backup::Request;
 use lifecycle::Next;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Requeue interval while waiting for something that causes no event.
 pub const REQUEUE_WAITING: Duration = Duration::from_secs(10);
+/// Many stored backups can be due at once, so their rejected pods are retried less often.
+const REQUEUE_REJECTED: Duration = Duration::from_secs(60);
 /// The longest pause, whatever the schedule: the clock may be adjusted.
 pub const RESYNC: Duration = Duration::from_secs(300);
 
@@ -76,7 +79,6 @@ pub struct Attempt {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Job {
     pub attempt: Attempt,
-    pub created: Timestamp,
     pub state: JobState,
     /// It is being deleted, and may still be running.
     pub terminating: bool,
@@ -84,11 +86,23 @@ pub struct Job {
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum JobState {
-    /// With what it is waiting for.
-    Starting(String),
+    Starting,
+    /// It does not start, or its node does not respond. The runtime ends it at its deadline.
+    Blocked(String),
+    /// It does not start, and its settings have changed since it was created.
+    Outdated,
     Running,
     Verifying,
     Ended(Box<Outcome>),
+}
+
+/// The result of starting a job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub enum Admission {
+    Accepted,
+    /// The platform did not create the job, for this reason.
+    Rejected(String),
 }
 
 /// Why a job cannot start.
@@ -125,7 +139,7 @@ pub trait BackupRuntime: Send + Sync {
     fn now(&self) -> Timestamp;
 
     /// The backups that a policy has created.
-    fn runs(&self, policy: &EtcdBackup) -> Vec<Run>;
+    fn children(&self, policy: &EtcdBackup) -> Vec<Arc<EtcdBackup>>;
 
     /// When the cluster of a policy was created, if the operator runs its members.
     fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp>;
@@ -135,6 +149,9 @@ pub trait BackupRuntime: Send + Sync {
 
     /// Creates a backup of a policy, unless it exists.
     fn create(&self, policy: &EtcdBackup, request: &Request) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Creates `successor` unless it exists, and then prunes `outdated` unless it has changed since it was read.
+    fn replace(&self, outdated: &EtcdBackup, successor: EtcdBackup) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Sets the annotation [`crate::api::etcd_backup::PRUNE`] on a backup of a policy.
     fn prune(&self, policy: &EtcdBackup, name: &str) -> impl Future<Output = Result<(), Error>> + Send;
@@ -166,8 +183,13 @@ pub trait BackupRuntime: Send + Sync {
         purpose: Purpose,
     ) -> impl Future<Output = Result<Option<Obstacle>, Error>> + Send;
 
-    fn start_job(&self, object: &EtcdBackup, attempt: &Attempt) -> impl Future<Output = Result<(), Error>> + Send;
+    fn start_job(
+        &self,
+        object: &EtcdBackup,
+        attempt: &Attempt,
+    ) -> impl Future<Output = Result<Admission, Error>> + Send;
 
+    /// Is called until the job is gone.
     fn delete_job(&self, object: &EtcdBackup, job: &Job) -> impl Future<Output = Result<(), Error>> + Send;
     /// What the recorder of a policy gets from the runtime at its start. It is restarted when this changes.
     fn recorder_settings(&self, policy: &EtcdBackup) -> String;
@@ -189,14 +211,24 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
         Next::Start(attempt) => return start(runtime, object, &attempt).await.map(Some),
         Next::SetPhase(phase) => {
             status.phase = Some(phase);
-            if status.conditions.extract_if(.., |known| known.reason == QUEUED).count() > 0 {
+            // Nothing is waited for any more. The failure of the previous attempt stays until this one has ended.
+            let waits = status
+                .conditions
+                .extract_if(.., |known| known.kind == "Ready" && known.reason != lifecycle::RETRYING);
+            if waits.count() > 0 {
                 status.message = None;
             }
             status.started_at.get_or_insert_with(|| rfc3339(now));
             publish(runtime, object, status, None).await?;
         }
         Next::Record(attempt, outcome) => record(runtime, object, &attempt, &outcome).await?,
-        Next::DeleteJob(job) => runtime.delete_job(object, &job).await?,
+        Next::ReportBlocked(purpose, why) => report_blocked(runtime, object, purpose, &why).await?,
+        Next::DeleteJob(job) => {
+            runtime.delete_job(object, &job).await?;
+            if job.terminating {
+                return Ok(Some(REQUEUE_WAITING));
+            }
+        }
         Next::Release => {
             runtime.release(object).await?;
             return Ok(Some(REQUEUE_WAITING));
@@ -207,7 +239,16 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
 
 async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Attempt) -> Result<Duration, Error> {
     match (obstacle(runtime, object, attempt.purpose).await?, attempt.purpose) {
-        (None, _) => runtime.start_job(&attempt.purpose.view(object), attempt).await?,
+        (None, purpose) => {
+            if let Admission::Rejected(why) = runtime.start_job(&purpose.view(object), attempt).await? {
+                report_blocked(runtime, object, purpose, &why).await?;
+                return Ok(if purpose == Purpose::Take {
+                    REQUEUE_WAITING
+                } else {
+                    REQUEUE_REJECTED
+                });
+            }
+        }
         (Some(obstacle), Purpose::Take) => {
             let mut status = object.status.clone().unwrap_or_default();
             status.phase = Some(BackupPhase::Pending);
@@ -280,6 +321,27 @@ pub async fn report_queued(runtime: &impl BackupRuntime, object: &EtcdBackup, wh
     (status.phase, status.message) = (Some(BackupPhase::Pending), Some(why.to_owned()));
     lifecycle::set_condition(&mut status, "Ready", "False", QUEUED, why, runtime.now());
     publish(runtime, object, status, None).await
+}
+
+/// Publishes what keeps a job from running. That is not a failed attempt, and proves nothing about a stored backup.
+async fn report_blocked(
+    runtime: &impl BackupRuntime,
+    object: &EtcdBackup,
+    purpose: Purpose,
+    why: &str,
+) -> Result<(), Error> {
+    let mut status = object.status.clone().unwrap_or_default();
+    let (kind, value) = match purpose {
+        Purpose::Check => (lifecycle::RESTORABLE, "Unknown"),
+        Purpose::Take | Purpose::Remove | Purpose::Record => ("Ready", "False"),
+    };
+    status
+        .conditions
+        .retain(|known| known.kind == kind || known.reason != POD_BLOCKED);
+    lifecycle::set_condition(&mut status, kind, value, POD_BLOCKED, why, runtime.now());
+    (status.phase, status.message) = (Some(object.phase()), Some(why.to_owned()));
+    let event = object.pod_problem().is_none().then(|| Event::warning(POD_BLOCKED, why));
+    publish(runtime, object, status, event).await
 }
 
 /// Publishes why no backup can be taken.

@@ -20,6 +20,7 @@
 //! eviction  marks for cluster-autoscaler (pure)    passwords      the root password and the token key
 //! adopted_services  Services of an adopted cluster   cache        the objects of one watched kind
 //! watched   the caches that all clusters share     source         cached or live reads, and their confirmation
+//! jobs      builds and supervises every job pod    cluster_jobs   the job pods of a cluster (pure)
 //! digest    detects changed values (pure)
 //! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
 //! ```
@@ -30,7 +31,7 @@
 //! 3. The journal is written with the resource version that it was read at: of two operators, one gets a conflict.
 //! 4. The spec of an `EtcdCluster` is never written.
 
-pub mod account;
+mod account;
 mod adopted_services;
 mod apply;
 mod backup_search;
@@ -41,6 +42,7 @@ mod certificates;
 mod chores;
 mod claims;
 mod clients;
+mod cluster_jobs;
 pub mod containers;
 mod copies;
 pub mod data_command;
@@ -50,6 +52,7 @@ pub mod events;
 mod eviction;
 mod external;
 mod external_addresses;
+pub mod jobs;
 mod members;
 pub mod names;
 mod network_policy;
@@ -58,7 +61,7 @@ mod observe;
 mod observer;
 mod ordinal_names;
 mod passwords;
-pub mod pod_security;
+mod pod_security;
 mod pods;
 mod predecessor;
 mod reader;
@@ -98,6 +101,7 @@ use kube::api::{Api, Patch};
 use kube::{Client, Resource, ResourceExt};
 use names::FINALIZER;
 pub use observer::KubernetesObserver;
+pub use pods::creation_time;
 pub use releases::ManagedElsewhere;
 use serde_json::json;
 pub use settings::Settings;
@@ -179,8 +183,7 @@ pub struct KubernetesRuntime {
     access: AccessSync,
     passwords: ClientPasswords,
     applied: apply::Applied,
-    /// The version of the client Service for which the ordinal names were last published, and when.
-    ordinal_names: Option<(Option<String>, Instant)>,
+    ordinal_names: ordinal_names::Published,
     /// Hashes of the cert-manager Certificates that were applied, and when.
     requested_certificates: BTreeMap<String, (String, Instant)>,
     published: status::Published,
@@ -205,7 +208,7 @@ impl KubernetesRuntime {
             access: AccessSync::default(),
             passwords: ClientPasswords::default(),
             applied,
-            ordinal_names: None,
+            ordinal_names: ordinal_names::Published::Unknown,
             requested_certificates: BTreeMap::new(),
             published: status::Published::default(),
             ensure_errors: BTreeMap::new(),
@@ -309,6 +312,7 @@ impl KubernetesRuntime {
             } => self.ensure_access(*enabled, clients, *cluster).await,
             Ensure::ClientSecrets(clients) => self.publish_clients(clients).await,
             Ensure::OrdinalNames => self.publish_ordinal_names().await,
+            Ensure::NoOrdinalNames => self.remove_ordinal_names().await,
             Ensure::UnboundVolumes => self.recreate_unusable_claims().await,
             Ensure::PeerService => self.apply(&render.peer_service()).await,
             Ensure::ClientService(settings) => self.apply(&render.client_service(settings)).await,
@@ -525,7 +529,7 @@ impl MemberRuntime for KubernetesRuntime {
     }
 
     async fn inspect_data(&mut self, member: &str) -> Result<LogRecord, Error> {
-        Ok(self.inspect(member).await?)
+        self.inspect(member).await
     }
 
     async fn inspect_damage(&mut self, member: &str) -> Result<SalvageRecord, Error> {
@@ -533,10 +537,10 @@ impl MemberRuntime for KubernetesRuntime {
     }
 
     async fn copy_data(&mut self, member: &str) -> Result<(), Error> {
-        Ok(self.run_job(member, "copy", Vec::new()).await.map(drop)?)
+        self.copy(member).await
     }
 
     async fn recover_data(&mut self, member: &str, above_revision: i64, hash: &str) -> Result<(), Error> {
-        Ok(self.recover(member, above_revision, hash).await?)
+        self.recover(member, above_revision, hash).await
     }
 }

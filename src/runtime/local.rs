@@ -250,6 +250,7 @@ impl MemberRuntime for LocalRuntime {
             Ensure::PeerService
             | Ensure::ClientService(_)
             | Ensure::OrdinalNames
+            | Ensure::NoOrdinalNames
             | Ensure::DisruptionBudget { .. }
             | Ensure::UnboundVolumes
             | Ensure::NoDisruptionBudget

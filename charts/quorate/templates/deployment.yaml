@@ -68,6 +68,18 @@ spec:
         - name: QUORATE_CLIENT_NAMESPACES
           value: {{ join "," . | quote }}
         {{- end }}
+        {{- $proxy := .Values.proxy | default dict }}
+        {{- if or $proxy.httpProxy $proxy.httpsProxy }}
+        {{- if contains "@" (cat $proxy.httpProxy $proxy.httpsProxy) }}
+        {{- fail "proxy: job pods do not inherit credentials: remove them, and set HTTPS_PROXY from a Secret in podTemplate.spec.env of each EtcdBackup" }}
+        {{- end }}
+        - name: HTTP_PROXY
+          value: {{ $proxy.httpProxy | default "" | quote }}
+        - name: HTTPS_PROXY
+          value: {{ $proxy.httpsProxy | default "" | quote }}
+        - name: NO_PROXY
+          value: {{ list $proxy.noProxy "$(KUBERNETES_SERVICE_HOST)" ".svc" (printf ".svc.%s" (.Values.clusterDomain | default "cluster.local")) | compact | join "," | quote }}
+        {{- end }}
         - name: QUORATE_OPERATOR_NAMESPACE
           valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
         - name: POD_NAME

@@ -42,6 +42,10 @@ pub struct Kubernetes {
     scheduler_revision: u64,
     /// Clients have stopped writing to the clusters.
     pub clients_stopped: bool,
+    /// Jobs start but do not finish, and no kubelet enforces their deadline.
+    pub jobs_hang: bool,
+    /// The store accepts only pods with this ServiceAccount.
+    pub store_account: Option<String>,
     /// etcd version by image, where it is not the default.
     pub image_versions: BTreeMap<String, String>,
 }

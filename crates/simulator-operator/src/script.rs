@@ -27,6 +27,12 @@
 //! delete-foreground NAME       with all objects that it owns operator other       another release, which must do nothing
 //! inject-sidecars              into every new pod          assign-users FIRST/COUNT   the namespace admits only these
 //! until-members TEXT           until the container of every member contains the text
+//! reject-pods [TEXT]           a quota rejects the pods with the text in their names; without a text, none
+//! jobs hang|resume|partition   jobs do not finish; they do again; their nodes become unreachable
+//! store-account NAME           the only ServiceAccount that the store accepts
+//! edit-object PLURAL NAME {...}  a merge patch               until-count PLURAL COUNT
+//! abandon-reader BACKUP        creates the pod of `kubectl quorate history`, which gets no query
+//! within SECONDS LINE          the line must finish in this time, unless a fault was injected
 //! unannotate PLURAL NAME KEY   removes an annotation
 //! preview NAME {spec} STEP ... END     the plan for a changed spec, which must write nothing
 //! ```
@@ -46,6 +52,7 @@ use crate::operators::OperatorDeployment;
 use crate::previews;
 use crate::world::{State, World};
 use quorate::clock;
+use quorate::controller::backups::pod;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,6 +149,25 @@ pub async fn execute(line: &str, world: &World, operators: &OperatorDeployment) 
             let condition = format!("{key} exists and contains {text:?}");
             return wait_for(world, &condition, |state| {
                 state.store.get(&key).is_some_and(contains_text)
+            })
+            .await;
+        }
+        ["within", limit, rest @ ..] => {
+            let start = clock::now();
+            Box::pin(execute(&rest.join(" "), world, operators)).await?;
+            let elapsed = clock::since(start);
+            if elapsed > seconds(Some(limit), Duration::ZERO) && !world.lock().faults.triggered {
+                return Err(Violation::new(
+                    Invariant::Converges,
+                    format!("{line}: took {elapsed:?}"),
+                ));
+            }
+        }
+        ["until-count", plural, count] => {
+            let kind = Kind::from_plural(plural).ok_or_else(|| script_error(format!("{line}: unknown resource")))?;
+            let count: usize = parse(count).map_err(script_error)?;
+            return wait_for(world, line, |state| {
+                state.store.list(kind.plural, Some(NAMESPACE)).len() == count
             })
             .await;
         }
@@ -348,6 +374,36 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
                 .damaged = true;
             kill(state, key, pod);
         }),
+        ["edit-object", plural, name, patch @ ..] => {
+            let kind = Kind::from_plural(plural).ok_or("unknown resource")?;
+            let (key, patch) = (Key::new(kind.plural, NAMESPACE, name), parse(&patch.join(" "))?);
+            state
+                .store
+                .patch(kind, &key, &patch, "user", None)
+                .map_err(|error| error.message)?;
+        }
+        ["reject-pods", part @ ..] => state.store.admission.rejected = part.first().map(|part| (*part).to_owned()),
+        ["store-account", name] => state.kubernetes.store_account = Some((*name).to_owned()),
+        ["jobs", how @ ("hang" | "resume")] => state.kubernetes.jobs_hang = *how == "hang",
+        ["jobs", "partition"] => {
+            let pods = state.store.list("pods", Some(NAMESPACE));
+            let jobs = pods
+                .iter()
+                .filter(|(_, pod)| pod["metadata"]["labels"]["quorate.dev/role"] != "member");
+            state
+                .etcd
+                .partitioned_nodes
+                .extend(jobs.map(|(_, pod)| text(pod, "/spec/nodeName").to_owned()));
+        }
+        ["abandon-reader", name] => {
+            let backup = state
+                .store
+                .get(&Key::new("etcdbackups", NAMESPACE, name))
+                .ok_or("backup not found")?;
+            let backup = serde_json::from_value(backup.as_ref().clone()).map_err(|error| error.to_string())?;
+            let job = pod::for_reader(&backup, "reader".into(), String::new(), &pod::Origin::default());
+            create(state, "pods", NAMESPACE, json!(job.render(&Default::default())))?;
+        }
         ["inject-sidecars"] => state.store.admission.injects_sidecars = true,
         ["assign-users", range] => state.store.edit(&Key::new("namespaces", "", NAMESPACE), |namespace| {
             namespace["metadata"]["annotations"]["openshift.io/sa.scc.uid-range"] = json!(range);

@@ -159,6 +159,7 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         .get(SCHEDULED_AT_ANNOTATION)
         .and_then(|t| t.parse().ok())
         .map(Timestamp);
+    let is_blocked = object.artifact().is_none() && object.pod_problem().is_some();
     Some(backup::Run {
         name: object.name_any(),
         policy: object.labels().get(SCHEDULED_BY_LABEL).cloned(),
@@ -181,7 +182,7 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         checked: entry(CHECKED_AT).and_then(|time| parse_rfc3339(time)),
         problem: status
             .message
-            .filter(|_| status.failures > 0 || object.phase() == BackupPhase::Unusable),
+            .filter(|_| status.failures > 0 || is_blocked || object.phase() == BackupPhase::Unusable),
     })
 }
 

@@ -1,8 +1,7 @@
 //! HTTP for `object_store`, with the TLS settings and address checks of the S3 client.
 
 use async_trait::async_trait;
-use aws_smithy_http_client::Connector;
-use aws_smithy_runtime_api::client::http::{HttpConnector as _, HttpConnectorSettings};
+use aws_smithy_runtime_api::client::http::HttpConnector as _;
 use aws_smithy_runtime_api::client::result::ConnectorError;
 use aws_smithy_types::body::SdkBody;
 use http_body_util::BodyExt;
@@ -11,25 +10,23 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 use std::sync::Arc;
-use std::time::Duration;
 
-use crate::backup::s3;
+use crate::backup::connector::StoreConnector;
 use crate::backup::store::Error;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::proxy::Proxies;
 
 #[derive(Debug, Clone)]
-pub(super) struct Transport(Arc<Connector>);
+pub(super) struct Transport(Arc<StoreConnector>);
 
 impl Transport {
     /// Trusts the given CAs, or those of the system.
-    pub fn new(ca_field: &'static str, ca_pem: Option<&str>, refuse_node_addresses: bool) -> Result<Transport, Error> {
-        let settings = HttpConnectorSettings::builder()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(READ_TIMEOUT)
-            .build();
-        let connector = s3::connector(ca_field, ca_pem, settings, refuse_node_addresses)?;
+    pub fn new(
+        ca_field: &'static str,
+        ca_pem: Option<&str>,
+        refuse_node_addresses: bool,
+        proxies: Proxies,
+    ) -> Result<Transport, Error> {
+        let connector = StoreConnector::new(ca_field, ca_pem, refuse_node_addresses, proxies)?;
         Ok(Transport(Arc::new(connector)))
     }
 }

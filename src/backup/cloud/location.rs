@@ -19,6 +19,7 @@ use crate::api::parts;
 use crate::backup::location::{Secrets, text_entry};
 use crate::backup::s3;
 use crate::backup::store::Error;
+use crate::proxy::Proxies;
 
 const GOOGLE_METADATA_SERVER: &str = "metadata.google.internal";
 /// Entries of a Secret with the key of a Google service account, also as other tools name them.
@@ -58,7 +59,12 @@ impl CloudContext<'_> {
         let ca_pem = ca
             .map(|ca| text_entry(self.secrets, ca_field, &ca.name, &["ca.crt"]))
             .transpose()?;
-        Transport::new(ca_field, ca_pem.as_deref(), self.refuse_node_addresses)
+        Transport::new(
+            ca_field,
+            ca_pem.as_deref(),
+            self.refuse_node_addresses,
+            Proxies::new(self.variable),
+        )
     }
 
     pub fn google(&self, written: &parts::Gcs) -> Result<Container, Error> {
@@ -89,8 +95,8 @@ impl CloudContext<'_> {
                 builder.with_service_account_key(key)
             }
             None => {
-                // The metadata server has a link-local address.
-                let http = Transport::new(field, None, false)?.connect(&ClientOptions::new());
+                // The metadata server has a link-local address, which a proxy cannot reach.
+                let http = Transport::new(field, None, false, Proxies::default())?.connect(&ClientOptions::new());
                 let host = (self.variable)("GCE_METADATA_HOST").unwrap_or_else(|| GOOGLE_METADATA_SERVER.to_owned());
                 let http = http.map_err(|error| invalid(error.to_string()))?;
                 builder.with_credentials(Arc::new(MetadataIdentity::new(http, host)))

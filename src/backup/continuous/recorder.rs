@@ -34,7 +34,7 @@ const AUTH_PROBES: u32 = 5;
 const STALL: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(8);
-const SPOOL_BYTES_MAX: u64 = 1 << 30;
+pub const SPOOL_BYTES_MAX: u64 = 1 << 30;
 const LEASES_MAX: usize = 100_000;
 const LEASE_QUERIES: usize = 32;
 /// Time for the last uploads after a request to stop.

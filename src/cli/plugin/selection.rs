@@ -3,6 +3,7 @@
 use crate::certificates::Identity;
 use crate::etcd_client::Access;
 use crate::etcd_client::login::{Login, Password};
+use crate::kube_client;
 use crate::platform::{Endpoints, Kubernetes, Local, MemberConnections, Platform};
 use crate::process::Programs;
 use anyhow::{Context, bail};
@@ -71,9 +72,9 @@ impl Selection {
         let config = match &self.kubeconfig {
             Some(file) => {
                 let loaded = Kubeconfig::read_from(file).with_context(|| format!("--kubeconfig {}", file.display()))?;
-                kube::Config::from_custom_kubeconfig(loaded, &options).await
+                kube_client::load(Some(loaded), &options).await
             }
-            None => kube::Config::from_kubeconfig(&options).await,
+            None => kube_client::load(None, &options).await,
         };
         let config = config
             .context("no Kubernetes configuration: set KUBECONFIG or --kubeconfig, or use --dir for local clusters")?;

@@ -1,24 +1,18 @@
-//! The pod that takes, checks or deletes one backup, or records for a policy. Pure.
+//! Describes the job pods of an EtcdBackup: they take, check or delete a backup, record for a policy, or read its history. Pure.
 //!
-//! Invariants:
-//! 1. It meets the `restricted` Pod Security Standard and has no token for the API server.
-//! 2. Its name is a function of the backup's name, so two operators cannot create two pods.
-//! 3. Unless it is a recorder, it always ends: by its own timeout, or by the kubelet's deadline after that.
+//! Invariant: the name of an attempt's pod is a function of the backup's name, so two operators cannot create two pods.
 
 use super::login::LoginSource;
 use crate::api::EtcdBackup;
-use crate::api::parts::{NameRef, PodTemplate};
+use crate::api::etcd_backup::Verify;
+use crate::api::parts::NameRef;
+use crate::backup::continuous::recorder::SPOOL_BYTES_MAX;
 use crate::backup::mounts;
 use crate::backup::pod::TLS;
 use crate::planner::resources::short_hash;
 use crate::reconciler::backups::{Attempt, Purpose};
-use crate::runtime::kubernetes::account;
-use crate::runtime::kubernetes::{containers, pod_security};
-use k8s_openapi::api::core::v1::Toleration;
-use k8s_openapi::api::core::v1::{
-    Capabilities, Container, LocalObjectReference, Pod, PodSpec, ResourceRequirements, SecurityContext, VolumeMount,
-};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use crate::runtime::kubernetes::jobs::{self, JobPod, StoreAccess};
+use k8s_openapi::api::core::v1::VolumeMount;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource, ResourceExt};
 use std::collections::BTreeMap;
@@ -30,8 +24,14 @@ pub const BACKUP_LABEL: &str = "quorate.dev/backup";
 pub const ATTEMPT: &str = "quorate.dev/attempt";
 /// Annotation: [`Attempt::basis`].
 pub const BASIS: &str = "quorate.dev/basis";
-pub const CONTAINER: &str = "backup";
-/// The kubelet terminates the pod this long after its timeout.
+/// Label of a pod that reads a store for the plugin.
+pub const READER_LABEL: &str = "quorate.dev/reader";
+/// The plugin waits this long for that pod to start.
+pub const READER_START_TIMEOUT: Duration = Duration::from_secs(180);
+const READER_LIFETIME: Duration = Duration::from_secs(3 * 3600);
+/// The temporary member of `verify: Restore` preallocates two log files.
+const TRIAL_LOG_BYTES: u64 = 128 << 20;
+/// The deadline of a pod is this long after its timeout.
 const DEADLINE_GRACE: Duration = Duration::from_secs(60);
 
 /// The cluster that a backup is read from.
@@ -71,132 +71,88 @@ pub fn name(backup: &str, purpose: Purpose) -> String {
     )
 }
 
-pub fn render(object: &EtcdBackup, attempt: &Attempt, origin: &Origin, image: &str) -> Pod {
-    let own = object.spec.pod_template.clone().unwrap_or_default();
-    let (mut volumes, mut volume_mounts) = mounts::store_volumes(&object.spec.destination, false);
-    let (spool, spool_mount) = mounts::spool();
-    volumes.push(spool);
-    volume_mounts.push(spool_mount);
-    if let Some(secret) = &origin.tls_secret {
-        volumes.push(mounts::secret("tls", secret));
-        volume_mounts.push(VolumeMount {
-            name: "tls".into(),
-            mount_path: TLS.into(),
-            read_only: Some(true),
-            ..VolumeMount::default()
-        });
-    }
-    if let Some((volume, mount)) = origin.login.as_ref().map(LoginSource::volume) {
-        volumes.push(volume);
-        volume_mounts.push(mount);
-    }
-    let container = Container {
-        name: CONTAINER.into(),
-        image: Some(image.to_owned()),
-        args: Some(arguments(object, attempt.purpose, origin)),
-        resources: Some(resources(object.spec.resources.as_ref(), origin.db_bytes)),
-        security_context: Some(SecurityContext {
-            allow_privilege_escalation: Some(false),
-            capabilities: Some(Capabilities {
-                drop: Some(vec!["ALL".into()]),
-                add: None,
-            }),
-            read_only_root_filesystem: Some(true),
-            run_as_non_root: Some(true),
-            ..SecurityContext::default()
-        }),
-        // The last log lines of a killed container are better than no message.
-        termination_message_policy: Some("FallbackToLogsOnError".into()),
-        volume_mounts: Some(volume_mounts),
-        ..Container::default()
-    };
-    let pull_secret = |secret: &NameRef| LocalObjectReference {
-        name: secret.name.clone(),
-    };
-    let timeout = object.spec.timeout.get().unwrap_or(Duration::from_secs(900));
-    let deadline = crate::clock::scaled_to_size(timeout, origin.db_bytes.map_or(0, i64::unsigned_abs)) + DEADLINE_GRACE;
-    let mut spec = PodSpec {
-        restart_policy: Some("Never".into()),
-        active_deadline_seconds: i64::try_from(deadline.as_secs()).ok(),
-        automount_service_account_token: Some(false),
-        enable_service_links: Some(false),
-        image_pull_secrets: (!origin.pull_secrets.is_empty())
-            .then(|| origin.pull_secrets.iter().map(pull_secret).collect()),
-        containers: vec![container],
-        volumes: Some(volumes),
-        termination_grace_period_seconds: Some(5),
-        ..template(&own)
-    };
-    mounts::prefer_recorder_node(&mut spec, &object.spec.destination);
-    if attempt.purpose == Purpose::Record {
-        keep_running(&mut spec);
-    }
-    Pod {
-        metadata: metadata(object, &own, attempt),
-        spec: Some(spec),
-        status: None,
-    }
-}
-
-/// The kubelet restarts a recorder without the operator. It leaves a failed node well before kube-apiserver compacts the history.
-fn keep_running(spec: &mut PodSpec) {
-    (spec.restart_policy, spec.active_deadline_seconds) = (Some("Always".into()), None);
-    let tolerations = spec.tolerations.get_or_insert_default();
-    for taint in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
-        if tolerations.iter().all(|own| own.key.as_deref() != Some(taint)) {
-            tolerations.push(Toleration {
-                key: Some(taint.into()),
-                operator: Some("Exists".into()),
-                effect: Some("NoExecute".into()),
-                toleration_seconds: Some(15),
-                value: None,
-            });
-        }
-    }
-}
-
-fn metadata(object: &EtcdBackup, own: &PodTemplate, attempt: &Attempt) -> ObjectMeta {
-    let given = own.metadata.clone().unwrap_or_default();
-    let mut labels = given.labels;
-    for (key, value) in [
-        ("app.kubernetes.io/name", "etcd-backup"),
-        ("app.kubernetes.io/managed-by", "quorate"),
-        ("quorate.dev/role", "backup"),
-    ] {
-        labels.insert(key.into(), value.into());
-    }
-    if let Some(pvc) = object
-        .spec
-        .destination
-        .pvc
-        .as_ref()
-        .filter(|_| attempt.purpose == Purpose::Record)
-    {
-        labels.insert(mounts::RECORDS_TO.into(), short_hash(&pvc.claim_name));
-    }
-    let backup = object.name_any();
-    // A label holds 63 characters; without it, the pod's end is seen at the next look instead of at once.
-    if backup.len() <= 63 {
-        labels.insert(BACKUP_LABEL.into(), backup.clone());
-    }
-    let mut annotations = given.annotations;
-    annotations
-        .entry(containers::DEFAULT_CONTAINER.into())
-        .or_insert_with(|| CONTAINER.into());
+/// The pod of an attempt.
+pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> JobPod {
+    let mut job = on_store(object, name(&object.name_any(), attempt.purpose), origin);
+    job.arguments = arguments(object, attempt.purpose, origin);
+    let annotations = job.metadata.annotations.get_or_insert_default();
     annotations.insert(ATTEMPT.into(), attempt.number.to_string());
     if !attempt.basis.is_empty() {
         annotations.insert(BASIS.into(), attempt.basis.clone());
     }
-    ObjectMeta {
-        name: Some(name(&backup, attempt.purpose)),
-        namespace: object.namespace(),
-        labels: Some(labels),
-        annotations: Some(annotations),
-        owner_references: object.controller_owner_ref(&()).map(|mut owner| {
-            owner.block_owner_deletion = Some(false);
-            vec![owner]
+    if let Some(secret) = &origin.tls_secret {
+        let mount = VolumeMount {
+            name: "tls".into(),
+            mount_path: TLS.into(),
+            read_only: Some(true),
+            ..VolumeMount::default()
+        };
+        job.mounts.push((mounts::secret("tls", secret), mount));
+    }
+    job.mounts.extend(origin.login.as_ref().map(LoginSource::volume));
+    if attempt.purpose == Purpose::Record {
+        // Beside its spooled segments, a recorder keeps the snapshot from which it verifies the archive.
+        job.scratch_bytes = Some(jobs::scratch_bytes(origin.db_bytes.unwrap_or(0)).saturating_add(SPOOL_BYTES_MAX));
+        if let Some(pvc) = &object.spec.destination.pvc {
+            let labels = job.metadata.labels.get_or_insert_default();
+            labels.insert(mounts::RECORDS_TO.into(), short_hash(&pvc.claim_name));
+        }
+        return job;
+    }
+    if object.spec.verify == Verify::Restore {
+        job.scratch_bytes = job.scratch_bytes.map(|bytes| bytes.saturating_add(TRIAL_LOG_BYTES));
+    }
+    let timeout = object.spec.timeout.get().unwrap_or(Duration::from_secs(900));
+    let timeout = crate::clock::scaled_to_size(timeout, origin.db_bytes.map_or(0, i64::unsigned_abs));
+    job.lifetime = Some(timeout.saturating_add(DEADLINE_GRACE));
+    job
+}
+
+/// The pod in which the plugin runs its queries. `source` is the argument with the store.
+pub fn for_reader(object: &EtcdBackup, name: String, source: String, origin: &Origin) -> JobPod {
+    let mut job = on_store(object, name, origin);
+    job.metadata
+        .labels
+        .get_or_insert_default()
+        .insert(READER_LABEL.into(), "true".into());
+    job.arguments = vec!["read-history".to_owned(), source];
+    job.lifetime = Some(READER_LIFETIME);
+    job
+}
+
+fn on_store(object: &EtcdBackup, name: String, origin: &Origin) -> JobPod {
+    let labels = [
+        ("app.kubernetes.io/name", "etcd-backup"),
+        ("app.kubernetes.io/managed-by", "quorate"),
+        ("quorate.dev/role", "backup"),
+    ];
+    let mut labels = BTreeMap::from(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    // A label holds 63 characters. Without it, the end of the pod is noticed at the next poll instead of at once.
+    if object.name_any().len() <= 63 {
+        labels.insert(BACKUP_LABEL.into(), object.name_any());
+    }
+    JobPod {
+        metadata: ObjectMeta {
+            name: Some(name),
+            namespace: object.namespace(),
+            labels: Some(labels),
+            owner_references: object.controller_owner_ref(&()).map(|mut owner| {
+                owner.block_owner_deletion = Some(false);
+                vec![owner]
+            }),
+            ..ObjectMeta::default()
+        },
+        template: object.spec.pod_template.clone().unwrap_or_default(),
+        store: Some(StoreAccess {
+            store: object.spec.destination.clone(),
+            read_only: false,
+            identity: object.spec.pod_template.clone(),
         }),
-        ..ObjectMeta::default()
+        mounts: vec![mounts::spool()],
+        resources: object.spec.resources.clone(),
+        scratch_bytes: origin.db_bytes.map(jobs::scratch_bytes),
+        pull_secrets: origin.pull_secrets.clone(),
+        ..JobPod::default()
     }
 }
 
@@ -231,59 +187,10 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
     arguments
 }
 
-/// The user's pod template with defaults.
-fn template(own: &PodTemplate) -> PodSpec {
-    let own = own.spec.clone().unwrap_or_default();
-    let some = |map: BTreeMap<String, String>| (!map.is_empty()).then_some(map);
-    PodSpec {
-        affinity: own.affinity,
-        node_selector: some(own.node_selector),
-        tolerations: (!own.tolerations.is_empty()).then_some(own.tolerations),
-        topology_spread_constraints: (!own.topology_spread_constraints.is_empty())
-            .then_some(own.topology_spread_constraints),
-        priority_class_name: own.priority_class_name,
-        service_account_name: own.service_account_name.or_else(|| Some(account::NAME.into())),
-        runtime_class_name: own.runtime_class_name,
-        security_context: Some(own.security_context.unwrap_or_else(pod_security::default_context)),
-        ..PodSpec::default()
-    }
-}
-
-/// Memory does not grow with the database, because backups are streamed. The spool does: it holds two copies. Requesting that space
-/// keeps the pod off nodes without it, and makes it the first to be evicted when a node fills up.
-fn resources(given: Option<&ResourceRequirements>, db_bytes: Option<i64>) -> ResourceRequirements {
-    const DISK: &str = "ephemeral-storage";
-    let mut resources = given.cloned().unwrap_or_else(default_resources);
-    let limited = resources
-        .limits
-        .as_ref()
-        .is_some_and(|limits| limits.contains_key(DISK));
-    if let Some(bytes) = db_bytes.filter(|_| !limited) {
-        let requests = resources.requests.get_or_insert_default();
-        requests
-            .entry(DISK.into())
-            .or_insert_with(|| Quantity(bytes.saturating_mul(2).to_string()));
-    }
-    resources
-}
-
-fn default_resources() -> ResourceRequirements {
-    let map = |entries: &[(&str, &str)]| {
-        let quantities = entries
-            .iter()
-            .map(|(key, value)| ((*key).to_owned(), Quantity((*value).to_owned())));
-        Some(quantities.collect())
-    };
-    ResourceRequirements {
-        requests: map(&[("cpu", "50m"), ("memory", "64Mi")]),
-        limits: map(&[("memory", "256Mi")]),
-        ..ResourceRequirements::default()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::kubernetes::Settings;
 
     fn object(name: &str) -> EtcdBackup {
         let spec = serde_yaml::from_str(
@@ -310,7 +217,7 @@ mod tests {
                 name: "registry".into(),
             }],
         };
-        let pod = render(
+        let pod = for_attempt(
             &object("one"),
             &Attempt {
                 purpose: Purpose::Take,
@@ -318,8 +225,8 @@ mod tests {
                 basis: String::new(),
             },
             &origin,
-            "image",
-        );
+        )
+        .render(&Settings::default());
         let spec = pod.spec.unwrap();
         let container = &spec.containers[0];
         assert_eq!(spec.active_deadline_seconds, Some(960));
@@ -333,8 +240,6 @@ mod tests {
         );
         assert!(arguments.contains(&"--cluster-id=cafe".to_owned()));
         assert_eq!(spec.image_pull_secrets.unwrap()[0].name, "registry");
-        let requests = container.resources.clone().unwrap().requests.unwrap();
-        assert_eq!(requests["ephemeral-storage"], Quantity("1000".into()));
         assert_eq!(pod.metadata.annotations.unwrap()[ATTEMPT], "2");
         let secure = container.security_context.clone().unwrap();
         assert_eq!(
@@ -353,5 +258,47 @@ mod tests {
         assert!(name(&a, Purpose::Take).len() <= 63);
         assert_ne!(name(&a, Purpose::Take), name(&b, Purpose::Take));
         assert_ne!(name(&a, Purpose::Take), name(&a, Purpose::Remove));
+    }
+
+    fn rendered(purpose: Purpose, verify: Verify, db_bytes: Option<i64>) -> serde_json::Value {
+        let mut object = object("one");
+        object.spec.verify = verify;
+        let attempt = Attempt {
+            purpose,
+            number: 1,
+            basis: String::new(),
+        };
+        let job = for_attempt(
+            &object,
+            &attempt,
+            &Origin {
+                db_bytes,
+                ..Origin::default()
+            },
+        );
+        serde_json::json!(job.render(&Settings::default()))
+    }
+
+    #[test]
+    fn the_storage_request_covers_the_trial_member_and_the_recorders_spool() {
+        for (purpose, verify, db_bytes, expected) in [
+            (Purpose::Take, Verify::Hash, Some(1 << 30), Some("2368Mi")),
+            (Purpose::Take, Verify::Restore, Some(24 << 10), Some("193Mi")),
+            (Purpose::Take, Verify::Restore, None, None),
+            (Purpose::Record, Verify::Hash, Some(24 << 10), Some("1089Mi")),
+        ] {
+            let pod = rendered(purpose, verify, db_bytes);
+            assert_eq!(
+                pod["spec"]["containers"][0]["resources"]["requests"]["ephemeral-storage"].as_str(),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_recorder_is_safe_to_evict() {
+        let key = "cluster-autoscaler.kubernetes.io/safe-to-evict";
+        let is_safe = |purpose| rendered(purpose, Verify::Hash, None)["metadata"]["annotations"][key] == "true";
+        assert!(is_safe(Purpose::Record) && !is_safe(Purpose::Take));
     }
 }

@@ -6,25 +6,25 @@
 use super::operator::releases;
 use crate::api::EtcdBackup;
 use crate::backup::continuous::query::Query;
-use crate::controller::backups::pod::{self, CONTAINER, Origin};
+use crate::controller::backups::pod::{self, Origin, READER_START_TIMEOUT};
 use crate::planner::resources::short_hash;
 use crate::platform::{KnownCluster, Store};
-use crate::reconciler::backups::{Attempt, Purpose};
-use crate::runtime::kubernetes::{containers, pod_security};
+use crate::proxy::Proxies;
+use crate::reconciler::backups::Purpose;
+use crate::runtime::kubernetes::cache::Cache;
+use crate::runtime::kubernetes::jobs::{self, Progress};
+use crate::runtime::kubernetes::{Settings, containers, creation_time};
 use anyhow::{Context, bail};
 use async_trait::async_trait;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::Pod;
-use kube::api::{AttachParams, DeleteParams, PostParams};
+use k8s_openapi::api::core::v1::{Container, Pod};
+use kube::api::{AttachParams, DeleteParams};
 use kube::{Api, Client, ResourceExt};
 use std::fs::File;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 const BINARY: &str = "/usr/local/bin/quorate";
-const START_TIMEOUT: Duration = Duration::from_secs(180);
-/// The kubelet ends the pod after this many seconds, if the plugin was interrupted.
-const LIFETIME: i64 = 3 * 3600;
 
 /// A store that is read by a pod, which starts with the first query.
 pub struct PodStore {
@@ -58,8 +58,9 @@ impl PodStore {
 impl Store for PodStore {
     async fn query(&mut self, query: &Query, out: &File) -> anyhow::Result<()> {
         let reader = match self.reader.take() {
-            Some(reader) => reader,
-            None => Reader::create(&self.client, &self.backup, &self.origin, self.image.as_deref()).await?,
+            // A pod that has been idle for long has exited, and the operator deletes it.
+            Some(reader) if reader.is_running().await => reader,
+            _ => Reader::create(&self.client, &self.backup, &self.origin, self.image.as_deref()).await?,
         };
         self.reader.insert(reader).query(query, out).await
     }
@@ -77,12 +78,32 @@ struct Reader {
     source: String,
 }
 
-/// The image of the policy's recorder, or else that of the operator.
-async fn image(client: &Client, namespace: &str, policy: &EtcdBackup) -> anyhow::Result<String> {
+fn variable(container: &Container, name: &str) -> Option<String> {
+    container
+        .env
+        .iter()
+        .flatten()
+        .find(|variable| variable.name == name)?
+        .value
+        .clone()
+}
+
+/// The image and the proxy variables of the policy's recorder, or else those of the operator.
+async fn settings(client: &Client, namespace: &str, policy: &EtcdBackup) -> anyhow::Result<Settings> {
+    let of_container = |container: &Container, image: Option<String>| {
+        Some(Settings {
+            operator_image: image?,
+            proxy_variables: Proxies::new(|name| variable(container, name)).inherited(),
+            ..Settings::default()
+        })
+    };
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let recorder = pods.get_opt(&pod::name(&policy.name_any(), Purpose::Record)).await?;
-    if let Some(image) = recorder.and_then(|pod| containers::spec(&pod, CONTAINER)?.image.clone()) {
-        return Ok(image);
+    let recorder = recorder
+        .as_ref()
+        .and_then(|pod| containers::spec(pod, containers::BACKUP));
+    if let Some(settings) = recorder.and_then(|container| of_container(container, container.image.clone())) {
+        return Ok(settings);
     }
     for (namespace, lease) in releases(client, namespace).await? {
         let lease = Api::<Lease>::namespaced(client.clone(), &namespace).get(&lease).await?;
@@ -91,16 +112,14 @@ async fn image(client: &Client, namespace: &str, policy: &EtcdBackup) -> anyhow:
             continue;
         };
         let operator = Api::<Pod>::namespaced(client.clone(), &namespace).get_opt(name).await?;
-        let containers = operator
+        let mut containers = operator
             .and_then(|pod| pod.spec)
             .into_iter()
             .flat_map(|spec| spec.containers);
-        let mut variables = containers.flat_map(|container| container.env.unwrap_or_default());
-        if let Some(image) = variables
-            .find(|variable| variable.name == "QUORATE_IMAGE")
-            .and_then(|found| found.value)
+        if let Some(settings) =
+            containers.find_map(|container| of_container(&container, variable(&container, "QUORATE_IMAGE")))
         {
-            return Ok(image);
+            return Ok(settings);
         }
     }
     bail!("no operator is running")
@@ -115,62 +134,55 @@ impl Reader {
         given: Option<&str>,
     ) -> anyhow::Result<Reader> {
         let namespace = backup.namespace().unwrap_or_default();
-        let image = match given {
-            Some(image) => image.to_owned(),
-            None => image(client, &namespace, backup)
-                .await
-                .context("the operator's image is unknown: set --image")?,
+        let found = settings(client, &namespace, backup).await;
+        let settings = match given {
+            Some(image) => Settings {
+                operator_image: image.to_owned(),
+                ..found.unwrap_or_default()
+            },
+            None => found.context("the operator's image is unknown: set --image")?,
         };
-        let attempt = Attempt {
-            purpose: Purpose::Check,
-            number: 1,
-            basis: String::new(),
-        };
-        let mut pod = pod::render(backup, &attempt, origin, &image);
         let name = format!("quorate-history-{}", short_hash(&rand::random::<u64>().to_string()));
         let source = format!("--source={}", serde_json::to_string(&backup.spec.destination)?);
-        pod.metadata.name = Some(name.clone());
-        pod.labels_mut().remove(pod::BACKUP_LABEL);
-        let spec = pod.spec.get_or_insert_default();
-        spec.active_deadline_seconds = Some(LIFETIME);
-        spec.containers[0].args = Some(vec!["read-history".to_owned(), source.clone()]);
+        let pod = pod::for_reader(backup, name.clone(), source.clone(), origin).render(&settings);
         let pods: Api<Pod> = Api::namespaced(client.clone(), &namespace);
         eprintln!(
             "starting pod {name} to read the store of EtcdBackup {}",
             backup.name_any()
         );
-        pod_security::create(client, &PostParams::default(), &pod)
+        jobs::create(client, &pod)
             .await
             .context("creating the pod that reads the store")?;
         Ok(Reader { pods, name, source })
     }
 
+    async fn is_running(&self) -> bool {
+        self.pods
+            .get(&self.name)
+            .await
+            .is_ok_and(|pod| containers::is_running(&pod, containers::BACKUP))
+    }
+
     async fn wait_for_start(&self) -> anyhow::Result<()> {
-        let end = Instant::now() + START_TIMEOUT;
+        let (start, mut reported) = (Instant::now(), String::new());
         loop {
             let pod = self.pods.get(&self.name).await?;
-            let state = containers::status(&pod, CONTAINER)
-                .and_then(|container| container.state.clone())
-                .unwrap_or_default();
-            let status = pod.status.unwrap_or_default();
-            if state.running.is_some() {
-                return Ok(());
-            }
-            if state.terminated.is_some() || Instant::now() > end {
-                let unscheduled = status
-                    .conditions
-                    .into_iter()
-                    .flatten()
-                    .find_map(|condition| condition.message);
-                let why = state
-                    .terminated
-                    .and_then(|end| end.message)
-                    .or(state.waiting.and_then(|waiting| waiting.message));
-                bail!(
-                    "pod {} does not run: {}",
-                    self.name,
-                    why.or(unscheduled).unwrap_or_default()
-                );
+            // This machine's clock may differ from the cluster's.
+            let now = creation_time(&pod).plus(start.elapsed());
+            match jobs::progress(&pod, &Cache::default(), now) {
+                Progress::Running => return Ok(()),
+                Progress::Starting => {}
+                Progress::Blocked(why) | Progress::Unreachable(why) => {
+                    if start.elapsed() > READER_START_TIMEOUT {
+                        bail!(why);
+                    }
+                    if why != reported {
+                        eprintln!("warning: {why}");
+                        reported = why;
+                    }
+                }
+                Progress::Succeeded(_) => bail!("pod {} has exited: run the command again", self.name),
+                Progress::Failed(failure) => bail!("pod {} {failure}", self.name),
             }
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
@@ -186,7 +198,7 @@ impl Reader {
             &format!("--query={}", serde_json::to_string(query)?),
         ];
         let parameters = AttachParams::default()
-            .container(CONTAINER)
+            .container(containers::BACKUP)
             .max_stdout_buf_size(1 << 20);
         let mut process = self
             .pods

@@ -6,7 +6,7 @@
 //! 2. An attempt counts once: its job is deleted only after its result is in the status.
 //! 3. A backup that has completed or failed is never taken again.
 
-use super::{Attempt, Job, JobState, Purpose};
+use super::{Attempt, Job, JobState, Purpose, REQUEUE_WAITING};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::{BackupPhase, CHECK, CHECKED_AT, DeletionPolicy, EtcdBackupStatus, PRUNE};
 use crate::api::schedule::{parse_rfc3339, rfc3339};
@@ -23,8 +23,8 @@ const ATTEMPTS_MAX: i32 = 6;
 /// The pause after the first failed attempt. It doubles with each.
 const BACKOFF: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
-/// A job must start within the timeout of the backup plus this time.
-const START_GRACE: Duration = Duration::from_secs(180);
+/// The reason of the condition `Ready` after a failed attempt.
+pub(super) const RETRYING: &str = "Retrying";
 /// A stored backup is checked this often, ...
 const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// ... and this often while its store cannot be read.
@@ -48,6 +48,8 @@ pub enum Next {
     SetPhase(BackupPhase),
     /// Record the result of an attempt.
     Record(Attempt, Box<Outcome>),
+    /// Publish what keeps the job from running.
+    ReportBlocked(Purpose, String),
     DeleteJob(Job),
     /// The artifact is deleted or retained: delete the object.
     Release,
@@ -81,9 +83,7 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
                 && (attempt.purpose != Purpose::Check || attempt.basis == job.attempt.basis)
         };
         return match attempt.as_ref().is_some_and(is_current) {
-            true => follow(object, job, now),
-            // A pod disappears once the kubelet confirms that nothing is running.
-            false if job.terminating => Next::Wait(Duration::from_secs(10)),
+            true => follow(object, job),
             false => Next::DeleteJob(job.clone()),
         };
     }
@@ -174,29 +174,25 @@ fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp
 }
 
 /// The next action while the current attempt has a job.
-fn follow(object: &EtcdBackup, job: &Job, now: Timestamp) -> Next {
-    let (attempt, timeout) = (
-        job.attempt.clone(),
-        object.spec.timeout.get().unwrap_or(Duration::from_secs(900)),
-    );
+fn follow(object: &EtcdBackup, job: &Job) -> Next {
+    let attempt = job.attempt.clone();
     let phase = match &job.state {
         JobState::Ended(outcome) if attempt.purpose == Purpose::Remove && outcome.error().is_none() => {
             return Next::Release;
         }
         JobState::Ended(outcome) => return Next::Record(attempt, outcome.clone()),
-        JobState::Starting(why) if now.since(job.created) > timeout + START_GRACE => {
-            return Next::Record(
-                attempt,
-                Box::new(Outcome::failure(&format!("its pod did not start: {why}"), true)),
-            );
+        JobState::Outdated => return Next::DeleteJob(job.clone()),
+        JobState::Blocked(why) if object.pod_problem() != Some(why) => {
+            return Next::ReportBlocked(attempt.purpose, why.clone());
         }
-        JobState::Starting(_) | JobState::Running => BackupPhase::Running,
+        JobState::Starting | JobState::Blocked(_) => return Next::Wait(REQUEUE_WAITING),
+        JobState::Running => BackupPhase::Running,
         JobState::Verifying => BackupPhase::Verifying,
     };
-    match attempt.purpose == Purpose::Take && object.phase() != phase {
+    match attempt.purpose == Purpose::Take && (object.phase() != phase || object.pod_problem().is_some()) {
         true => Next::SetPhase(phase),
-        // The end of a pod is an event, except on a node that has failed.
-        false => Next::Wait(Duration::from_secs(60)),
+        // The end of a pod is an event, but its deadline and the failure of its node are not.
+        false => Next::Wait(REQUEUE_WAITING),
     }
 }
 
@@ -207,7 +203,7 @@ fn backoff(failures: i32) -> Duration {
 
 /// The end of the pause after a failed attempt.
 fn retry_time(status: &EtcdBackupStatus) -> Option<Timestamp> {
-    let retrying = status.conditions.iter().find(|known| known.reason == "Retrying")?;
+    let retrying = status.conditions.iter().find(|known| known.reason == RETRYING)?;
     let retry = parse_rfc3339(&retrying.last_transition_time)?.plus(backoff(status.failures));
     let locked = status
         .artifact
@@ -293,7 +289,7 @@ pub fn record(
         // Without it, tools that follow kstatus would wait for a success that never comes.
         set_condition(&mut status, "Stalled", "True", "Failed", why, now);
     } else {
-        set_condition(&mut status, "Ready", "False", "Retrying", &event.message, now);
+        set_condition(&mut status, "Ready", "False", RETRYING, &event.message, now);
     }
     (status, Some(event))
 }
@@ -353,7 +349,6 @@ mod tests {
     fn job(purpose: Purpose, number: i32, state: JobState) -> Job {
         Job {
             attempt: attempt(purpose, number),
-            created: NOW,
             state,
             terminating: false,
         }
@@ -411,7 +406,7 @@ mod tests {
         let mut old = job(Purpose::Take, 1, JobState::Running);
         assert_eq!(decide(&object, Some(&old), later), Next::DeleteJob(old.clone()));
         old.terminating = true;
-        assert!(matches!(decide(&object, Some(&old), later), Next::Wait(_)));
+        assert_eq!(decide(&object, Some(&old), later), Next::DeleteJob(old));
     }
 
     #[test]
@@ -448,12 +443,29 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_never_starts_fails_with_its_reason() {
-        let mut object = backup(", timeout: 1m", "{phase: Running}");
-        let stuck = job(Purpose::Take, 1, JobState::Starting("ImagePullBackOff".into()));
-        assert!(matches!(decide(&object, Some(&stuck), NOW), Next::Wait(_)));
-        finish(&mut object, Some(&stuck), NOW.plus(Duration::from_secs(300)));
-        assert!(object.status.unwrap().message.unwrap().ends_with("ImagePullBackOff"));
+    fn a_blocked_job_is_reported_once_and_until_it_runs() {
+        let blocked = job(Purpose::Take, 1, JobState::Blocked("no image".into()));
+        assert_eq!(
+            decide(&backup("", "{}"), Some(&blocked), NOW),
+            Next::ReportBlocked(Purpose::Take, "no image".into())
+        );
+        let mut object = backup("", "{phase: Running}");
+        set_condition(
+            object.status.as_mut().unwrap(),
+            "Ready",
+            "False",
+            "PodBlocked",
+            "no image",
+            NOW,
+        );
+        assert_eq!(decide(&object, Some(&blocked), NOW), Next::Wait(REQUEUE_WAITING));
+        let running = job(Purpose::Take, 1, JobState::Running);
+        assert_eq!(
+            decide(&object, Some(&running), NOW),
+            Next::SetPhase(BackupPhase::Running)
+        );
+        let outdated = job(Purpose::Take, 1, JobState::Outdated);
+        assert_eq!(decide(&object, Some(&outdated), NOW), Next::DeleteJob(outdated));
     }
 
     #[test]

@@ -1,14 +1,20 @@
 //! Carries out the schedule and the retention of a policy, and publishes its status.
 //!
-//! Invariant: the name of a backup is a function of policy and tick, so repeating a tick never creates a second backup.
+//! Invariants:
+//! 1. The name of a backup is a function of policy and tick, so repeating a tick never creates a second backup.
+//! 2. A backup that waits with outdated settings is replaced. Its successor is created first, so that its tick is not lost.
+//! 3. A policy is not `Ready` from a failed backup until the next one has completed, nor while a backup cannot run.
 
-use super::lifecycle::set_condition;
-use super::{BackupRuntime, Obstacle, Purpose, REQUEUE_WAITING, RESYNC, obstacle, publish, recorder, report};
-use crate::api::etcd_backup::BackupPhase;
+use super::lifecycle::{RETRYING, set_condition};
+use super::{BackupRuntime, Obstacle, Purpose, QUEUED, REQUEUE_WAITING, RESYNC, obstacle, publish, recorder, report};
+use crate::api::continuous::ARCHIVING;
+use crate::api::etcd_backup::{BackupPhase, POD_BLOCKED};
 use crate::api::schedule::rfc3339;
-use crate::api::{EtcdBackup, convert};
-use crate::planner::backup::{self, Phase, ScheduleState};
-use crate::reconciler::runtime::Error;
+use crate::api::{EtcdBackup, convert, decode};
+use crate::planner::backup::{self, Phase, Run, ScheduleState};
+use crate::planner::resources::short_hash;
+use crate::reconciler::runtime::{Error, Event};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Returns the requeue interval.
@@ -26,7 +32,20 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     let Some(policy) = convert::policy(object, now) else {
         return Ok(RESYNC);
     };
-    let runs = runtime.runs(object);
+    let children = runtime.children(object);
+    for child in &children {
+        if let Some(successor) = successor(object, child) {
+            let name = |backup: &EtcdBackup| backup.metadata.name.clone().unwrap_or_default();
+            let message = format!(
+                "the spec has changed, so backup {} replaces {}",
+                name(&successor),
+                name(child)
+            );
+            runtime.replace(child, successor).await?;
+            runtime.emit(object, &Event::normal("BackupReplaced", message)).await;
+        }
+    }
+    let runs: Vec<Run> = children.iter().filter_map(|child| convert::run(child)).collect();
     let due = backup::plan(&policy, &runs, runtime.cluster_created(object), now);
     let is_deleting = object.metadata.deletion_timestamp.is_some();
     if !is_deleting {
@@ -72,12 +91,118 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         )),
         ScheduleState::Due(_) | ScheduleState::Waiting(_) | ScheduleState::Suspended => (due.inherited > 0).then(|| format!("{} backups of an earlier cluster are exempt from retention: delete them when they are no longer needed", due.inherited)),
     };
-    let (ready, reason, message) = match newest.filter(|run| run.problem.is_some() || run.phase == Phase::Failed) {
-        Some(_) => ("False", "LastBackupFailed", "the newest backup failed: see its status"),
-        _ if policy.suspended => ("True", "Suspended", "suspend is true"),
-        _ => ("True", "Scheduled", "backups are taken on schedule"),
+    let recorder = status
+        .conditions
+        .iter()
+        .find(|known| known.kind == ARCHIVING && known.reason == POD_BLOCKED);
+    let missed = status
+        .message
+        .clone()
+        .filter(|_| matches!(due.state, ScheduleState::Missed(_)));
+    let problem = backup_problem(&children)
+        .or(recorder.map(|blocked| (POD_BLOCKED, blocked.message.clone())))
+        .or(missed.map(|why| ("Missed", why)));
+    let (ready, reason, message) = match &problem {
+        Some((reason, why)) => ("False", *reason, why.as_str()),
+        None if policy.suspended => ("True", "Suspended", "suspend is true"),
+        None => ("True", "Scheduled", "backups are taken on schedule"),
     };
     set_condition(&mut status, "Ready", ready, reason, message, now);
+    // A blocked check or removal does not stop new backups, so only the message reports it.
+    let blocked = children.iter().find_map(|child| child.pod_problem());
+    status.message = blocked.map(str::to_owned).or(status.message);
     publish(runtime, object, status, event).await?;
     Ok(pause.min(if is_deleting { REQUEUE_WAITING } else { RESYNC }))
+}
+
+/// The replacement of a backup that is waiting with other settings than its policy has now. The spec of a backup is immutable.
+fn successor(policy: &EtcdBackup, child: &EtcdBackup) -> Option<EtcdBackup> {
+    let is_waiting = child.phase() == BackupPhase::Pending && child.condition("Ready").is_some();
+    // A phase that is unknown or cannot be decoded also appears as `Pending`.
+    let may_be_stored = child.artifact().is_some() || !decode::errors_in(child, "status").is_empty();
+    if !is_waiting || may_be_stored || child.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
+    let run = convert::run(child)?;
+    let tick_name = backup::child_name(policy.metadata.name.as_deref()?, run.scheduled);
+    let name = format!("{tick_name}-{}", &short_hash(&run.name)[10..]);
+    let mut successor = convert::child(policy, &name, run.scheduled);
+    // The last backup of a cluster has no owner, whatever the policy specifies.
+    successor
+        .metadata
+        .owner_references
+        .clone_from(&child.metadata.owner_references);
+    (successor.spec != child.spec).then_some(successor)
+}
+
+/// The condition reason and the message if the newest backup that has a result or an obstacle did not succeed.
+fn backup_problem(children: &[Arc<EtcdBackup>]) -> Option<(&str, String)> {
+    let runs = children.iter().filter_map(|child| {
+        let run = convert::run(child)?;
+        let unready = child
+            .condition("Ready")
+            .filter(|ready| ready.status == "False" && ready.reason != QUEUED);
+        (!run.phase.open() || unready.is_some()).then_some((run, unready))
+    });
+    let (run, unready) = runs.max_by_key(|(run, _)| run.scheduled)?;
+    let reason = match unready {
+        _ if run.phase == Phase::Completed => return None,
+        Some(unready) if run.phase.open() && unready.reason != RETRYING => &unready.reason,
+        _ => "LastBackupFailed",
+    };
+    let why = unready.map_or("see its status", |unready| &unready.message);
+    Some((reason, format!("backup {}: {why}", run.name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::planner::Timestamp;
+
+    fn policy(bucket: &str) -> EtcdBackup {
+        let spec =
+            format!("{{clusterRef: {{name: db}}, schedule: '@hourly', destination: {{s3: {{bucket: {bucket}}}}}}}");
+        EtcdBackup::new("p", serde_yaml::from_str(&spec).unwrap())
+    }
+
+    /// `unready` is the reason of `Ready=False`.
+    fn child(tick: u64, phase: BackupPhase, unready: Option<&str>) -> Arc<EtcdBackup> {
+        let mut child = convert::child(&policy("old"), "b", Timestamp(tick));
+        let status = child.status.get_or_insert_default();
+        status.phase = Some(phase);
+        if let Some(reason) = unready {
+            set_condition(status, "Ready", "False", reason, "why", Timestamp(0));
+        }
+        Arc::new(child)
+    }
+
+    #[test]
+    fn only_a_waiting_backup_with_other_settings_is_replaced() {
+        let waiting = child(7, BackupPhase::Pending, Some("SecretMissing"));
+        assert_eq!(successor(&policy("old"), &waiting), None);
+        let new = successor(&policy("new"), &waiting).unwrap();
+        assert_eq!(new.spec.destination, policy("new").spec.destination);
+        assert_eq!(convert::run(&new).unwrap().scheduled, Timestamp(7));
+        for phase in [BackupPhase::Running, BackupPhase::Completed, BackupPhase::Unusable] {
+            assert_eq!(successor(&policy("new"), &child(7, phase, Some(RETRYING))), None);
+        }
+    }
+
+    #[test]
+    fn a_failure_is_reported_until_a_later_backup_completes() {
+        let after_failure = |phase, unready| {
+            let children = [child(1, BackupPhase::Failed, Some("Failed")), child(2, phase, unready)];
+            backup_problem(&children).map(|(reason, _)| reason.to_owned())
+        };
+        assert_eq!(after_failure(BackupPhase::Running, None).unwrap(), "LastBackupFailed");
+        assert_eq!(
+            after_failure(BackupPhase::Pending, Some(QUEUED)).unwrap(),
+            "LastBackupFailed"
+        );
+        assert_eq!(
+            after_failure(BackupPhase::Pending, Some(POD_BLOCKED)).unwrap(),
+            POD_BLOCKED
+        );
+        assert_eq!(after_failure(BackupPhase::Completed, None), None);
+    }
 }

@@ -5,10 +5,10 @@
 //! - While the recorder does not report, the last known windows stay and the condition is `Unknown`.
 
 use super::lifecycle::set_condition;
-use super::{Attempt, BackupRuntime, JobState, Purpose};
+use super::{Admission, Attempt, BackupRuntime, JobState, Purpose};
 use crate::api::EtcdBackup;
 use crate::api::continuous::{ARCHIVING, ArchiveStatus};
-use crate::api::etcd_backup::{CHECK, EtcdBackupStatus};
+use crate::api::etcd_backup::{CHECK, EtcdBackupStatus, POD_BLOCKED};
 use crate::api::schedule::parse_rfc3339;
 use crate::backup::continuous::report::{Known, Report};
 use crate::planner::backup::{Phase, Policy, Run};
@@ -20,6 +20,15 @@ use std::time::Duration;
 /// A recorder with a new problem is queried this many times as often, for this long.
 const URGENCY: u32 = 4;
 const URGENT_FOR: Duration = Duration::from_secs(120);
+
+/// The result of querying a recorder.
+enum Response {
+    Report(Box<Report>),
+    /// The recorder is starting, or does not respond.
+    Missing(String),
+    /// Its pod cannot run.
+    Blocked(String),
+}
 
 /// Updates `status`. Returns when to call it again, and the event of a change.
 pub(super) async fn reconcile<R: BackupRuntime>(
@@ -71,8 +80,9 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         return Ok((Some(interval - age), None));
     }
     let (value, (reason, message)) = match query(runtime, object, runs).await? {
-        Err(why) => ("Unknown", ("NoReport".to_owned(), why)),
-        Ok(report) => {
+        Response::Blocked(why) => ("Unknown", (POD_BLOCKED.to_owned(), why)),
+        Response::Missing(why) => ("Unknown", ("NoReport".to_owned(), why)),
+        Response::Report(report) => {
             if let Some(request) = extra_snapshot(policy, runs, now).filter(|_| report.needs_snapshot) {
                 runtime.create(object, &request).await?;
             }
@@ -108,11 +118,7 @@ fn new_gap(before: Option<&ArchiveStatus>, now: &ArchiveStatus) -> Option<Event>
 }
 
 /// Starts or replaces the recorder if necessary. Returns its report, or why there is none.
-async fn query(
-    runtime: &impl BackupRuntime,
-    object: &EtcdBackup,
-    runs: &[Run],
-) -> Result<Result<Report, String>, Error> {
+async fn query(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) -> Result<Response, Error> {
     let basis = short_hash(&format!(
         "{} {} {:?} {}",
         serde_json::to_string(&object.spec).unwrap_or_default(),
@@ -122,19 +128,17 @@ async fn query(
     ));
     let Some(job) = runtime.job(object).await? else {
         if let Some(obstacle) = runtime.obstacle(object, Purpose::Record).await? {
-            return Ok(Err(obstacle.describe().1.to_owned()));
+            return Ok(Response::Missing(obstacle.describe().1.to_owned()));
         }
-        runtime
-            .start_job(
-                object,
-                &Attempt {
-                    purpose: Purpose::Record,
-                    number: 1,
-                    basis,
-                },
-            )
-            .await?;
-        return Ok(Err("the recorder is starting".to_owned()));
+        let attempt = Attempt {
+            purpose: Purpose::Record,
+            number: 1,
+            basis,
+        };
+        return Ok(match runtime.start_job(object, &attempt).await? {
+            Admission::Accepted => Response::Missing("the recorder is starting".to_owned()),
+            Admission::Rejected(why) => Response::Blocked(why),
+        });
     };
     let why = match &job.state {
         JobState::Ended(outcome) => format!(
@@ -142,7 +146,9 @@ async fn query(
             outcome.error().unwrap_or("the recorder was stopped")
         ),
         _ if job.terminating || job.attempt.basis != basis => "the recorder is restarting".to_owned(),
-        JobState::Starting(why) => return Ok(Err(format!("the recorder is starting: {why}"))),
+        JobState::Outdated => "the recorder is restarting".to_owned(),
+        JobState::Starting => return Ok(Response::Missing("the recorder is starting".to_owned())),
+        JobState::Blocked(why) => return Ok(Response::Blocked(why.clone())),
         JobState::Running | JobState::Verifying => {
             let names = |phase| {
                 runs.iter()
@@ -153,9 +159,10 @@ async fn query(
                 version: short_hash(&names(Phase::Completed).collect::<Vec<_>>().join(",")),
                 unusable: names(Phase::Unusable).collect(),
             };
-            return Ok(runtime.report(object, known).await);
+            let report = runtime.report(object, known).await;
+            return Ok(report.map(Box::new).map_or_else(Response::Missing, Response::Report));
         }
     };
     runtime.delete_job(object, &job).await?;
-    Ok(Err(why))
+    Ok(Response::Missing(why))
 }

@@ -1,8 +1,9 @@
 //! Searches the destinations of a cluster's EtcdBackups by the manifests there. Pods do that, because they have the credentials.
 
 use super::chores::Chore;
-use super::names::MEMBER;
-use super::{Failure, KubernetesObserver, pods};
+use super::cluster_jobs::with_policy_settings;
+use super::jobs::{self, JobFailure, Progress};
+use super::{Failure, KubernetesObserver};
 use crate::api::parts::Store;
 use crate::backup::Manifest;
 use crate::backup::source::{Selection, run_from_manifest};
@@ -52,11 +53,21 @@ impl KubernetesObserver {
                 continue;
             }
             let known = self.searches.get(&name);
-            if known.is_none_or(|result| clock::now() >= result.expires)
-                && self.api::<Pod>().get_opt(&name).await?.is_none()
-            {
-                let pod = self.render.work_pod(&name, None, arguments, Some(&store));
-                self.chores.push(Chore::CreateJob(Box::new(pod)));
+            if known.is_none_or(|result| clock::now() >= result.expires) {
+                let backup = with_policy_settings(object, &self.backups);
+                let pod = self
+                    .render
+                    .search_job(&name, arguments, store, &backup)
+                    .render(&self.render.settings);
+                match self.api::<Pod>().get_opt(&name).await? {
+                    None => self.chores.push(Chore::CreateJob(Box::new(pod))),
+                    Some(live) => {
+                        let is_blocked = matches!(self.job_progress(&live), Progress::Blocked(_));
+                        if is_blocked && self.is_ours(&live) && jobs::is_outdated(&live, &pod) {
+                            self.chores.push(Chore::DeleteJob(Box::new(live)));
+                        }
+                    }
+                }
             }
             all.extend(known.map(|result| FoundBackup {
                 policy: object.name_any(),
@@ -71,16 +82,16 @@ impl KubernetesObserver {
         Ok(all)
     }
 
-    /// Keeps the result of a finished search pod. Returns whether it is one: they are the only jobs without a member label.
-    pub(super) fn note_search_result(&mut self, pod: &Pod) -> bool {
-        let is_search = pods::is_data_job(pod) && !pod.labels().contains_key(MEMBER);
-        let Some(result) = pods::job_result(pod).filter(|_| is_search) else {
-            return false;
-        };
+    /// Keeps the result of a finished search pod, and deletes the pod.
+    pub(super) fn finish_search(&mut self, pod: &Pod, result: Result<String, JobFailure>) {
+        self.chores.push(Chore::DeleteJob(Box::new(pod.clone())));
+        if pod.metadata.deletion_timestamp.is_some() {
+            return;
+        }
+        let result = result.map_err(|failure| format!("pod {} {failure}", pod.name_any()));
         let found = result.and_then(|text| serde_json::from_str(&text).map_err(|error| format!("{error}: {text}")));
         let expires = clock::now() + if found.is_ok() { SEARCH_INTERVAL } else { RETRY_INTERVAL };
         self.searches.insert(pod.name_any(), SearchResult { expires, found });
-        true
     }
 }
 

@@ -9,8 +9,10 @@ use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerS
 
 /// The container of a member.
 pub const MEMBER: &str = "etcd";
-/// The container of a job on a volume or a store.
+/// The container of a job that an EtcdCluster owns.
 pub const JOB: &str = "work";
+/// The container of a job that an EtcdBackup owns.
+pub const BACKUP: &str = "backup";
 /// Annotation: the container that `kubectl logs` and `kubectl exec` use.
 pub const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 

@@ -65,7 +65,7 @@ impl KubernetesRuntime {
         let pods: Api<Pod> = self.api();
         let present = pods.list(&pods::of_member(member)).await?;
         for pod in present.items.into_iter().filter(|pod| self.observer.is_ours(pod)) {
-            let ended = containers::have_all_ended(&pod) || pods::job_result(&pod).is_some();
+            let ended = containers::have_all_ended(&pod) || containers::termination(&pod, containers::JOB).is_some();
             // The job of an abandoned recovery is deleted; a member's pod is in use.
             if !ended && !pods::is_data_job(&pod) {
                 return Err(Error::refused(format!(

@@ -63,6 +63,7 @@ impl KubernetesObserver {
         let mut claims: BTreeMap<String, PersistentVolumeClaim> =
             claims.into_iter().map(|claim| (claim.name_any(), claim)).collect();
         let predecessor = self.observe_predecessor(&claims, &pods).await?;
+        complaints.extend(self.observe_jobs(&pods));
         self.find_stale_pods(&pods, &claims);
         self.find_abandoned_restores(&pods, &claims);
         let pods: BTreeMap<String, Pod> = pods

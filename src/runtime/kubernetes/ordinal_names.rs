@@ -15,17 +15,44 @@ use std::net::IpAddr;
 /// As many names as a cluster can have members, so that scaling changes nothing.
 const NAMES: usize = 9;
 
+/// What is known about the EndpointSlices, which are not watched.
+#[derive(Debug, PartialEq)]
+pub(super) enum Published {
+    Unknown,
+    Absent,
+    Present {
+        service_version: Option<String>,
+        at: Instant,
+    },
+}
+
 impl KubernetesRuntime {
+    pub(super) async fn remove_ordinal_names(&mut self) -> Result<(), Failure> {
+        // A spec that was never edited has never requested the names.
+        let is_original = self.observer.render.object.metadata.generation == Some(1);
+        if is_original || self.ordinal_names == Published::Absent {
+            return Ok(());
+        }
+        self.ordinal_names = Published::Unknown;
+        for family in ["IPv4", "IPv6"] {
+            self.remove::<EndpointSlice>(&self.observer.render.slice_name(family))
+                .await?;
+        }
+        self.ordinal_names = Published::Absent;
+        Ok(())
+    }
+
     pub(super) async fn publish_ordinal_names(&mut self) -> Result<(), Failure> {
         let name = self.observer.render.names.client_service();
         let watched = self.observer.watched.versions::<Service>();
         let version = watched.version(&self.observer.key(name));
-        // EndpointSlices are not watched.
-        let is_current =
-            |(known, at): &(Option<String>, Instant)| *known == version && clock::since(*at) < RESYNC_INTERVAL;
-        if self.ordinal_names.as_ref().is_some_and(is_current) {
+        if let Published::Present { service_version, at } = &self.ordinal_names
+            && *service_version == version
+            && clock::since(*at) < RESYNC_INTERVAL
+        {
             return Ok(());
         }
+        self.ordinal_names = Published::Unknown;
         let service = self.api::<Service>().get_opt(name).await?;
         let addresses = service
             .and_then(|service| service.spec?.cluster_ips)
@@ -37,15 +64,22 @@ impl KubernetesRuntime {
         for address in addresses {
             self.apply(&self.observer.render.ordinal_names(address)).await?;
         }
-        self.ordinal_names = Some((version, clock::now()));
+        self.ordinal_names = Published::Present {
+            service_version: version,
+            at: clock::now(),
+        };
         Ok(())
     }
 }
 
 impl Render {
+    fn slice_name(&self, family: &str) -> String {
+        format!("{}-{}", self.names.own(), family.to_lowercase())
+    }
+
     fn ordinal_names(&self, address: IpAddr) -> EndpointSlice {
         let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
-        let mut metadata = self.meta(&format!("{}-{}", self.names.own(), family.to_lowercase()));
+        let mut metadata = self.meta(&self.slice_name(family));
         metadata.labels.get_or_insert_default().extend([
             ("kubernetes.io/service-name".to_owned(), self.names.headless_service()),
             (

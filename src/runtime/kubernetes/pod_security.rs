@@ -7,7 +7,7 @@
 //! 2. The ids of the namespace are used only if the default ones are rejected. They are no part of a member's template, so no
 //!    member is restarted because of them.
 
-use k8s_openapi::api::core::v1::{Namespace, Pod, PodSecurityContext, SeccompProfile};
+use k8s_openapi::api::core::v1::{Capabilities, Namespace, Pod, PodSecurityContext, SeccompProfile, SecurityContext};
 use kube::api::{Api, PostParams};
 use kube::{Client, ResourceExt};
 use std::collections::BTreeMap;
@@ -21,6 +21,18 @@ const GROUP_RANGES: &str = "openshift.io/sa.scc.supplemental-groups";
 /// The security context of pods without one in their template.
 pub fn default_context() -> PodSecurityContext {
     context(USER, USER)
+}
+
+pub fn container_context() -> SecurityContext {
+    SecurityContext {
+        allow_privilege_escalation: Some(false),
+        read_only_root_filesystem: Some(true),
+        capabilities: Some(Capabilities {
+            drop: Some(vec!["ALL".into()]),
+            add: None,
+        }),
+        ..SecurityContext::default()
+    }
 }
 
 fn context(user: i64, group: i64) -> PodSecurityContext {

@@ -187,7 +187,7 @@ pub fn pending_reason(pod: &Pod, container: &str) -> String {
 }
 
 /// Why a whole pod has ended.
-fn end_reason(pod: &Pod) -> String {
+pub fn end_reason(pod: &Pod) -> String {
     let parts = pod.status.iter().flat_map(|status| [&status.reason, &status.message]);
     let parts: Vec<&str> = parts.filter_map(Option::as_deref).collect();
     match parts.is_empty() {
@@ -228,19 +228,6 @@ pub fn is_data_job(pod: &Pod) -> bool {
 pub fn job_arguments(pod: &Pod) -> &[String] {
     let work = containers::spec(pod, containers::JOB);
     work.and_then(|container| container.args.as_deref()).unwrap_or_default()
-}
-
-/// The termination message of a job once it has ended; an error if it failed. Injected containers may still be running.
-pub fn job_result(pod: &Pod) -> Option<Result<String, String>> {
-    let Some(ended) = containers::termination(pod, containers::JOB) else {
-        return containers::have_all_ended(pod).then(|| Err(end_reason(pod)));
-    };
-    let message = ended.message.as_deref().unwrap_or_default().trim().to_owned();
-    Some(match ended.exit_code {
-        0 => Ok(message),
-        code if message.is_empty() => Err(exit_message(ended.reason.as_deref().unwrap_or_default(), code, "")),
-        _ => Err(message),
-    })
 }
 
 #[cfg(test)]
@@ -362,30 +349,6 @@ status: {phase: Failed, reason: Evicted, message: 'The node was low on resource:
         })
         .unwrap();
         assert_eq!((crash.count, crash.message.as_str()), (5, "OOMKilled (code 137)"));
-    }
-
-    #[test]
-    fn result_of_a_job_does_not_depend_on_sidecars() {
-        let result = |phase: &str, sidecar: &str, job: &str| {
-            let pod = format!(
-                "status: {{phase: {phase}, containerStatuses: [{{name: proxy, state: {sidecar}}}, {{name: work, state: {job}}}]}}"
-            );
-            job_result(&serde_yaml::from_str(&pod).unwrap())
-        };
-        let (running, waiting) = ("{running: {}}", "{waiting: {reason: ErrImagePull}}");
-        let done = "{terminated: {exitCode: 0, message: done}}";
-        let failed = "{terminated: {exitCode: 1, message: failed}}";
-        for (phase, sidecar) in [("Running", running), ("Pending", waiting), ("Failed", failed)] {
-            assert_eq!(result(phase, sidecar, done), Some(Ok("done".into())), "{phase}");
-        }
-        assert_eq!(result("Running", running, failed), Some(Err("failed".into())));
-        assert_eq!(result("Running", done, running), None);
-        assert_eq!(result("Failed", waiting, waiting), Some(Err("its pod ended".into())));
-        let killed = "{terminated: {exitCode: 137, reason: OOMKilled}}";
-        assert_eq!(
-            result("Running", running, killed),
-            Some(Err("OOMKilled (code 137)".into()))
-        );
     }
 
     #[test]

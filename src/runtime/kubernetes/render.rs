@@ -7,15 +7,13 @@
 //! 3. Volumes have no owner reference, so no deletion cascades to data.
 
 use super::Settings;
-use super::account;
 use super::names::{
     CLIENT_PORT, CLUSTER_UID, INITIAL_CLUSTER, INITIAL_STATE, MEMBER, METRICS_PORT, Names, PEER_PORT, ROLE, SHAPE,
-    TEMPLATE, WORK,
+    TEMPLATE,
 };
 use super::{containers, pod_security};
-use crate::api::parts::{PodTemplate, Store};
+use crate::api::parts::PodTemplate;
 use crate::api::{EtcdCluster, EtcdClusterSpec};
-use crate::backup::mounts;
 use crate::planner::ClusterSpec;
 use crate::planner::resources::{member_flags, short_hash, template};
 use crate::planner::spec::{ClientService, Engine, Issuer};
@@ -24,10 +22,10 @@ use crate::planner::step::{Placement, StartMode};
 use crate::reconciler::certificates::PEER_CLIENT;
 use crate::reconciler::volume::VolumeState;
 use k8s_openapi::api::core::v1::{
-    Affinity, Capabilities, Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction, KeyToPath, Lifecycle,
-    LifecycleHandler, LocalObjectReference, ObjectFieldSelector, PersistentVolumeClaim, PersistentVolumeClaimSpec,
+    Affinity, Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction, KeyToPath, Lifecycle, LifecycleHandler,
+    LocalObjectReference, ObjectFieldSelector, PersistentVolumeClaim, PersistentVolumeClaimSpec,
     PersistentVolumeClaimVolumeSource, Pod, PodAffinityTerm, PodAntiAffinity, PodSpec, Probe, ResourceRequirements,
-    SecretVolumeSource, SecurityContext, Service, ServicePort, ServiceSpec, SleepAction, TCPSocketAction, Toleration,
+    SecretVolumeSource, Service, ServicePort, ServiceSpec, SleepAction, TCPSocketAction, Toleration,
     TopologySpreadConstraint, Volume, VolumeMount, VolumeResourceRequirements, WeightedPodAffinityTerm,
 };
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
@@ -279,6 +277,13 @@ impl Render {
             }),
             ..EnvVar::default()
         };
+        let mut variables = vec![
+            from_annotation("ETCD_INITIAL_CLUSTER", INITIAL_CLUSTER),
+            from_annotation("ETCD_INITIAL_CLUSTER_STATE", INITIAL_STATE),
+        ];
+        // Proxy variables are meant for restore pods. A member would send its peer traffic to the proxy.
+        let given = self.pod_template().spec.unwrap_or_default().env.into_iter();
+        variables.extend(given.filter(|variable| !crate::proxy::is_variable(&variable.name)));
         let port = |name: &str, port: i32| ContainerPort {
             name: Some(name.to_owned()),
             container_port: port,
@@ -336,10 +341,7 @@ impl Render {
             // Upstream's image has no entry point.
             command: (self.desired.engine == Engine::Etcd).then(|| vec!["etcd".into()]),
             args: Some(self.arguments(member, start)),
-            env: Some(vec![
-                from_annotation("ETCD_INITIAL_CLUSTER", INITIAL_CLUSTER),
-                from_annotation("ETCD_INITIAL_CLUSTER_STATE", INITIAL_STATE),
-            ]),
+            env: Some(variables),
             ports: Some(vec![
                 port("tcp-client", CLIENT_PORT),
                 port("tcp-peer", PEER_PORT),
@@ -352,7 +354,7 @@ impl Render {
             startup_probe: Some(probe("/livez", 1, 5, 1800)),
             liveness_probe: Some(probe("/livez", 10, 10, 6)),
             readiness_probe: Some(probe("/readyz", 3, 5, 2)),
-            security_context: Some(container_security()),
+            security_context: Some(pod_security::container_context()),
             // The last log lines explain why a member exited.
             termination_message_policy: Some("FallbackToLogsOnError".into()),
             ..Container::default()
@@ -562,68 +564,6 @@ impl Render {
             status: None,
         }
     }
-
-    /// A pod that runs this program on the volume of a stopped member, or without a volume.
-    pub fn work_pod(&self, name: &str, member: Option<&str>, arguments: Vec<String>, store: Option<&Store>) -> Pod {
-        let own = self.pod_template();
-        let mut metadata = self.meta(name);
-        let (mut labels, mut annotations) = own.metadata.map(|m| (m.labels, m.annotations)).unwrap_or_default();
-        labels.extend(self.names.labels());
-        labels.insert(ROLE.into(), WORK.into());
-        let (mut volumes, mut volume_mounts) = (Vec::new(), Vec::new());
-        if let Some(member) = member {
-            labels.insert(MEMBER.into(), member.into());
-            volumes.push(data_volume(member));
-            volume_mounts.push(VolumeMount {
-                name: "data".into(),
-                mount_path: MOUNT.into(),
-                ..VolumeMount::default()
-            });
-        }
-        metadata.labels = Some(labels);
-        annotations
-            .entry(containers::DEFAULT_CONTAINER.into())
-            .or_insert_with(|| containers::JOB.into());
-        metadata.annotations = Some(annotations);
-        let template = own.spec.unwrap_or_default();
-        if let Some(store) = store {
-            let (of_store, mounted) = mounts::store_volumes(store, true);
-            volumes.extend(of_store);
-            volume_mounts.extend(mounted);
-        }
-        let container = Container {
-            name: containers::JOB.into(),
-            image: Some(self.settings.operator_image.clone()),
-            args: Some(arguments),
-            // The resources of a member, so that the quotas and policies of the namespace that admit it also admit this pod.
-            resources: Some(self.resources()),
-            volume_mounts: Some(volume_mounts),
-            security_context: Some(container_security()),
-            termination_message_policy: Some("FallbackToLogsOnError".into()),
-            ..Container::default()
-        };
-        Pod {
-            metadata,
-            spec: Some(PodSpec {
-                restart_policy: Some("Never".into()),
-                automount_service_account_token: Some(false),
-                enable_service_links: Some(false),
-                service_account_name: template
-                    .service_account_name
-                    .or_else(|| store.map(|_| account::NAME.to_owned())),
-                security_context: Some(template.security_context.unwrap_or_else(pod_security::default_context)),
-                node_selector: (!template.node_selector.is_empty()).then_some(template.node_selector),
-                tolerations: (!template.tolerations.is_empty()).then_some(template.tolerations),
-                priority_class_name: template.priority_class_name,
-                runtime_class_name: template.runtime_class_name,
-                image_pull_secrets: self.pull_secrets(),
-                containers: vec![container],
-                volumes: Some(volumes),
-                ..PodSpec::default()
-            }),
-            status: None,
-        }
-    }
 }
 
 /// Prefers nodes without these pods.
@@ -728,18 +668,6 @@ fn pre_stop() -> Lifecycle {
     }
 }
 
-fn container_security() -> SecurityContext {
-    SecurityContext {
-        allow_privilege_escalation: Some(false),
-        read_only_root_filesystem: Some(true),
-        capabilities: Some(Capabilities {
-            drop: Some(vec!["ALL".into()]),
-            add: None,
-        }),
-        ..SecurityContext::default()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -776,12 +704,10 @@ mod tests {
         if desired.network_policy {
             documents.push(serde_yaml::to_string(&render.network_policy(false)));
         }
-        documents.push(serde_yaml::to_string(&render.work_pod(
-            &Names::work_pod(&member, "inspect"),
-            Some(&member),
-            vec!["volume".into(), "inspect".into()],
-            Some(&serde_yaml::from_str("s3: {bucket: abc, credentialsSecretRef: {name: s3}}").expect("a store")),
-        )));
+        let mut job = render.volume_job(&member, "inspect", Vec::new());
+        let store = serde_yaml::from_str("s3: {bucket: abc, credentialsSecretRef: {name: s3}}").expect("a store");
+        job.store = Some(super::super::cluster_jobs::read_access(store, None));
+        documents.push(serde_yaml::to_string(&job.render(&render.settings)));
         let documents: Vec<String> = documents.into_iter().map(|text| text.expect("writes")).collect();
         let text = documents.join("---\n");
         let path = format!(

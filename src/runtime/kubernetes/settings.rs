@@ -5,6 +5,7 @@ use super::pods::creation_time;
 use crate::api::EtcdCluster;
 use crate::api::etcd_cluster::Engine;
 use k8s_openapi::api::core::v1::Pod;
+use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
@@ -20,6 +21,8 @@ pub struct Settings {
     pub operator_namespace: Option<String>,
     /// Other namespaces in which credentials of clients may be published; `*` for all.
     pub client_namespaces: Vec<String>,
+    /// The proxy variables that job pods inherit.
+    pub proxy_variables: BTreeMap<String, String>,
 }
 
 impl Default for Settings {
@@ -31,6 +34,7 @@ impl Default for Settings {
             cluster_domain: "cluster.local".to_owned(),
             operator_namespace: None,
             client_namespaces: Vec::new(),
+            proxy_variables: BTreeMap::new(),
         }
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! 1. A job on a volume is created with a scheduling gate. The patch that removes the gate requires the pod's resource version.
-//! 2. Each observation deletes gated pods, pods of retired members, and finished search pods.
+//! 2. Each observation deletes gated pods and pods of retired members.
 
 use super::chores::Chore;
 use super::names::WORK_GATE;
@@ -52,8 +52,7 @@ impl KubernetesObserver {
             if !self.is_ours(pod) || pod.metadata.deletion_timestamp.is_some() {
                 continue;
             }
-            let was_search = self.note_search_result(pod);
-            if was_search || is_gated(pod) || self.is_of_retired_member(pod, claims) {
+            if is_gated(pod) || self.is_of_retired_member(pod, claims) {
                 self.chores.push(Chore::DeletePod(Box::new(pod.clone())));
             }
         }

@@ -33,7 +33,7 @@ impl LocalObserver {
             .spec;
         let found = self.found.as_ref().and_then(|(_, _, found)| found_in(found, expected));
         let mut failure = None;
-        for (store, selection) in
+        for source::Candidate { store, selection, .. } in
             source::locate(backup, (expected, target), (&self.desired.name, &spec), &objects, found)
                 .map_err(Error::Unusable)?
         {

@@ -20,10 +20,12 @@ use crate::backup::{store, trial};
 use crate::etcd_client::Connections;
 use crate::files;
 use crate::planner::Timestamp;
-use crate::planner::backup::{Request, Run};
+use crate::planner::backup::Request;
 use crate::planner::resources::short_hash;
 use crate::process::Programs;
-use crate::reconciler::backups::{self, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, lifecycle};
+use crate::reconciler::backups::{
+    self, Admission, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, lifecycle,
+};
 use crate::reconciler::runtime::{Error, Event};
 use futures_util::FutureExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -287,11 +289,10 @@ impl BackupRuntime for LocalBackups {
         now()
     }
 
-    fn runs(&self, policy: &EtcdBackup) -> Vec<Run> {
-        let all = objects(&self.home(policy)).unwrap_or_default();
-        all.iter()
-            .filter_map(convert::run)
-            .filter(|run| run.policy == policy.metadata.name)
+    fn children(&self, policy: &EtcdBackup) -> Vec<Arc<EtcdBackup>> {
+        let all = objects(&self.home(policy)).unwrap_or_default().into_iter();
+        all.filter(|child| child.labels().get(convert::SCHEDULED_BY_LABEL) == policy.metadata.name.as_ref())
+            .map(Arc::new)
             .collect()
     }
 
@@ -310,6 +311,11 @@ impl BackupRuntime for LocalBackups {
 
     async fn create(&self, policy: &EtcdBackup, request: &Request) -> Result<(), Error> {
         Ok(create_requested(&self.home(policy), request)?)
+    }
+
+    async fn replace(&self, outdated: &EtcdBackup, successor: EtcdBackup) -> Result<(), Error> {
+        create(&self.home(outdated), successor)?;
+        self.prune(outdated, &outdated.name_any()).await
     }
 
     async fn prune(&self, policy: &EtcdBackup, name: &str) -> Result<(), Error> {
@@ -368,10 +374,9 @@ impl BackupRuntime for LocalBackups {
         })
     }
 
-    async fn start_job(&self, object: &EtcdBackup, attempt: &Attempt) -> Result<(), Error> {
+    async fn start_job(&self, object: &EtcdBackup, attempt: &Attempt) -> Result<Admission, Error> {
         let job = Job {
             attempt: attempt.clone(),
-            created: now(),
             state: JobState::Running,
             terminating: false,
         };
@@ -411,7 +416,7 @@ impl BackupRuntime for LocalBackups {
             lock(&shared).state = JobState::Ended(Box::new(outcome));
         }));
         lock(&self.tasks).insert(file, Task { job, handle, recording });
-        Ok(())
+        Ok(Admission::Accepted)
     }
 
     fn recorder_settings(&self, _: &EtcdBackup) -> String {

@@ -1,4 +1,4 @@
-//! Admission of pods, as service meshes and OpenShift configure it.
+//! Admission of pods, as service meshes, quotas and OpenShift configure it.
 
 use super::object::{field, text};
 use super::store::ApiError;
@@ -11,11 +11,20 @@ pub const SIDECAR: &str = "proxy";
 pub struct Admission {
     /// Every new pod gets a sidecar as its first container.
     pub injects_sidecars: bool,
+    /// A quota rejects the pods whose names contain this text.
+    pub rejected: Option<String>,
 }
 
 impl Admission {
     /// Changes a new pod. Rejects it if its namespace assigns a range of users and the pod has another user.
     pub fn admit(&self, pod: &mut Value, namespace: &Value) -> Result<(), ApiError> {
+        if self
+            .rejected
+            .as_ref()
+            .is_some_and(|part| text(pod, "/metadata/name").contains(part))
+        {
+            return Err(ApiError::new(403, "Forbidden", "exceeded quota: full"));
+        }
         let range = text(namespace, "/metadata/annotations/openshift.io~1sa.scc.uid-range").split_once('/');
         let range = range.and_then(|(first, count)| first.parse::<u64>().ok().zip(count.parse::<u64>().ok()));
         if let Some((first, count)) = range {

@@ -33,6 +33,7 @@ pub const KINDS: &[Kind] = &[
     kind("services", "v1", "Service", true, true),
     kind("serviceaccounts", "v1", "ServiceAccount", true, false),
     kind("events", "events.k8s.io/v1", "Event", true, false),
+    kind("endpointslices", "discovery.k8s.io/v1", "EndpointSlice", true, false),
     kind("leases", "coordination.k8s.io/v1", "Lease", true, false),
     kind("poddisruptionbudgets", "policy/v1", "PodDisruptionBudget", true, true),
     kind("networkpolicies", "networking.k8s.io/v1", "NetworkPolicy", true, false),

@@ -13,25 +13,38 @@ use serde_json::{Value, json};
 pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<String, String>> {
     let arguments = super::container(pod)["args"].as_array()?;
     let arguments: Vec<&str> = arguments.iter().filter_map(Value::as_str).collect();
+    let opens_store = argument(pod, "--object").or(argument(pod, "--location")).is_some();
+    let required = state.kubernetes.store_account.as_deref().filter(|_| opens_store);
+    if required.is_some_and(|account| account != text(pod, "/spec/serviceAccountName")) {
+        return Some(Err("the pod has no credentials for the store".to_owned()));
+    }
     match arguments.as_slice() {
         ["backup", ..] if arguments.contains(&"--remove") => Some(backup_jobs::remove(state, pod)),
- ["backup", ..] if arguments.contains(&"--check") => Some(backup_jobs::check(state, pod)),
- ["backup", ..] => Some(backup_jobs::take(state, key, pod)),
- [_, "search", ..] => Some(backup_jobs::find(&state.etcd, pod)),
- [_, "salvage", ..] => Some(Ok(match damaged_data(state, key, pod) {
-    Some(data) => json!({"complete": true, "revision": data.revision(), "totalKey": 1, "clusterId": format!("{:x}", data.cluster_id)}).to_string(),
-    None => json!({"uncertain": ["nothing is left"]}).to_string(),
- })),
- [_, "restore", ..] => {
-    let claim = state.store.get(&Key::new("persistentvolumeclaims", &key.namespace, claim_of(pod)?))?;
-    attach_volume(state, &claim, &key.name);
-    let source = match argument(pod, "--salvage") {
-        Some(_) => Ok(damaged_data(state, key, pod).map(|data| (data, "salvage revision".to_owned())).ok_or("the data has changed")),
-        None => backup_jobs::read(&state.etcd, pod),
-    };
-    Some(source.map(|source| restore(&mut state.etcd, uid(&claim), source, key, pod).to_string()))
- }
-[_, command, ..] => {
+        ["backup", ..] if arguments.contains(&"--check") => Some(backup_jobs::check(state, pod)),
+        ["backup", ..] => Some(backup_jobs::take(state, key, pod)),
+        ["read-history", ..] => Some(Ok(String::new())),
+        [_, "search", ..] => Some(backup_jobs::find(&state.etcd, pod)),
+        [_, "salvage", ..] => Some(Ok(match damaged_data(state, key, pod) {
+            Some(data) => {
+                let id = format!("{:x}", data.cluster_id);
+                json!({"complete": true, "revision": data.revision(), "totalKey": 1, "clusterId": id}).to_string()
+            }
+            None => json!({"uncertain": ["nothing is left"]}).to_string(),
+        })),
+        [_, "restore", ..] => {
+            let claim = state
+                .store
+                .get(&Key::new("persistentvolumeclaims", &key.namespace, claim_of(pod)?))?;
+            attach_volume(state, &claim, &key.name);
+            let source = match argument(pod, "--salvage") {
+                Some(_) => Ok(damaged_data(state, key, pod)
+                    .map(|data| (data, "salvage revision".to_owned()))
+                    .ok_or("the data has changed")),
+                None => backup_jobs::read(&state.etcd, pod),
+            };
+            Some(source.map(|source| restore(&mut state.etcd, uid(&claim), source, key, pod).to_string()))
+        }
+        [_, command, ..] => {
             let claim = Key::new("persistentvolumeclaims", &key.namespace, claim_of(pod)?);
             let claim = state.store.get(&claim)?;
             attach_volume(state, &claim, &key.name);

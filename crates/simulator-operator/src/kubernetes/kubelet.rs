@@ -77,7 +77,10 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
     if super::recorder::is_recorder(pod) {
         super::recorder::run(state, key, pod, &record.address);
     } else if pod["metadata"]["labels"]["quorate.dev/role"] != "member" {
-        if let Some(result) = jobs::run(state, key, pod) {
+        if state.kubernetes.jobs_hang {
+            let status = json!({"name": container(pod)["name"], "state": {"running": {}}});
+            state.store.edit(key, |pod| set_container_status(pod, status));
+        } else if let Some(result) = jobs::run(state, key, pod) {
             report_finished(state, key, &result);
         }
     } else if state.etcd.processes.contains_key(id) {

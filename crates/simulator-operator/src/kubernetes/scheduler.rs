@@ -62,6 +62,14 @@ fn selects(selector: &Value, object: &Value) -> bool {
         })
 }
 
+/// Whether the node selector and the required node affinity, both on host names, allow a node.
+fn allows_node(pod: &Value, node: &str) -> bool {
+    let affinity = &pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+    let pool = affinity["nodeSelectorTerms"][0]["matchExpressions"][0]["values"].as_array();
+    let selected = pod["spec"]["nodeSelector"]["kubernetes.io/hostname"].as_str();
+    pool.is_none_or(|pool| pool.contains(&json!(node))) && selected.is_none_or(|selected| selected == node)
+}
+
 /// Of the ready nodes that can mount the claim, the one with the fewest pods that the new one avoids, and then with the fewest pods. A
 /// spread that is required excludes the others.
 fn find_node(state: &State, pod: &Value, claim: Option<&Key>, load: &Load) -> Result<String, &'static str> {
@@ -82,6 +90,7 @@ fn find_node(state: &State, pod: &Value, claim: Option<&Key>, load: &Load) -> Re
     let fewest = load.keys().map(|node| avoids(node)).min().unwrap_or(0);
     load.keys()
         .filter(|node| required.as_ref().is_none_or(|required| required == *node))
+        .filter(|node| allows_node(pod, node))
         .filter(|node| !strict || avoids(node) == fewest)
         .min_by_key(|node| (avoids(node), load[*node]))
         .cloned()

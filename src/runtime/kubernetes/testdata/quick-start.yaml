@@ -337,6 +337,7 @@ kind: Pod
 metadata:
   annotations:
     kubectl.kubernetes.io/default-container: work
+    quorate.dev/settings: 77f31288098ea495
   labels:
     app.kubernetes.io/instance: db
     app.kubernetes.io/managed-by: quorate
@@ -354,6 +355,7 @@ metadata:
     name: db
     uid: 5a4c1f4e-0b52-4f0e-9a0e-6f2d6a0f7e11
 spec:
+  activeDeadlineSeconds: 21600
   automountServiceAccountToken: false
   containers:
   - args:
@@ -389,6 +391,7 @@ spec:
     seccompProfile:
       type: RuntimeDefault
   serviceAccountName: quorate-backup
+  terminationGracePeriodSeconds: 5
   volumes:
   - name: data
     persistentVolumeClaim:

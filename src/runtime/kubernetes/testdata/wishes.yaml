@@ -265,6 +265,7 @@ metadata:
   annotations:
     kubectl.kubernetes.io/default-container: work
     note: hello
+    quorate.dev/settings: 988a4fecc6525733
   labels:
     app.kubernetes.io/instance: wishes
     app.kubernetes.io/managed-by: quorate
@@ -283,6 +284,7 @@ metadata:
     name: wishes
     uid: 5a4c1f4e-0b52-4f0e-9a0e-6f2d6a0f7e11
 spec:
+  activeDeadlineSeconds: 21600
   automountServiceAccountToken: false
   containers:
   - args:
@@ -325,6 +327,7 @@ spec:
     seccompProfile:
       type: RuntimeDefault
   serviceAccountName: quorate-backup
+  terminationGracePeriodSeconds: 5
   tolerations:
   - effect: NoExecute
     key: node.kubernetes.io/unreachable

@@ -1,0 +1,71 @@
+//! Every pod other than a member: backup, check, removal, recorder, history, search, restore, salvage and quorum recovery.
+//!
+//! ```text
+//! manifest   builds the pod of a job (pure)        progress   the state of that pod, and its deadline (pure)
+//! ```
+//! Invariants:
+//! 1. A pod is deleted without its kubelet's confirmation only if its job has ended, or may overlap with the next one.
+//! 2. A running pod on a member's volume is never deleted that way.
+
+mod manifest;
+mod progress;
+
+pub use manifest::{JobPod, Mount, StoreAccess, effective_backup, scratch_bytes};
+pub use progress::{JobFailure, Progress, is_outdated, progress};
+
+use super::names::MEMBER;
+use super::{Failure, account, apply, containers, pod_security, pods};
+use crate::planner::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use kube::{Api, Client, ResourceExt};
+
+/// Creates the pod of a job, and its ServiceAccount if that is the default one.
+pub async fn create(client: &Client, pod: &Pod) -> kube::Result<Pod> {
+    let accounts = Api::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
+    match account::ensure(&accounts, pod).await {
+        // A user of the plugin may lack this permission. If the account is missing, the pod's rejection reports that.
+        Err(kube::Error::Api(status)) if status.code == 403 => {}
+        result => result?,
+    }
+    pod_security::create(client, &apply::post(), pod).await
+}
+
+/// Deletes this version of a job's pod. Call it until the pod is gone, because the kubelet of a failed node never confirms that.
+pub async fn delete(api: &Api<Pod>, pod: &Pod, now: Timestamp) -> Result<(), Failure> {
+    match (needs_no_confirmation(pod, now), &pod.metadata.deletion_timestamp) {
+        (true, _) => apply::delete(api, pod, Some(0)).await,
+        (false, None) => apply::delete(api, pod, None).await,
+        (false, Some(_)) => Ok(()),
+    }
+}
+
+fn needs_no_confirmation(pod: &Pod, now: Timestamp) -> bool {
+    // Injected containers need no grace period once the job has exited.
+    if containers::termination(pod, progress::container(pod)).is_some() {
+        return true;
+    }
+    let grace_end = pod.metadata.deletion_timestamp.as_ref().map(pods::timestamp);
+    // A node that is only disconnected stops the job at its deadline. Recorders have no deadline, and may overlap.
+    grace_end.is_some_and(|end| end < now)
+        && progress::deadline(pod).is_none_or(|deadline| deadline < now)
+        && !pod.labels().contains_key(MEMBER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_is_force_deleted_only_after_its_deadline_and_never_from_a_members_volume() {
+        let is_forced = |labels: &str, deadline: &str, seconds| {
+            let pod = format!(
+                "{{metadata: {{labels: {{{labels}}}, creationTimestamp: '1970-01-01T00:00:00Z', deletionTimestamp: '1970-01-01T00:00:30Z'}}, \
+                 spec: {{containers: [], nodeName: a, activeDeadlineSeconds: {deadline}}}}}"
+            );
+            needs_no_confirmation(&serde_yaml::from_str(&pod).unwrap(), Timestamp::from_seconds(seconds))
+        };
+        assert_eq!([99, 101].map(|at| is_forced("", "100", at)), [false, true]);
+        assert_eq!([29, 31].map(|at| is_forced("", "null", at)), [false, true]);
+        assert!(!is_forced("quorate.dev/member: m", "100", 100_000));
+    }
+}
