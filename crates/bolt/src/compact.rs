@@ -20,7 +20,7 @@ use crate::bucket::{BucketHeader, Root};
 use crate::commit::{CommitBuilder, CommitOptions};
 use crate::db::Db;
 use crate::error::Error;
-use crate::node::{Node, branch_item, leaf_item};
+use crate::node::{MAX_SHARED_PAGES, Node, branch_item, leaf_item};
 use crate::page::{BUCKET_FLAG, Kind, Page};
 use crate::read::{self, MAX_DEPTH};
 use crate::update::{Change, NewRoot, NodeEdit, Slot};
@@ -378,17 +378,23 @@ impl<D: Disk> CommitBuilder<'_, D> {
     /// replaced.
     fn merge_leaves(&mut self, page: &Page, index: usize, walk: &mut TreeWalk) -> Result<(Slot, usize), Error> {
         let mut leaves: Vec<Page> = Vec::new();
-        let mut used = 0;
+        let page_size = self.shared.page_size;
+        let (mut used, mut pages) = (0, 0);
         for next in index..page.count().min(index + MAX_MERGED_LEAVES) {
+            // Large values only form pairs, so a third leaf would be read in vain.
+            if leaves.len() >= 2 && pages > leaves.len() as u64 {
+                break;
+            }
             walk.reads_left = walk.reads_left.saturating_sub(1);
             let leaf = self.page(page.child(next))?;
-            if leaf.kind != Kind::Leaf || leaf.overflow > 0 {
+            if leaf.kind != Kind::Leaf || leaf.span() > MAX_SHARED_PAGES {
                 break;
             }
             used += leaf.used();
+            pages += leaf.span();
             leaves.push(leaf);
             // Sizes rule out most merges cheaply. Only then compute the actual split.
-            if used > (leaves.len() - 1) * self.shared.page_size {
+            if used > (pages as usize - 1) * page_size {
                 continue;
             }
             let items = |leaf: &Page| {
@@ -397,7 +403,8 @@ impl<D: Disk> CommitBuilder<'_, D> {
                     .collect::<Vec<_>>()
             };
             let node = Node::Leaf(leaves.iter().flat_map(items).collect());
-            if node.clone().split(self.shared.page_size, FILL).len() < leaves.len() {
+            let pieces = node.clone().split(page_size, FILL);
+            if pieces.iter().map(|piece| piece.pages(page_size)).sum::<u64>() < pages {
                 for leaf in &leaves {
                     walk.count(leaf);
                     self.free(leaf);

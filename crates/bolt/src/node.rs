@@ -6,6 +6,9 @@ use bytes::Bytes;
 
 use crate::page::{BRANCH, BUCKET_FLAG, ELEMENT, HEADER, Header, Kind, LEAF, Page};
 
+/// Two large items share a leaf of at most this many pages. Beyond that, the saved page is not worth reading both.
+pub(crate) const MAX_SHARED_PAGES: u64 = 16;
+
 /// An item of a leaf.
 #[derive(Debug, Clone)]
 pub(crate) struct LeafItem {
@@ -90,20 +93,28 @@ impl Node {
         }
     }
 
-    /// Splits a node that is larger than a page into nodes that fill about `fill` of a page. An item that is larger
-    /// than a page gets several pages, which it only shares with preceding items if a split between them is not
-    /// possible, because branches need at least two children.
+    /// Number of pages that the node needs.
+    pub fn pages(&self, page_size: usize) -> u64 {
+        self.size().div_ceil(page_size) as u64
+    }
+
+    /// Splits a node that is larger than a page into nodes that fill about `fill` of a page. Branches keep at least two
+    /// children. bbolt also keeps two items in every leaf; here, large items share a leaf only if that saves a page.
     pub fn split(self, page_size: usize, fill: f64) -> Vec<Node> {
         if self.size() <= page_size {
             return vec![self];
         }
         let threshold = (page_size as f64 * fill.clamp(0.1, 1.0)) as usize;
         let min_items = if self.is_leaf() { 1 } else { 2 };
+        let pages = |size: usize| size.div_ceil(page_size) as u64;
         let mut cuts = Vec::new();
         let (mut start, mut size) = (0, HEADER);
         for index in 0..self.len() {
             let item = self.item_size(index);
-            if size + item > threshold && index - start >= min_items && self.len() - index >= min_items {
+            let shared = pages(size + item);
+            let is_pair =
+                index - start == 1 && shared <= MAX_SHARED_PAGES && shared < pages(size) + pages(HEADER + item);
+            if size + item > threshold && !is_pair && index - start >= min_items && self.len() - index >= min_items {
                 cuts.push(index);
                 (start, size) = (index, HEADER);
             }
@@ -215,6 +226,27 @@ mod tests {
     #[test]
     fn splits_around_large_values() {
         assert_eq!(lens(&leaf(&[10, 10, 1_500_000, 10, 10]).split(4096, 0.5)), [2, 1, 2]);
+    }
+
+    #[test]
+    fn leaves_need_at_most_7_percent_more_pages_than_in_bbolt() {
+        for len in (200..100_000).step_by(97) {
+            let item = ELEMENT + 4 + len;
+            let per_leaf = ((3686 - HEADER) / item).max(2);
+            let bbolt = 3 * (HEADER + per_leaf * item).div_ceil(4096) as u64;
+            let nodes = leaf(&vec![len; 3 * per_leaf]).split(4096, 0.9);
+            let pages: u64 = nodes.iter().map(|node| node.pages(4096)).sum();
+            assert!(
+                pages * 100 <= bbolt * 107,
+                "values of {len} bytes: {pages} pages instead of {bbolt}"
+            );
+        }
+    }
+
+    #[test]
+    fn large_values_share_a_leaf_only_to_save_a_page() {
+        assert_eq!(lens(&leaf(&[4100; 4]).split(4096, 0.9)), [2, 2]);
+        assert_eq!(lens(&leaf(&[3000; 4]).split(4096, 0.9)), [1, 1, 1, 1]);
     }
 
     #[test]

@@ -82,6 +82,22 @@ fn shrinks_sparse_file() {
 }
 
 #[test]
+fn pairs_large_values_that_have_lost_their_neighbours() {
+    let db = open(&MemoryDisk::new(1));
+    let mut tx = db.write().unwrap();
+    tx.create_bucket(b"key").unwrap();
+    (0..2000_u64).for_each(|i| tx.put(b"key", &i.to_be_bytes(), &[1; 4500]).unwrap());
+    tx.commit().unwrap();
+    let mut tx = db.write().unwrap();
+    (0..1000_u64).for_each(|i| tx.delete(b"key", &(2 * i).to_be_bytes()).unwrap());
+    tx.commit().unwrap();
+    finish(&db, 100, || ());
+    assert_consistent(&db, "compacted");
+    // etcd's defragmentation leaves three pages per pair.
+    assert!(db.size() / 4096 <= 1650, "{} pages", db.size() / 4096);
+}
+
+#[test]
 fn readers_delay_truncation() {
     let db = open(&MemoryDisk::new(1));
     fill(&db, 10_000, 10);
