@@ -31,11 +31,13 @@ fn options() -> bolt::Options {
     bolt::Options {
         page_size: PAGE,
         growth_bytes: 0,
+        // Otherwise the checksums would keep mutated pages from the parser.
+        on_damage: bolt::OnDamage::Report,
         ..bolt::Options::default()
     }
 }
 
-/// A database with all kinds of pages: branches, leaves, inline buckets, overflow pages and a freelist.
+/// A database with all kinds of pages: branches, leaves, inline buckets, overflow pages and free pages.
 pub fn base() -> Vec<u8> {
     let disk = MemoryDisk::new(1);
     let db = bolt::Db::open(disk.clone(), Path::new(FILE), options()).expect("a new one");
@@ -57,7 +59,6 @@ pub fn base() -> Vec<u8> {
         tx.delete(b"key", &n.to_be_bytes()).expect("delete");
     }
     tx.commit().expect("commit");
-    db.close().expect("close");
     drop(db);
     read_all(&disk)
 }
@@ -128,7 +129,6 @@ pub fn database(data: &[u8]) {
                 break;
             }
         }
-        let _ = db.close();
     }
     // Open it like etcdutl, backups and members do.
     let _ = StateMachine::open(disk, Path::new(FILE), machine());
@@ -206,7 +206,6 @@ pub fn fill(mut data: &[u8]) -> MemoryDisk {
         tx.put(bucket, &key, &value).expect("put");
     }
     tx.commit().expect("commit");
-    db.close().expect("close");
     disk
 }
 

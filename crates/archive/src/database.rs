@@ -179,7 +179,6 @@ impl SnapshotWriter {
             }
         }
         write.commit()?;
-        self.db.close()?;
         drop(self.db);
         let mut file = std::fs::File::options().read(true).write(true).open(&self.path)?;
         let mut hash = Sha256::new();

@@ -2,8 +2,9 @@
 //!
 //! A bucket is stored as a value in the tree of its parent bucket. The value starts with a 16-byte header: root page
 //! u64 and sequence u64. If the root page is 0, the bucket is inline and a leaf page without padding follows the
-//! header.
+//! header. Otherwise the digest of the root page may follow (see `link`).
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -13,7 +14,8 @@ use disk::Disk;
 use crate::cursor::{Cursor, TreeCursor};
 use crate::db::Shared;
 use crate::error::{Error, lossy};
-use crate::page::{self, ELEMENT, HEADER, Kind, Page};
+use crate::link::{Digest, Link};
+use crate::page::{self, Kind, Page};
 use crate::read::MAX_DEPTH;
 
 /// Size of a bucket header.
@@ -25,11 +27,8 @@ pub(crate) type Overlay = BTreeMap<Bytes, Option<Bytes>>;
 /// The stored value of a bucket.
 #[derive(Debug, Clone)]
 pub(crate) struct BucketHeader {
-    /// Root page, or 0 for an inline bucket.
-    pub root: u64,
+    pub root: Root,
     pub sequence: u64,
-    /// The page of an inline bucket.
-    pub inline: Option<Page>,
 }
 
 impl BucketHeader {
@@ -41,33 +40,67 @@ impl BucketHeader {
                 format!("invalid bucket header of {} bytes", value.len()),
             ));
         }
-        let (root, sequence) = (page::u64_at(value, 0), page::u64_at(value, 8));
-        let inline = match root {
-            0 => {
-                let inline = Page::parse(0, value.slice(BUCKET_HEADER..))
+        let root = match root_link(value) {
+            None => {
+                let inline = Page::parse(Link::unverified(0), value.slice(BUCKET_HEADER..))
                     .map_err(|error| Error::corrupt(page, format!("invalid inline bucket: {error}")))?;
                 if inline.kind != Kind::Leaf || inline.overflow != 0 {
                     return Err(Error::corrupt(page, "inline bucket is not a plain leaf"));
                 }
-                Some(inline)
+                Root::Inline(inline)
             }
-            _ => None,
+            Some(link) => Root::Page(link),
         };
-        Ok(BucketHeader { root, sequence, inline })
+        Ok(BucketHeader {
+            root,
+            sequence: page::u64_at(value, 8),
+        })
     }
 
     pub fn tree(&self) -> Root {
-        match &self.inline {
-            Some(page) => Root::Inline(page.clone()),
-            None => Root::Page(self.root),
+        self.root.clone()
+    }
+
+    /// The root page, unless the bucket is inline.
+    pub fn link(&self) -> Option<Link> {
+        match self.root {
+            Root::Page(link) => Some(link),
+            Root::Inline(_) => None,
         }
     }
+}
+
+/// The root page in the stored value of a bucket, unless the bucket is inline or the value is too short.
+pub(crate) fn root_link(value: &[u8]) -> Option<Link> {
+    let digest = Digest::read(value.get(BUCKET_HEADER..)?);
+    let id = page::u64_at(value, 0);
+    (id != 0).then_some(Link { id, digest })
+}
+
+/// The stored value of a bucket with another root page. `value` must have a [`root_link`].
+pub(crate) fn with_root(value: &[u8], root: Link) -> Bytes {
+    [
+        &root.id.to_le_bytes(),
+        &value[8..BUCKET_HEADER],
+        &Digest::encode(root.digest),
+    ]
+    .concat()
+    .into()
+}
+
+/// The page that an element refers to: the child of a branch, or the root of a bucket.
+pub(crate) fn link_at(page: &Page, index: usize) -> Result<Option<Link>, Error> {
+    Ok(match page.kind {
+        Kind::Branch => Some(page.child(index)),
+        Kind::Leaf if page.is_bucket(index) => BucketHeader::read(page.id, &page.value_bytes(index))?.link(),
+        Kind::Leaf => None,
+    })
 }
 
 /// The root of a tree.
 #[derive(Debug, Clone)]
 pub(crate) enum Root {
-    Page(u64),
+    Page(Link),
     Inline(Page),
 }
 
@@ -90,21 +123,19 @@ impl<D: Disk> Clone for Tree<'_, D> {
 }
 
 impl<D: Disk> Tree<'_, D> {
-    pub fn page(&self, id: u64) -> Result<Page, Error> {
-        self.shared.page(id, self.high_water)
+    pub fn page(&self, link: Link) -> Result<Page, Error> {
+        self.shared.page(link, self.high_water)
     }
 
     pub fn root_page(&self) -> Result<Page, Error> {
         match &self.root {
-            Root::Page(id) => self.page(*id),
+            Root::Page(link) => self.page(*link),
             Root::Inline(page) => Ok(page.clone()),
         }
     }
 
-    /// Returns the leaf and index of a key. See [`Bucket::get_sized`] for `value_bytes`.
-    pub fn find(&self, key: &[u8], value_bytes: usize) -> Result<Option<(Page, usize)>, Error> {
-        // A large value has a leaf of its own.
-        let span = (HEADER + ELEMENT + key.len() + value_bytes).div_ceil(self.shared.page_size) as u64;
+    /// Returns the leaf and index of a key.
+    pub fn find(&self, key: &[u8]) -> Result<Option<(Page, usize)>, Error> {
         let mut page = self.root_page()?;
         let mut depth = 0;
         while page.kind == Kind::Branch {
@@ -112,8 +143,7 @@ impl<D: Disk> Tree<'_, D> {
             if depth > MAX_DEPTH {
                 return Err(Error::corrupt(page.id, "the tree is too deep, probably a cycle"));
             }
-            let child = page.child(page.search_child(key));
-            page = self.shared.page_of_span(child, self.high_water, span)?;
+            page = self.page(page.child(page.search_child(key)))?;
         }
         let (index, found) = page.search(key);
         Ok(found.then_some((page, index)))
@@ -125,6 +155,8 @@ impl<D: Disk> Tree<'_, D> {
 pub struct Bucket<'tx, D: Disk> {
     tree: Option<Tree<'tx, D>>,
     overlay: Option<&'tx Overlay>,
+    /// The leaf of the last lookup. A leaf with two large values is not cached, and a list often needs both.
+    last_leaf: RefCell<Option<Page>>,
 }
 
 impl<'tx, D: Disk> Bucket<'tx, D> {
@@ -132,6 +164,7 @@ impl<'tx, D: Disk> Bucket<'tx, D> {
         Bucket {
             tree: Some(tree),
             overlay: None,
+            last_leaf: RefCell::default(),
         }
     }
 
@@ -140,6 +173,7 @@ impl<'tx, D: Disk> Bucket<'tx, D> {
         Bucket {
             tree,
             overlay: Some(overlay),
+            last_leaf: RefCell::default(),
         }
     }
 
@@ -147,20 +181,22 @@ impl<'tx, D: Disk> Bucket<'tx, D> {
     ///
     /// Errors: [`Error::IsBucket`] if the key is a nested bucket.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.get_sized(key, 0)
-    }
-
-    /// Like [`Bucket::get`]. If `value_bytes` is right, a value that is larger than a page takes one read instead of two.
-    pub fn get_sized(&self, key: &[u8], value_bytes: usize) -> Result<Option<Bytes>, Error> {
         if let Some(change) = self.overlay.and_then(|overlay| overlay.get(key)) {
             return Ok(change.clone());
         }
         let Some(tree) = &self.tree else { return Ok(None) };
-        match tree.find(key, value_bytes)? {
-            Some((page, index)) if page.is_bucket(index) => Err(Error::IsBucket { key: lossy(key) }),
-            Some((page, index)) => Ok(Some(page.value_bytes(index))),
-            None => Ok(None),
+        let nearby = self.last_leaf.take().and_then(|leaf| {
+            let (index, found) = leaf.search(key);
+            found.then_some((leaf, index))
+        });
+        let found = if nearby.is_some() { nearby } else { tree.find(key)? };
+        let Some((leaf, index)) = found else { return Ok(None) };
+        if leaf.is_bucket(index) {
+            return Err(Error::IsBucket { key: lossy(key) });
         }
+        let value = leaf.value_bytes(index);
+        self.last_leaf.replace(Some(leaf));
+        Ok(Some(value))
     }
 
     /// A cursor over the keys and values in key order, without nested buckets.
@@ -205,7 +241,7 @@ impl<'tx, D: Disk> Bucket<'tx, D> {
 
 /// The header of a bucket nested in `tree`.
 pub(crate) fn find_bucket<D: Disk>(tree: &Tree<'_, D>, name: &[u8]) -> Result<Option<BucketHeader>, Error> {
-    match tree.find(name, 0)? {
+    match tree.find(name)? {
         Some((page, index)) if page.is_bucket(index) => {
             Ok(Some(BucketHeader::read(page.id, &page.value_bytes(index))?))
         }
@@ -231,7 +267,7 @@ mod tests {
     use disk::MemoryDisk;
 
     use super::*;
-    use crate::commit::{CommitBuilder, CommitOptions};
+    use crate::commit::CommitBuilder;
     use crate::page::BUCKET_FLAG;
     use crate::update::{Change, NewRoot};
     use crate::write::{WriteTx, header};
@@ -247,11 +283,7 @@ mod tests {
 
     /// outer { big { 000..299 }, plain, small { a } }. etcd does not nest buckets, but bbolt can.
     fn nested(disk: &MemoryDisk) -> Db<MemoryDisk> {
-        let options = Options {
-            max_freelist_pages: 0,
-            ..Options::default()
-        };
-        let db = Db::open(disk.clone(), Path::new("/db"), options).unwrap();
+        let db = Db::open(disk.clone(), Path::new("/db"), Options::default()).unwrap();
         let (mut writer, base) = WriteTx::begin(&db.shared).unwrap().into_parts();
         let mut commit = CommitBuilder::new(&db.shared, &mut writer, base);
         let many: Vec<Change> = (0..300)
@@ -276,7 +308,7 @@ mod tests {
         let NewRoot::Page(root) = commit.update(Some(&Root::Page(base.root)), &top, 0.5, false).unwrap() else {
             panic!("the root tree must not be inline");
         };
-        commit.finish(root, CommitOptions::default()).unwrap();
+        commit.finish(root).unwrap();
         drop(writer);
         db
     }
@@ -285,7 +317,7 @@ mod tests {
     fn supports_nested_buckets() {
         let disk = MemoryDisk::new(1);
         drop(nested(&disk));
-        // Without a stored freelist, opening must find the nested trees to know which pages are free.
+        // Opening must find the nested trees to know which pages are free.
         let db = Db::open(disk, Path::new("/db"), Options::default()).unwrap();
         assert_eq!(db.check(), []);
         let tx = db.read().unwrap();
@@ -331,10 +363,6 @@ mod tests {
         tx.delete_bucket(b"outer").unwrap();
         tx.commit().unwrap();
         assert_eq!(db.check(), []);
-        assert_eq!(
-            db.size_in_use(),
-            4 * 4096,
-            "two meta pages, the freelist and the root leaf"
-        );
+        assert_eq!(db.size_in_use(), 3 * 4096, "two meta pages and the root leaf");
     }
 }

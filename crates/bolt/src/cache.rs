@@ -122,6 +122,7 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::link::Link;
     use crate::page::{Header, LEAF};
     use bytes::Bytes;
 
@@ -134,7 +135,7 @@ mod tests {
             overflow: 0,
         }
         .write(&mut data);
-        Page::parse(id, Bytes::from(data)).unwrap()
+        Page::parse(Link::unverified(id), Bytes::from(data)).unwrap()
     }
 
     #[test]

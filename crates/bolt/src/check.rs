@@ -5,13 +5,15 @@ use std::fmt;
 use bytes::Bytes;
 use disk::Disk;
 
-use crate::bucket::BucketHeader;
+use crate::bucket::link_at;
 use crate::db::{Db, Shared};
 use crate::error::{Error, lossy};
 use crate::freelist::{Extent, Extents};
+use crate::link::Link;
 use crate::meta::{Meta, NO_FREELIST};
 use crate::page::Kind;
-use crate::read::{MAX_DEPTH, PageSet, ReadTx};
+use crate::reachable::PageSet;
+use crate::read::{MAX_DEPTH, ReadTx};
 
 /// Limit of reported problems, because one corrupt page near the root can cause thousands.
 const MAX_PROBLEMS: usize = 1000;
@@ -29,7 +31,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Checks a snapshot and returns all problems. Every tree page must be valid and referenced once, with keys in the
+/// Checks a snapshot and returns all problems. Every tree page must be intact and referenced once, with keys in the
 /// range given by its parent. If the freelist is stored, every page must be either reachable or free.
 pub fn check<D: Disk>(tx: &ReadTx<D>) -> Vec<Problem> {
     let stored = match tx.meta().freelist {
@@ -139,8 +141,9 @@ impl<'a, D: Disk> Check<'a, D> {
         new
     }
 
-    fn check_tree(&mut self, id: u64, range: Range<'_>, depth: usize) {
-        let page = match self.shared.page(id, self.meta.high_water) {
+    fn check_tree(&mut self, link: Link, range: Range<'_>, depth: usize) {
+        let id = link.id;
+        let page = match self.shared.page(link, self.meta.high_water) {
             Ok(page) => page,
             Err(error) => return self.report(id, &error),
         };
@@ -193,12 +196,11 @@ impl<'a, D: Disk> Check<'a, D> {
                         depth + 1,
                     );
                 }
-                Kind::Leaf if page.is_bucket(index) => match BucketHeader::read(id, &page.value_bytes(index)) {
-                    Ok(header) if header.root != 0 => self.check_tree(header.root, Range { from: &[], to: None }, 0),
-                    Ok(_) => {}
+                Kind::Leaf => match link_at(&page, index) {
+                    Ok(Some(root)) => self.check_tree(root, Range { from: &[], to: None }, 0),
+                    Ok(None) => {}
                     Err(error) => self.report(id, &error),
                 },
-                Kind::Leaf => {}
             }
         }
     }

@@ -7,8 +7,9 @@
 //!   poisons the database.
 //! - Every page is parsed before it is written, so that neither a bug here nor corrupt input can produce an invalid
 //!   page.
+//! - A page is encoded after the pages that it refers to, because it contains their digests.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::Ordering;
 
@@ -16,12 +17,14 @@ use bytes::Bytes;
 use disk::{Disk, File};
 use mutant::Bug;
 
+use crate::bucket::{root_link, with_root};
 use crate::db::{Shared, Writer};
 use crate::error::Error;
-use crate::freelist::{self, Extent};
+use crate::freelist::Extent;
+use crate::link::{Digest, Link};
 use crate::meta::{Meta, NO_FREELIST};
 use crate::node::Node;
-use crate::page::{Kind, Page};
+use crate::page::{BUCKET_FLAG, Kind, Page};
 
 /// Adjacent pages are combined into writes of about this size.
 const MAX_WRITE_BYTES: usize = 128 << 10;
@@ -36,29 +39,21 @@ pub(crate) struct CommitBuilder<'a, D: Disk> {
     high_water: u64,
     allocated: Vec<Extent>,
     freed: Vec<Extent>,
-    /// The contents of the allocated pages, by their first id.
-    images: BTreeMap<u64, Image>,
+    /// The contents of the allocated pages that are not written yet. Children precede their parents.
+    images: Vec<Image>,
+    /// The digests of the written pages, by id.
+    digests: HashMap<u64, Digest>,
     /// Whether to allocate the lowest suitable pages, even if finding them is slow.
     pub lowest: bool,
     finished: bool,
 }
 
+/// A node is encoded only when it is written, so that its values are copied once.
 #[derive(Debug)]
-enum Image {
-    /// Encoded only when it is written, so that its values are copied once.
-    Node {
-        node: Node,
-        pages: u64,
-    },
-    Freelist(Vec<u8>),
-}
-
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct CommitOptions {
-    /// Commit even if nothing has changed.
-    pub force: bool,
-    /// Store the freelist regardless of its length.
-    pub store_freelist: bool,
+struct Image {
+    run: Extent,
+    node: Node,
+    has_links: bool,
 }
 
 impl<D: Disk> Drop for CommitBuilder<'_, D> {
@@ -86,15 +81,16 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
             high_water: base.high_water,
             allocated: Vec::new(),
             freed: Vec::new(),
-            images: BTreeMap::new(),
+            images: Vec::new(),
+            digests: HashMap::new(),
             lowest: false,
             finished: false,
         }
     }
 
     /// Returns a page of the base snapshot.
-    pub fn page(&self, id: u64) -> Result<Page, Error> {
-        self.shared.page(id, self.base.high_water)
+    pub fn page(&self, link: Link) -> Result<Page, Error> {
+        self.shared.page(link, self.base.high_water)
     }
 
     /// Frees a page of the base snapshot and its overflow pages.
@@ -119,25 +115,39 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
         extent
     }
 
-    /// Writes a node to new pages and returns the id of the first one.
-    pub fn write(&mut self, node: Node) -> Result<u64, Error> {
-        let pages = node.size().div_ceil(self.shared.page_size) as u64;
-        if node.len() >= 0xFFFF || pages > u64::from(u32::MAX) {
+    /// Allocates pages for a node. The link gets its digest when the page that contains it is written.
+    pub fn write(&mut self, node: Node) -> Result<Link, Error> {
+        let pages = node.pages(self.shared.page_size);
+        if node.len() >= 0xFFFF || pages > u64::from(u32::MAX / 2) {
             return Err(Error::corrupt(
                 0,
                 format!("cannot store a node with {} items in {pages} pages", node.len()),
             ));
         }
-        let extent = self.allocate(pages);
-        self.images.insert(extent.start, Image::Node { node, pages });
-        Ok(extent.start)
+        let (run, has_links) = (self.allocate(pages), node.has_links());
+        self.images.push(Image { run, node, has_links });
+        Ok(Link::unverified(run.start))
     }
 
-    /// Makes the commit durable and visible. `root` is the root page of the root bucket.
-    pub fn finish(mut self, root: u64, options: CommitOptions) -> Result<(), Error> {
-        if self.images.is_empty() && self.freed.is_empty() && !options.force && !options.store_freelist {
+    /// Writes the waiting pages early if there are more than `max`, to limit the memory of a large commit.
+    pub fn spill(&mut self, max: usize) -> Result<(), Error> {
+        if self.images.len() > max {
+            self.write_images()
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Makes the commit durable and visible, unless nothing has changed. `root` is the root page of the root bucket.
+    pub fn finish(self, root: Link) -> Result<(), Error> {
+        if self.allocated.is_empty() && self.freed.is_empty() {
             return Ok(());
         }
+        self.force(root)
+    }
+
+    /// Like [`CommitBuilder::finish`], even if no page has changed.
+    pub fn force(mut self, root: Link) -> Result<(), Error> {
         if let Some(extent) = self.writer.freelist_extent {
             self.freed.push(extent);
         }
@@ -145,16 +155,14 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
         let (high_water, trimmed) = self.writer.freelist.trim(self.high_water);
         self.high_water = high_water;
         self.allocated.extend(trimmed);
-        let freelist_extent = self.store_freelist(options.store_freelist)?;
+        self.write_images()?;
         let meta = Meta {
-            root,
-            freelist: freelist_extent.map_or(NO_FREELIST, |extent| extent.start),
+            root: self.resolve(root),
+            freelist: NO_FREELIST,
             high_water: self.high_water,
             txid: self.base.txid + 1,
             ..self.base
         };
-        self.grow()?;
-        let branches = self.write_images()?;
         let shared = self.shared;
         if !mutant::planted(Bug::WriteMetaBeforePageSync) {
             shared
@@ -178,21 +186,18 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
                 .sync_data()
                 .map_err(|source| shared.poison("sync the meta page of", source))?;
         }
-        self.publish(meta, freelist_extent, branches);
+        self.publish(meta);
         Ok(())
     }
 
-    fn publish(mut self, meta: Meta, freelist_extent: Option<Extent>, branches: Vec<Page>) {
-        // Most leaves are not read again soon, and until then they are in the page cache of the system.
-        self.images.keys().for_each(|id| self.shared.cache.remove(*id));
-        branches.into_iter().for_each(|page| self.shared.cache.insert(page));
+    fn publish(mut self, meta: Meta) {
         self.finished = true;
         let mut state = self.shared.state();
         let readers = !state.readers.is_empty();
         self.writer
             .freelist
             .record_commit(meta.txid, &self.allocated, &self.freed, readers);
-        self.writer.freelist_extent = freelist_extent;
+        self.writer.freelist_extent = None;
         state.meta = meta;
         state.unused_pages = self.writer.freelist.free().pages() + self.writer.freelist.pending_pages();
     }
@@ -214,27 +219,6 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
             Some(extent) => Err(Error::corrupt(extent.start, "the page is in use and in the freelist")),
             None => Ok(()),
         }
-    }
-
-    fn store_freelist(&mut self, always: bool) -> Result<Option<Extent>, Error> {
-        let freed: u64 = self.freed.iter().map(|extent| extent.len).sum();
-        let count = self.writer.freelist.free().pages() + self.writer.freelist.pending_pages() + freed;
-        let pages = freelist::stored_pages(count, self.shared.page_size);
-        if !always && pages > self.shared.options.max_freelist_pages {
-            return Ok(None);
-        }
-        // The freelist may be stored in its own free pages. It then becomes shorter and may leave some of the allocated
-        // space unused.
-        let extent = self.allocate(pages);
-        let free = self.writer.freelist.free().iter();
-        let mut all: Vec<Extent> = free
-            .chain(self.writer.freelist.pending())
-            .chain(self.freed.iter().copied())
-            .collect();
-        all.sort_unstable();
-        let image = freelist::encode(extent, &all, self.shared.page_size);
-        self.images.insert(extent.start, Image::Freelist(image));
-        Ok(Some(extent))
     }
 
     fn grow(&self) -> Result<(), Error> {
@@ -268,31 +252,68 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
         shared.file.set_len(len).map_err(shared.io("truncate"))
     }
 
-    /// Returns the branches, for the cache.
-    fn write_images(&self) -> Result<Vec<Page>, Error> {
-        let (mut buffer, mut branches) = (Vec::new(), Vec::new());
-        let mut images = self.images.iter().peekable();
-        while let Some(&(&first, _)) = images.peek() {
-            let start = self.shared.offset(first);
-            let mut nodes = Vec::new();
-            while buffer.len() < MAX_WRITE_BYTES
-                && let Some((&id, image)) =
-                    images.next_if(|(id, _)| self.shared.offset(**id) == start + buffer.len() as u64)
-            {
-                let from = buffer.len();
-                match image {
-                    Image::Node { node, pages } => {
-                        node.encode(id, *pages, self.shared.page_size, &mut buffer);
-                        nodes.push((id, from..buffer.len()));
+    /// Adds the digest to a link to a page that this commit has written.
+    fn resolve(&self, link: Link) -> Link {
+        let digest = link.digest.or_else(|| self.digests.get(&link.id).copied());
+        Link { digest, ..link }
+    }
+
+    fn resolve_links(&self, node: &mut Node) {
+        match node {
+            Node::Branch(items) => items.iter_mut().for_each(|item| item.child = self.resolve(item.child)),
+            Node::Leaf(items) => {
+                for item in items.iter_mut().filter(|item| item.flags & BUCKET_FLAG != 0) {
+                    // A header that this commit has created has room for the digest, so the size does not change.
+                    if let Some(root) = root_link(&item.value).filter(|root| self.digests.contains_key(&root.id)) {
+                        item.value = with_root(&item.value, self.resolve(root));
                     }
-                    Image::Freelist(data) => buffer.extend_from_slice(data),
                 }
             }
+        }
+    }
+
+    fn write_images(&mut self) -> Result<(), Error> {
+        self.grow()?;
+        let page_size = self.shared.page_size;
+        let mut images = std::mem::take(&mut self.images);
+        // Plain leaves are written in file order. The sort is stable, so all other pages still follow their children.
+        images.sort_by_key(|image| if image.has_links { u64::MAX } else { image.run.start });
+        self.digests.reserve(images.len());
+        let mut images = images.into_iter().peekable();
+        let mut buffer = Vec::new();
+        while let Some(first) = images.peek() {
+            let start = self.shared.offset(first.run.start);
+            let mut nodes = Vec::new();
+            while buffer.len() < MAX_WRITE_BYTES
+                && let Some(mut image) =
+                    images.next_if(|image| self.shared.offset(image.run.start) == start + buffer.len() as u64)
+            {
+                if image.has_links {
+                    self.resolve_links(&mut image.node);
+                }
+                let (id, from) = (image.run.start, buffer.len());
+                image.node.encode(id, image.run.len, page_size, &mut buffer);
+                let digest = Digest::of(&buffer[from..], page_size, image.has_links);
+                self.digests.insert(id, digest);
+                nodes.push((
+                    Link {
+                        id,
+                        digest: Some(digest),
+                    },
+                    from..buffer.len(),
+                ));
+            }
             let data = Bytes::from(buffer);
-            for (id, range) in nodes {
-                if Page::parse(id, data.slice(range.clone()))?.kind == Kind::Branch {
+            // No reader can reach these pages yet, so the cache may change even if the commit fails.
+            for (link, range) in nodes {
+                match Page::parse(link, data.slice(range.clone()))?.kind {
                     // A slice would keep the whole buffer in the cache.
-                    branches.push(Page::parse(id, Bytes::copy_from_slice(&data[range]))?);
+                    Kind::Branch => self
+                        .shared
+                        .cache
+                        .insert(Page::parse(link, Bytes::copy_from_slice(&data[range]))?),
+                    // Most leaves are not read again soon, and until then they are in the page cache of the system.
+                    Kind::Leaf => self.shared.cache.remove(link.id),
                 }
             }
             self.shared
@@ -302,7 +323,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
             buffer = data.into();
             buffer.clear();
         }
-        Ok(branches)
+        Ok(())
     }
 
     fn write_error(&self, verb: &'static str, bytes: u64, error: io::Error) -> Error {

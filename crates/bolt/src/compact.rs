@@ -17,9 +17,10 @@ use bytes::Bytes;
 use disk::{Disk, File};
 
 use crate::bucket::{BucketHeader, Root};
-use crate::commit::{CommitBuilder, CommitOptions};
+use crate::commit::CommitBuilder;
 use crate::db::Db;
 use crate::error::Error;
+use crate::link::Link;
 use crate::node::{MAX_SHARED_PAGES, Node, branch_item, leaf_item};
 use crate::page::{BUCKET_FLAG, Kind, Page};
 use crate::read::{self, MAX_DEPTH};
@@ -128,11 +129,7 @@ impl<D: Disk> Db<D> {
             }
             Stage::Trim { high_water } => {
                 // The old pages of the previous step are free by now, so this commit lowers the high-water mark.
-                let options = CommitOptions {
-                    force: true,
-                    store_freelist: true,
-                };
-                CommitBuilder::new(&self.shared, &mut writer, base).finish(base.root, options)?;
+                CommitBuilder::new(&self.shared, &mut writer, base).force(base.root)?;
                 let trimmed = self.shared.state().meta.high_water;
                 let stage = stage_after_trim(high_water, trimmed, writer.freelist.free().pages(), rounds);
                 Some(Compaction::new(stage, rounds + 1))
@@ -245,28 +242,26 @@ impl<D: Disk> CommitBuilder<'_, D> {
         // The root tree is small, so it moves whenever it is written, and at the end of the walk.
         let fill = self.shared.options.fill_percent;
         let mut new_root = self.base.root;
-        if let NewRoot::Page(id) = self.update(Some(&Root::Page(self.base.root)), &headers, fill, false)? {
-            new_root = id;
+        if let NewRoot::Page(link) = self.update(Some(&Root::Page(self.base.root)), &headers, fill, false)? {
+            new_root = link;
         } else if remaining.is_none() {
             (walk.from, walk.writes_left, walk.reads_left) = (Bytes::new(), u64::MAX, u64::MAX);
-            if let Some(id) = self.compact_tree(self.base.root, &mut walk)? {
-                new_root = id;
+            if let Some(link) = self.compact_tree(self.base.root, &mut walk)? {
+                new_root = link;
             }
         }
-        self.finish(new_root, CommitOptions::default())?;
+        self.finish(new_root)?;
         Ok(remaining)
     }
 
     fn compact_bucket(&mut self, stored: &BucketHeader, walk: &mut TreeWalk) -> Result<Option<Bytes>, Error> {
-        if stored.inline.is_some() {
-            return Ok(None);
-        }
-        let root = self.compact_tree(stored.root, walk)?;
-        Ok(root.and_then(|id| header(&NewRoot::Page(id), stored.sequence)))
+        let Some(root) = stored.link() else { return Ok(None) };
+        let root = self.compact_tree(root, walk)?;
+        Ok(root.and_then(|link| header(&NewRoot::Page(link), stored.sequence)))
     }
 
     /// Walks one tree and returns its new root page if it changed.
-    fn compact_tree(&mut self, root: u64, walk: &mut TreeWalk) -> Result<Option<u64>, Error> {
+    fn compact_tree(&mut self, root: Link, walk: &mut TreeWalk) -> Result<Option<Link>, Error> {
         let page = self.page(root)?;
         walk.leaf_depth = self.leaf_depth(&page)?;
         let edit = match self.compact_page(&page, walk, 0)? {
@@ -279,7 +274,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
         };
         self.free(&page);
         match self.write_root(edit, FILL, false)? {
-            NewRoot::Page(id) => Ok(Some(id)),
+            NewRoot::Page(link) => Ok(Some(link)),
             NewRoot::Unchanged | NewRoot::Inline(_) => Ok(None),
         }
     }
@@ -357,7 +352,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
         let Stage::Move { limit } = walk.stage else {
             return Ok(Slot::Clean(item));
         };
-        if item.child < limit {
+        if item.child.id < limit {
             return Ok(Slot::Clean(item));
         }
         walk.reads_left = walk.reads_left.saturating_sub(1);

@@ -61,7 +61,7 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
                 return Err(Error::corrupt(page.id, "the tree is too deep, probably a cycle"));
             }
             let child = match direction {
-                Direction::Forward => self.ahead.child(&self.tree, page, *index)?,
+                Direction::Forward => self.ahead.child(self.tree.shared, self.tree.high_water, page, *index)?,
                 Direction::Backward => self.tree.page(page.child(*index))?,
             };
             if child.count() == 0 {

@@ -9,20 +9,23 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use bytes::Bytes;
 use disk::{Disk, File, LockKind, Open};
 use mutant::Bug;
 
 use crate::cache::Cache;
+use crate::check::Problem;
 use crate::compact::Compaction;
 use crate::error::Error;
-use crate::freelist::{self, Extent, Extents, Freelist};
+use crate::freelist::{Extent, Freelist};
+use crate::link::Link;
 use crate::meta::{Meta, NO_FREELIST};
-use crate::page::{FREELIST, HEADER, Header, Kind, LEAF, Page};
-use crate::read::{PageSet, ReadTx};
+use crate::page::{FREELIST, HEADER, Header, LEAF};
+use crate::reachable::PageSet;
+use crate::read::ReadTx;
+use crate::verify::OnDamage;
 use crate::write::WriteTx;
 
 /// Options for opening a database.
@@ -36,9 +39,7 @@ pub struct Options {
     pub fill_percent: f64,
     /// The file is extended by this many additional bytes, so that it need not grow with each commit.
     pub growth_bytes: u64,
-    /// The freelist is stored with each commit if it needs at most this many pages. A longer one is only stored by
-    /// [`Db::close`]. If none is stored, opening the database scans the tree.
-    pub max_freelist_pages: u64,
+    pub on_damage: OnDamage,
     /// Open read-only: the file must exist and is never written.
     pub read_only: bool,
 }
@@ -50,7 +51,7 @@ impl Default for Options {
             cache_bytes: 8 << 20,
             fill_percent: 0.5,
             growth_bytes: 16 << 20,
-            max_freelist_pages: 64,
+            on_damage: OnDamage::Stop,
             read_only: false,
         }
     }
@@ -71,6 +72,7 @@ pub(crate) struct Shared<D: Disk> {
     pub page_size: usize,
     pub cache: Cache,
     pub file_len: AtomicU64,
+    pub damage: OnceLock<Problem>,
     state: Mutex<State>,
     writer: Mutex<Writer>,
 }
@@ -90,7 +92,7 @@ pub(crate) struct State {
 #[derive(Debug)]
 pub(crate) struct Writer {
     pub freelist: Freelist,
-    /// The pages of the stored freelist.
+    /// The pages of a freelist that another program has stored. The next commit frees them.
     pub freelist_extent: Option<Extent>,
     /// A compaction in progress.
     pub compaction: Option<Compaction>,
@@ -99,8 +101,8 @@ pub(crate) struct Writer {
 impl<D: Disk> Db<D> {
     /// Opens a database, creating it if the file is missing or empty.
     ///
-    /// Errors: [`Error::Locked`], [`Error::Invalid`] if neither meta page is valid, [`Error::Corrupt`] if the freelist
-    /// must be rebuilt and the tree is corrupt, [`Error::Io`].
+    /// Errors: [`Error::Locked`], [`Error::Invalid`] if neither meta page is valid, [`Error::Corrupt`] if the free
+    /// pages cannot be derived from the tree, [`Error::Io`].
     pub fn open(disk: D, path: &Path, options: Options) -> Result<Db<D>, Error> {
         let io = |verb| {
             move |source| Error::Io {
@@ -135,11 +137,12 @@ impl<D: Disk> Db<D> {
         // The high-water mark can be too high if this is the older meta page and the file was truncated, or if it is
         // corrupt. No tree uses pages beyond the end of the file.
         meta.high_water = meta.high_water.min(len / u64::from(meta.page_size));
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(Shared::<D> {
             page_size: meta.page_size as usize,
             path: path.into(),
             cache: Cache::new(options.cache_bytes),
             file_len: AtomicU64::new(len),
+            damage: OnceLock::new(),
             state: Mutex::new(State {
                 meta,
                 readers: BTreeMap::new(),
@@ -154,23 +157,12 @@ impl<D: Disk> Db<D> {
             options,
             file,
         });
-        // A corrupt freelist is not a problem, because it can be rebuilt from the tree.
-        let stored = if meta.freelist == NO_FREELIST {
-            None
-        } else {
-            shared.stored_freelist(&meta).ok()
-        };
-        let (run, free) = match stored {
-            Some((run, free)) => (Some(run), free),
-            None if shared.options.read_only => (None, Extents::default()),
-            None => (None, PageSet::reachable(&shared, &meta)?.complement(&meta)),
-        };
-        shared.state().unused_pages = free.pages();
-        *shared.writer() = Writer {
-            freelist: Freelist::new(free),
-            freelist_extent: run,
-            compaction: None,
-        };
+        if !shared.options.read_only {
+            shared.find_free_pages(&meta)?;
+            // A killed process may have left its last meta page unsynced. The next commit reuses pages of the previous
+            // tree, which a power cut must not bring back.
+            shared.file.sync_data().map_err(io("sync"))?;
+        }
         Ok(Db { shared })
     }
 
@@ -203,20 +195,26 @@ impl<D: Disk> Db<D> {
     pub fn page_size(&self) -> usize {
         self.shared.page_size
     }
-
-    /// Stores the freelist if the last commit did not, so that the next [`Db::open`] is fast. This is optional, and the
-    /// database remains usable.
-    pub fn close(&self) -> Result<(), Error> {
-        if self.shared.options.read_only || self.shared.state().meta.freelist != NO_FREELIST {
-            return Ok(());
-        }
-        let mut tx = self.write()?;
-        tx.store_freelist();
-        tx.commit()
-    }
 }
 
 impl<D: Disk> Shared<D> {
+    /// Derives the free pages from the tree. A stored freelist has no checksum, so it could name pages in use.
+    fn find_free_pages(&self, meta: &Meta) -> Result<(), Error> {
+        let mut used = PageSet::reachable(self, meta)?;
+        let mut writer = self.writer();
+        // bbolt reads the stored list until another meta page is durable.
+        if meta.freelist != NO_FREELIST
+            && let Ok((run, _)) = self.stored_freelist(meta)
+            && !(run.start..run.end()).any(|id| used.contains(id))
+        {
+            used.insert(run);
+            writer.freelist_extent = Some(run);
+        }
+        writer.freelist = Freelist::new(used.complement(meta));
+        self.state().unused_pages = writer.freelist.free().pages();
+        Ok(())
+    }
+
     pub fn state(&self) -> MutexGuard<'_, State> {
         // Every change of the state is a single step, so a panic cannot leave it inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -239,88 +237,6 @@ impl<D: Disk> Shared<D> {
         id * self.page_size as u64
     }
 
-    /// Returns the tree page `id` of a database with `high_water` pages.
-    pub fn page(&self, id: u64, high_water: u64) -> Result<Page, Error> {
-        self.page_of_span(id, high_water, 1)
-    }
-
-    /// Like [`Shared::page`], with a single read if the page has the expected number of pages.
-    pub fn page_of_span(&self, id: u64, high_water: u64, span: u64) -> Result<Page, Error> {
-        if let Some(page) = self.cache.get(id) {
-            return Ok(page);
-        }
-        let page = Page::parse(id, Bytes::from(self.run(id, high_water, span)?.1))?;
-        // A few large values would evict all branches, and they are in the page cache of the system.
-        if page.kind == Kind::Branch || page.overflow == 0 {
-            self.cache.insert(page.clone());
-        }
-        Ok(page)
-    }
-
-    /// Reads page `id` and its overflow pages. The first read takes `span` pages.
-    fn run(&self, id: u64, high_water: u64, span: u64) -> Result<(Header, Vec<u8>), Error> {
-        if !(2..high_water).contains(&id) {
-            return Err(Error::corrupt(
-                id,
-                format!("the page is outside the database of {high_water} pages"),
-            ));
-        }
-        let file_pages = self.file_len.load(Ordering::Relaxed) / self.page_size as u64;
-        let span = span.min(high_water.min(file_pages).saturating_sub(id)).max(1);
-        let mut data = self.read_pages(id, span)?;
-        let header = Header::read(&data);
-        let end = id + 1 + u64::from(header.overflow);
-        // Check the length before allocating memory: a corrupt count can mean 16 TiB.
-        if header.overflow > 0 && (header.id != id || end > high_water.min(file_pages)) {
-            let reason = format!(
-                "invalid number of overflow pages: {} in a database of {high_water} pages",
-                header.overflow
-            );
-            return Err(Error::corrupt(id, reason));
-        }
-        let read = data.len();
-        data.resize((header.overflow as usize + 1) * self.page_size, 0);
-        match data.get_mut(read..) {
-            Some(rest) => self.fill(id, rest, self.offset(id + span))?,
-            None => data.shrink_to_fit(),
-        }
-        Ok((header, data))
-    }
-
-    /// Reads `count` pages starting at `id`.
-    pub fn read_pages(&self, id: u64, count: u64) -> Result<Vec<u8>, Error> {
-        let mut data = vec![0; count as usize * self.page_size];
-        self.fill(id, &mut data, self.offset(id))?;
-        Ok(data)
-    }
-
-    fn fill(&self, id: u64, buf: &mut [u8], offset: u64) -> Result<(), Error> {
-        self.file
-            .read_exact_at(buf, offset)
-            .map_err(|source| match source.kind() {
-                io::ErrorKind::UnexpectedEof => Error::corrupt(id, "the page is beyond the end of the file"),
-                _ => Error::Io {
-                    verb: "read",
-                    path: self.path.clone(),
-                    source,
-                },
-            })
-    }
-
-    /// The stored freelist of a snapshot, and the pages that contain it.
-    pub fn stored_freelist(&self, meta: &Meta) -> Result<(Extent, Extents), Error> {
-        let (header, data) = self.run(meta.freelist, meta.high_water, 1)?;
-        let run = Extent {
-            start: meta.freelist,
-            len: u64::from(header.overflow) + 1,
-        };
-        let free = freelist::decode(meta.freelist, &data, meta.high_water)?;
-        if free.overlap(run).is_some() {
-            return Err(Error::corrupt(run.start, "the freelist contains its own pages"));
-        }
-        Ok((run, free))
-    }
-
     /// Prevents all further writes after a disk failure.
     pub fn poison(&self, verb: &'static str, source: io::Error) -> Error {
         let error = self.io(verb)(source);
@@ -333,7 +249,7 @@ impl<D: Disk> Shared<D> {
 fn empty_database(page_size: usize) -> Vec<u8> {
     let mut data = Vec::with_capacity(4 * page_size);
     for id in 0..2 {
-        let (root, freelist, high_water) = (3, 2, 4);
+        let (root, freelist, high_water) = (Link::unverified(3), 2, 4);
         let meta = Meta {
             page_size: page_size as u32,
             flags: 0,

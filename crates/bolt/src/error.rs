@@ -28,9 +28,9 @@ pub enum Error {
     /// The file is not a bbolt database, or both of its meta pages are corrupt.
     #[error("{} is not a readable bbolt file: {reason}; restore it from a snapshot", path.display())]
     Invalid { path: PathBuf, reason: String },
-    /// A page violates the file format. Nothing was changed.
+    /// A page violates the file format or does not match its checksum. Nothing was changed.
     #[error(
-        "page {page} is corrupt: {reason}; replace the member or restore it from a snapshot; keep its files until the others have a quorum"
+        "database page {page} is corrupt: {reason}; replace the member or restore it from a snapshot; keep its files until the others have a quorum"
     )]
     Corrupt {
         /// The page id, or 0 for the page of an inline bucket.

@@ -1,8 +1,8 @@
 //! Tracks which pages may be written.
 //!
 //! In memory, free pages are stored as extents (start, length), indexed by position and by length, so that an
-//! allocation takes O(log extents) regardless of the number of free pages. In the file, the freelist has bbolt's
-//! format: sorted page ids.
+//! allocation takes O(log extents) regardless of the number of free pages. The list is never stored. One that bbolt
+//! or an earlier release has stored, as sorted page ids, is decoded only to check it.
 //!
 //! Invariants:
 //! - Extents never overlap or touch (they are merged) and are within 2..high_water.
@@ -256,35 +256,6 @@ impl Freelist {
     }
 }
 
-/// Number of pages needed to store a freelist with `count` ids.
-pub(crate) fn stored_pages(count: u64, page_size: usize) -> u64 {
-    // If the count is 0xFFFF or more, it is stored in an additional id.
-    let ids = if count >= 0xFFFF { count + 1 } else { count };
-    (HEADER as u64 + ids * 8).div_ceil(page_size as u64).max(1)
-}
-
-/// Encodes sorted, non-overlapping extents as the freelist page (run) `at`.
-pub(crate) fn encode(at: Extent, extents: &[Extent], page_size: usize) -> Vec<u8> {
-    let mut data = vec![0; at.len as usize * page_size];
-    let count: u64 = extents.iter().map(|extent| extent.len).sum();
-    let stored = if count >= 0xFFFF { 0xFFFF } else { count as u16 };
-    Header {
-        id: at.start,
-        flags: FREELIST,
-        count: stored,
-        overflow: (at.len - 1) as u32,
-    }
-    .write(&mut data);
-    let head = (count >= 0xFFFF).then_some(count);
-    let ids = head
-        .into_iter()
-        .chain(extents.iter().flat_map(|extent| extent.start..extent.end()));
-    for (chunk, id) in data[HEADER..].chunks_exact_mut(8).zip(ids) {
-        chunk.copy_from_slice(&id.to_le_bytes());
-    }
-    data
-}
-
 /// Decodes the freelist page (run) `id`. `data` contains the whole run.
 pub(crate) fn decode(id: u64, data: &[u8], high_water: u64) -> Result<Extents, Error> {
     if data.len() < HEADER {
@@ -342,6 +313,35 @@ pub(crate) fn decode(id: u64, data: &[u8], high_water: u64) -> Result<Extents, E
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Number of pages needed to store a freelist with `count` ids.
+    fn stored_pages(count: u64, page_size: usize) -> u64 {
+        // If the count is 0xFFFF or more, it is stored in an additional id.
+        let ids = if count >= 0xFFFF { count + 1 } else { count };
+        (HEADER as u64 + ids * 8).div_ceil(page_size as u64).max(1)
+    }
+
+    /// Encodes sorted, non-overlapping extents as the freelist page (run) `at`.
+    fn encode(at: Extent, extents: &[Extent], page_size: usize) -> Vec<u8> {
+        let mut data = vec![0; at.len as usize * page_size];
+        let count: u64 = extents.iter().map(|extent| extent.len).sum();
+        let stored = if count >= 0xFFFF { 0xFFFF } else { count as u16 };
+        Header {
+            id: at.start,
+            flags: FREELIST,
+            count: stored,
+            overflow: (at.len - 1) as u32,
+        }
+        .write(&mut data);
+        let head = (count >= 0xFFFF).then_some(count);
+        let ids = head
+            .into_iter()
+            .chain(extents.iter().flat_map(|extent| extent.start..extent.end()));
+        for (chunk, id) in data[HEADER..].chunks_exact_mut(8).zip(ids) {
+            chunk.copy_from_slice(&id.to_le_bytes());
+        }
+        data
+    }
 
     fn extents(list: &[(u64, u64)]) -> Extents {
         let mut extents = Extents::default();

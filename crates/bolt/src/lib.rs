@@ -8,17 +8,20 @@
 //! page, meta, node, freelist         the file format
 //! check    consistency check         stream  a snapshot as a database file
 //! compact  online compaction         cache   tree pages in memory
-//! salvage  reads a damaged file
+//! link     checksums in references   verify  reads pages and remembers damage
+//! adopt    adds missing checksums    scrub   verifies the disk in steps
+//! salvage  reads a damaged file      reachable  the pages in use
 //! ```
 //!
 //! Invariants:
 //! - Pages that a committed snapshot can reach are never modified. A commit becomes visible by writing one meta page.
-//! - Nothing read from the file is trusted: offsets, counts, lengths, tree depth and key order are checked.
+//! - Nothing read from the file is trusted: checksums, offsets, counts, lengths, tree depth and key order are checked.
 //! - The file is not memory-mapped, so a lost disk causes an error instead of a signal.
 //!
-//! Like etcd with `NoFreelistSync`, a long freelist is not stored (see [`Options::max_freelist_pages`]); both forms can be
-//! read. Like in bbolt, small buckets are stored inline.
+//! Like etcd with `NoFreelistSync`, the freelist is derived from the tree instead of being stored. Like in bbolt, small
+//! buckets are stored inline.
 
+mod adopt;
 mod bucket;
 mod cache;
 mod check;
@@ -28,14 +31,18 @@ mod cursor;
 mod db;
 mod error;
 mod freelist;
+mod link;
 mod meta;
 mod node;
 mod page;
+mod reachable;
 mod read;
 mod read_ahead;
 pub mod salvage;
+mod scrub;
 mod stream;
 mod update;
+mod verify;
 mod write;
 
 pub use bucket::Bucket;
@@ -45,5 +52,7 @@ pub use cursor::Cursor;
 pub use db::{Db, Options};
 pub use error::Error;
 pub use read::ReadTx;
+pub use scrub::{Scrub, ScrubProgress};
 pub use stream::Stream;
+pub use verify::OnDamage;
 pub use write::{MAX_KEY_SIZE, WriteTx};

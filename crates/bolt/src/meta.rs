@@ -3,12 +3,18 @@
 
 use mutant::Bug;
 
+use crate::link::{DIGEST, Digest, Link};
 use crate::page::{self, HEADER, Header, u32_at, u64_at};
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 /// Length of a meta after the page header.
 const LEN: usize = 64;
+/// Identifies version 1 of the extension that follows bbolt's fields in the same sector. The tag is followed by the
+/// digest of the root page, and by a CRC-32C of the fields and the extension.
+const EXTENSION_TAG: &[u8; 4] = b"QCK1";
+const DIGEST_AT: usize = HEADER + LEN + EXTENSION_TAG.len();
+const EXTENSION_CRC_AT: usize = DIGEST_AT + DIGEST;
 /// Value of the freelist field if no freelist is stored.
 pub(crate) const NO_FREELIST: u64 = u64::MAX;
 
@@ -19,7 +25,7 @@ pub(crate) struct Meta {
     pub page_size: u32,
     pub flags: u32,
     /// Root page of the root bucket.
-    pub root: u64,
+    pub root: Link,
     pub sequence: u64,
     /// First page of the stored freelist, or [`NO_FREELIST`].
     pub freelist: u64,
@@ -51,7 +57,10 @@ impl Meta {
         let meta = Meta {
             page_size: u32_at(body, 8),
             flags: u32_at(body, 12),
-            root: u64_at(body, 16),
+            root: Link {
+                id: u64_at(body, 16),
+                digest: root_digest(data),
+            },
             sequence: u64_at(body, 24),
             freelist: u64_at(body, 32),
             high_water: u64_at(body, 40),
@@ -68,10 +77,10 @@ impl Meta {
             return Err(format!("invalid transaction id {}", meta.txid));
         }
         let in_file = |id: u64| (2..meta.high_water).contains(&id);
-        if !in_file(meta.root) {
+        if !in_file(meta.root.id) {
             return Err(format!(
                 "root page {} is outside the {} pages",
-                meta.root, meta.high_water
+                meta.root.id, meta.high_water
             ));
         }
         if meta.freelist != NO_FREELIST && !in_file(meta.freelist) {
@@ -98,13 +107,19 @@ impl Meta {
         body[4..8].copy_from_slice(&VERSION.to_le_bytes());
         body[8..12].copy_from_slice(&self.page_size.to_le_bytes());
         body[12..16].copy_from_slice(&self.flags.to_le_bytes());
-        body[16..24].copy_from_slice(&self.root.to_le_bytes());
+        body[16..24].copy_from_slice(&self.root.id.to_le_bytes());
         body[24..32].copy_from_slice(&self.sequence.to_le_bytes());
         body[32..40].copy_from_slice(&self.freelist.to_le_bytes());
         body[40..48].copy_from_slice(&self.high_water.to_le_bytes());
         body[48..56].copy_from_slice(&self.txid.to_le_bytes());
         let sum = fnv1a(&body[..LEN - 8]);
         body[LEN - 8..].copy_from_slice(&sum.to_le_bytes());
+        if self.root.digest.is_some() {
+            data[HEADER + LEN..DIGEST_AT].copy_from_slice(EXTENSION_TAG);
+            data[DIGEST_AT..EXTENSION_CRC_AT].copy_from_slice(&Digest::encode(self.root.digest));
+            let crc = crc32c::crc32c(&data[HEADER..EXTENSION_CRC_AT]);
+            data[EXTENSION_CRC_AT..][..4].copy_from_slice(&crc.to_le_bytes());
+        }
         data
     }
 
@@ -112,6 +127,14 @@ impl Meta {
     pub fn slot(&self) -> u64 {
         self.txid % 2
     }
+}
+
+/// An extension that is damaged, or that belongs to other fields, counts as missing.
+fn root_digest(page: &[u8]) -> Option<Digest> {
+    let page = page.get(..EXTENSION_CRC_AT + 4)?;
+    let is_valid = page[HEADER + LEN..].starts_with(EXTENSION_TAG)
+        && u32_at(page, EXTENSION_CRC_AT) == crc32c::crc32c(&page[HEADER..EXTENSION_CRC_AT]);
+    Digest::read(&page[DIGEST_AT..]).filter(|_| is_valid)
 }
 
 /// FNV-1a, 64 bits.
@@ -137,7 +160,10 @@ mod tests {
         let meta = Meta {
             page_size: 4096,
             flags: 0,
-            root: 3,
+            root: Link {
+                id: 3,
+                digest: Some(Digest::of(&[7; 4096], 4096, true)),
+            },
             sequence: 7,
             freelist: NO_FREELIST,
             high_water: 9,
@@ -149,6 +175,11 @@ mod tests {
             let mut corrupt = page.clone();
             corrupt[HEADER + bit / 8] ^= 1 << (bit % 8);
             assert!(Meta::read(&corrupt).is_err(), "bit {bit}");
+        }
+        for at in HEADER + LEN..EXTENSION_CRC_AT + 4 {
+            let mut corrupt = page.clone();
+            corrupt[at] ^= 4;
+            assert_eq!(Meta::read(&corrupt).unwrap().root, Link::unverified(3), "byte {at}");
         }
     }
 }

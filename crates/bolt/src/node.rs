@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 
+use crate::link::{DIGEST, Digest, Link};
 use crate::page::{BRANCH, BUCKET_FLAG, ELEMENT, HEADER, Header, Kind, LEAF, Page};
 
 /// Two large items share a leaf of at most this many pages. Beyond that, the saved page is not worth reading both.
@@ -21,7 +22,7 @@ pub(crate) struct LeafItem {
 #[derive(Debug, Clone)]
 pub(crate) struct BranchItem {
     pub key: Bytes,
-    pub child: u64,
+    pub child: Link,
 }
 
 /// The contents of a leaf or branch, which may be larger than a page.
@@ -62,7 +63,7 @@ impl Node {
     fn item_size(&self, index: usize) -> usize {
         match self {
             Node::Leaf(items) => ELEMENT + items[index].key.len() + items[index].value.len(),
-            Node::Branch(items) => ELEMENT + items[index].key.len(),
+            Node::Branch(items) => ELEMENT + items[index].key.len() + DIGEST,
         }
     }
 
@@ -87,9 +88,14 @@ impl Node {
 
     /// Whether a bucket with only this node is stored inline: it is a small leaf without nested buckets.
     pub fn fits_inline(&self, page_size: usize) -> bool {
+        !self.has_links() && self.size() <= page_size / 4
+    }
+
+    /// Whether the node may refer to other pages.
+    pub fn has_links(&self) -> bool {
         match self {
-            Node::Leaf(items) => self.size() <= page_size / 4 && items.iter().all(|item| item.flags & BUCKET_FLAG == 0),
-            Node::Branch(_) => false,
+            Node::Leaf(items) => items.iter().any(|item| item.flags & BUCKET_FLAG != 0),
+            Node::Branch(_) => true,
         }
     }
 
@@ -157,12 +163,18 @@ impl Node {
                     let item = &items[index];
                     element[0..4].copy_from_slice(&pos.to_le_bytes());
                     element[4..8].copy_from_slice(&(item.key.len() as u32).to_le_bytes());
-                    element[8..16].copy_from_slice(&item.child.to_le_bytes());
+                    element[8..16].copy_from_slice(&item.child.id.to_le_bytes());
                     (&item.key[..], &[][..])
                 }
             };
             out.extend_from_slice(key);
             out.extend_from_slice(value);
+        }
+        if let Node::Branch(items) = self {
+            out.resize(start + len - items.len() * DIGEST, 0);
+            for item in items {
+                out.extend_from_slice(&Digest::encode(item.child.digest));
+            }
         }
         out.resize(start + len, 0);
     }
@@ -253,7 +265,7 @@ mod tests {
     fn branches_keep_at_least_two_children() {
         let item = |index: u64| BranchItem {
             key: Bytes::from(vec![index as u8; 3000]),
-            child: index + 2,
+            child: Link::unverified(index + 2),
         };
         let nodes = Node::Branch((0..5).map(item).collect()).split(4096, 0.5);
         assert_eq!(lens(&nodes), [2, 3]);
@@ -265,7 +277,7 @@ mod tests {
         let pages = node.size().div_ceil(4096) as u64;
         let mut data = b"earlier pages".to_vec();
         node.encode(9, pages, 4096, &mut data);
-        let page = Page::parse(9, Bytes::from(data).slice(13..)).unwrap();
+        let page = Page::parse(Link::unverified(9), Bytes::from(data).slice(13..)).unwrap();
         assert_eq!(page.len(), 2 * 4096);
         let Node::Leaf(items) = Node::of(&page) else {
             panic!("a leaf")

@@ -2,7 +2,7 @@
 //!
 //! A page has a 16-byte header (id u64, flags u16, count u16, overflow u32; all little-endian), followed by `count`
 //! elements of 16 bytes and the keys and values that they refer to. It is followed by `overflow` pages without a
-//! header.
+//! header. A branch ends with the digests of its children (see `link`).
 //!
 //! Invariants of a parsed [`Page`]: all elements are within `data`, and keys are non-empty and strictly ascending. The
 //! accessors therefore cannot go out of bounds.
@@ -10,6 +10,7 @@
 use bytes::Bytes;
 
 use crate::error::Error;
+use crate::link::{DIGEST, Digest, Link};
 
 /// Size of the page header.
 pub(crate) const HEADER: usize = 16;
@@ -76,13 +77,15 @@ pub(crate) struct Page {
     pub id: u64,
     pub kind: Kind,
     pub overflow: u32,
+    /// The digest of the link through which the page was read.
+    pub digest: Option<Digest>,
     count: u16,
     data: Bytes,
 }
 
 impl Page {
-    /// Parses and validates `data`, including header and overflow, as the tree page `id`.
-    pub fn parse(id: u64, data: Bytes) -> Result<Page, Error> {
+    /// Parses and validates `data`, including header and overflow, as a tree page. The caller verifies the checksum.
+    pub fn parse(Link { id, digest }: Link, data: Bytes) -> Result<Page, Error> {
         if data.len() < HEADER {
             return Err(Error::corrupt(
                 id,
@@ -107,6 +110,7 @@ impl Page {
             id,
             kind,
             overflow: header.overflow,
+            digest,
             count: header.count,
             data,
         };
@@ -215,8 +219,21 @@ impl Page {
         self.kind == Kind::Leaf && self.flags(index) & BUCKET_FLAG != 0
     }
 
-    pub fn child(&self, index: usize) -> u64 {
-        u64_at(&self.data, HEADER + index * ELEMENT + 8)
+    pub fn child(&self, index: usize) -> Link {
+        let digest_at = self.data.len() - (self.count() - index) * DIGEST;
+        Link {
+            id: u64_at(&self.data, HEADER + index * ELEMENT + 8),
+            digest: self.digest.and_then(|_| Digest::read(&self.data[digest_at..])),
+        }
+    }
+
+    /// Whether the page may refer to other pages.
+    pub fn has_links(&self) -> bool {
+        self.kind == Kind::Branch || (0..self.count()).any(|index| self.is_bucket(index))
+    }
+
+    pub fn data(&self) -> &[u8] {
+        &self.data
     }
 
     /// Returns the index of the first key that is at least `key`, and whether it is equal.

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use disk::Disk;
 
-use crate::bucket::Tree;
+use crate::db::Shared;
 use crate::error::Error;
 use crate::page::{Header, Page};
 
@@ -27,15 +27,23 @@ pub(crate) struct ReadAhead {
 
 impl ReadAhead {
     /// Returns a child of a branch, during a forward scan.
-    pub fn child<D: Disk>(&mut self, tree: &Tree<'_, D>, branch: &Page, index: usize) -> Result<Page, Error> {
-        let (id, page_size) = (branch.child(index), tree.shared.page_size);
-        let mut data = self.find(id, page_size);
-        if data.is_none() && self.read(tree, branch, index) {
-            data = self.find(id, page_size);
+    pub fn child<D: Disk>(
+        &mut self,
+        shared: &Shared<D>,
+        high_water: u64,
+        branch: &Page,
+        index: usize,
+    ) -> Result<Page, Error> {
+        let (link, page_size) = (branch.child(index), shared.page_size);
+        let mut data = self.find(link.id, page_size);
+        if data.is_none() && self.read(shared, high_water, branch, index) {
+            data = self.find(link.id, page_size);
         }
-        let page = match data {
-            Some(data) => Page::parse(id, data)?,
-            None => tree.page(id)?,
+        let intact = data.filter(|data| link.digest.is_none_or(|digest| digest.matches(data)));
+        let page = match intact.and_then(|data| Page::parse(link, data).ok()) {
+            Some(page) => page,
+            // A damaged page is read again here, which records the damage.
+            None => shared.page(link, high_water)?,
         };
         self.visited += page.span();
         Ok(page)
@@ -51,15 +59,13 @@ impl ReadAhead {
         (len <= rest.len()).then(|| self.piece.slice(start..start + len))
     }
 
-    /// Reads a child and its neighbours. The size of a page is unknown before it is read, so the piece ends where the last one starts.
+    /// Reads a child and its neighbours. The size of a page may be unknown before it is read, so the piece ends where the last one starts.
     /// Returns `false` if there are too few, or if the read fails: reading the child alone then reports the right page.
-    fn read<D: Disk>(&mut self, tree: &Tree<'_, D>, branch: &Page, index: usize) -> bool {
-        let first = branch.child(index);
-        let limit = first
-            .saturating_add(self.visited.min(PIECE_PAGES_MAX))
-            .min(tree.high_water);
+    fn read<D: Disk>(&mut self, shared: &Shared<D>, high_water: u64, branch: &Page, index: usize) -> bool {
+        let first = branch.child(index).id;
+        let limit = first.saturating_add(self.visited.min(PIECE_PAGES_MAX)).min(high_water);
         let (mut end, mut children) = (first, 0);
-        for next in (index + 1..branch.count()).map(|index| branch.child(index)) {
+        for next in (index + 1..branch.count()).map(|index| branch.child(index).id) {
             if next <= end || next > limit || next - end > DISTANCE_PAGES_MAX {
                 break;
             }
@@ -71,7 +77,7 @@ impl ReadAhead {
         self.first = first;
         // Release the previous piece before the next one is allocated.
         self.piece = Bytes::new();
-        self.piece = tree.shared.read_pages(first, end - first).unwrap_or_default().into();
+        self.piece = shared.read_pages(first, end - first).unwrap_or_default().into();
         !self.piece.is_empty()
     }
 }

@@ -2,18 +2,22 @@
 //!
 //! Invariants:
 //! - Nothing is written, and damage is never an error: it is reported as a gap or as a record that is not intact.
-//! - Pages have no checksum. A sector of zeros, or one that cannot be read, is the only damage inside of a value that can be
+//! - A page that matches its checksum is intact. If it does not match, none of its records is.
+//! - In a page without a checksum, a sector of zeros or one that cannot be read is the only damage inside of a value that can be
 //!   recognized, and it cannot be distinguished from zeros that were stored.
 
+use std::cell::RefCell;
+use std::collections::HashSet;
 use std::io;
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use disk::File;
 
-use crate::bucket::BUCKET_HEADER;
+use crate::bucket::{BUCKET_HEADER, root_link};
+pub use crate::link::Link;
 use crate::meta::Meta;
-use crate::page::{BRANCH, BUCKET_FLAG, ELEMENT, FREELIST, HEADER, Header, LEAF, Page, u32_at, u64_at};
+use crate::page::{BRANCH, BUCKET_FLAG, ELEMENT, FREELIST, HEADER, Header, LEAF, Page, u32_at};
 use crate::read::MAX_DEPTH;
 
 const SECTOR: usize = 512;
@@ -38,12 +42,14 @@ pub struct Record {
     pub value: Bytes,
     /// The number of leading bytes of key and value that show no sign of damage.
     pub intact_len: usize,
+    /// Whether its page does not match its checksum, so that any byte may be wrong.
+    pub fails_checksum: bool,
     is_bucket: bool,
 }
 
 impl Record {
     pub fn is_intact(&self) -> bool {
-        self.intact_len == self.key.len() + self.value.len()
+        !self.fails_checksum && self.intact_len == self.key.len() + self.value.len()
     }
 
     /// The tree of the bucket that this record describes.
@@ -51,9 +57,9 @@ impl Record {
         if !self.is_bucket || !self.is_intact() || self.value.len() < BUCKET_HEADER {
             return None;
         }
-        Some(match u64_at(&self.value, 0) {
-            0 => Tree::Inline(self.value.slice(BUCKET_HEADER..)),
-            root => Tree::Page(root),
+        Some(match root_link(&self.value) {
+            None => Tree::Inline(self.value.slice(BUCKET_HEADER..)),
+            Some(root) => Tree::Page(root),
         })
     }
 }
@@ -61,7 +67,7 @@ impl Record {
 /// The root of a tree.
 #[derive(Debug, Clone)]
 pub enum Tree {
-    Page(u64),
+    Page(Link),
     Inline(Bytes),
 }
 
@@ -71,6 +77,8 @@ pub struct DamagedFile<F> {
     file: F,
     len: u64,
     page_size: usize,
+    /// The pages in use that a walk has found not to match their checksums.
+    mismatches: RefCell<HashSet<u64>>,
 }
 
 /// Receives the records of a tree in order. `None` stands for an unknown number of lost records.
@@ -84,6 +92,7 @@ impl<F: File> DamagedFile<F> {
             file,
             len,
             page_size: 0,
+            mismatches: RefCell::default(),
         };
         let sizes = || (9..=16).map(|shift| 1usize << shift);
         let second = |size: &usize| {
@@ -106,7 +115,7 @@ impl<F: File> DamagedFile<F> {
     }
 
     /// The root pages of the valid meta pages, newest first. Only if there are two is the first known to be the last commit.
-    pub fn meta_roots(&self) -> Vec<u64> {
+    pub fn meta_roots(&self) -> Vec<Link> {
         let mut metas: Vec<Meta> = [0, self.page_size as u64]
             .into_iter()
             .filter_map(|at| self.meta_at(at))
@@ -136,7 +145,8 @@ impl<F: File> DamagedFile<F> {
         }
     }
 
-    /// The records of a page that may be free; `None` for each one that is lost. Empty if the page is not a leaf.
+    /// The records of a page that may be free; `None` for each one that is lost. Empty if the page is not a leaf. Its checksum is
+    /// in its parent, so walk the live tree first.
     pub fn leaf(&self, id: u64) -> Vec<Option<Record>> {
         match self.run(id) {
             Some((header, data)) if header.flags == LEAF => self.records(id, &data, Pages::MaybeFreed),
@@ -144,10 +154,10 @@ impl<F: File> DamagedFile<F> {
         }
     }
 
-    /// Visits a tree. A page that is unreadable, or whose keys do not fit its parent, is a gap.
+    /// Visits a tree. A page that is unreadable, or whose checksum or keys do not fit its parent, is a gap.
     pub fn walk<B>(&self, tree: &Tree, pages: Pages, visit: &mut Visitor<'_, B>) -> ControlFlow<B> {
         match tree {
-            Tree::Page(id) => self.descend(*id, pages, (None, None), 0, visit),
+            Tree::Page(link) => self.descend(*link, pages, (None, None), 0, visit),
             Tree::Inline(data) if data.len() >= HEADER && Header::read(data).flags == LEAF => {
                 elements(data, &[]).into_iter().try_for_each(visit)
             }
@@ -157,7 +167,7 @@ impl<F: File> DamagedFile<F> {
 
     fn descend<B>(
         &self,
-        id: u64,
+        link: Link,
         pages: Pages,
         (low, high): (Option<&[u8]>, Option<&[u8]>),
         depth: usize,
@@ -166,9 +176,22 @@ impl<F: File> DamagedFile<F> {
         let within = |key: &[u8]| low.is_none_or(|low| key >= low) && high.is_none_or(|high| key < high);
         // A branch stores the first key of each child. A reused page rarely starts with the same one.
         let starts = |key: &[u8]| pages == Pages::Live || low.is_none_or(|low| key == low);
-        match self.run(id).filter(|_| depth <= MAX_DEPTH) {
+        let run = self.run(link.id).filter(|_| depth <= MAX_DEPTH);
+        if let (Some(digest), Some((_, data))) = (link.digest, &run)
+            && !digest.matches(data)
+        {
+            // A page that may have been freed can be an intact part of a newer tree.
+            if pages == Pages::Live {
+                self.mismatches.borrow_mut().insert(link.id);
+            }
+            return visit(None);
+        }
+        match run {
             Some((header, data)) if header.flags == LEAF => {
-                let records = self.records(id, &data, pages);
+                let records = match link.digest {
+                    Some(_) => elements(&data, &[]),
+                    None => self.records(link.id, &data, pages),
+                };
                 fn key(record: &Option<Record>) -> Option<&[u8]> {
                     let readable = record.as_ref().filter(|record| record.intact_len >= record.key.len());
                     readable.map(|record| &record.key[..])
@@ -186,7 +209,7 @@ impl<F: File> DamagedFile<F> {
                     visit(None)
                 }
             }
-            Some((header, data)) if header.flags == BRANCH => match Page::parse(id, data) {
+            Some((header, data)) if header.flags == BRANCH => match Page::parse(link, data) {
                 Ok(page) if starts(page.key(0)) && within(page.key(0)) && within(page.key(page.count() - 1)) => {
                     (0..page.count()).try_for_each(|index| {
                         let next = (index + 1 < page.count()).then(|| page.key(index + 1));
@@ -218,7 +241,14 @@ impl<F: File> DamagedFile<F> {
             suspect.retain(|range| range.start < start);
             suspect.push(start..data.len());
         }
-        elements(data, &suspect)
+        let mut records = elements(data, &suspect);
+        if self.mismatches.borrow().contains(&id) {
+            records
+                .iter_mut()
+                .flatten()
+                .for_each(|record| record.fails_checksum = true);
+        }
+        records
     }
 
     /// Reads a page with its overflow pages.
@@ -291,6 +321,7 @@ fn elements(data: &Bytes, suspect: &[Range<usize>]) -> Vec<Option<Record>> {
             key: data.slice(start..middle),
             value: data.slice(middle..end),
             intact_len: damage.map_or(end, |range| range.start.clamp(start, end)) - start,
+            fails_checksum: false,
             is_bucket: u32_at(data, at) & BUCKET_FLAG != 0,
         })
     };

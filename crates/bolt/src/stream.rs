@@ -5,12 +5,15 @@
 //!   may have changed.
 //! - The open transaction protects the tree pages. Free pages are copied as they are, or as zeros if the file was
 //!   truncated.
+//! - The bytes that are returned are the ones that are verified. A stream with a damaged page ends with an error before
+//!   its last byte.
 
 use bytes::Bytes;
 use disk::{Disk, File};
 
 use crate::error::Error;
 use crate::meta::Meta;
+use crate::reachable;
 use crate::read::ReadTx;
 
 /// An iterator over the chunks of the file, which are read on demand.
@@ -19,6 +22,17 @@ pub struct Stream<D: Disk> {
     tx: ReadTx<D>,
     offset: u64,
     chunk_bytes: usize,
+    /// The tree pages that have not been returned completely, in descending order.
+    unverified: Vec<Expected>,
+    /// The checksum of the part of the current page that earlier chunks contained.
+    checksum: u32,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Expected {
+    id: u64,
+    span: u32,
+    checksum: u32,
 }
 
 impl<D: Disk> ReadTx<D> {
@@ -29,6 +43,8 @@ impl<D: Disk> ReadTx<D> {
             tx: self.clone(),
             offset: 0,
             chunk_bytes: chunk_bytes.max(1),
+            unverified: Vec::new(),
+            checksum: 0,
         }
     }
 }
@@ -39,7 +55,41 @@ impl<D: Disk> Stream<D> {
         self.tx.size() - self.offset
     }
 
-    fn read(&self, len: usize) -> Result<Bytes, Error> {
+    fn collect_checksums(&mut self) -> Result<(), Error> {
+        reachable::walk(self.tx.shared(), self.tx.meta(), |run, digest| {
+            self.unverified.extend(digest.map(|digest| Expected {
+                id: run.start,
+                span: run.len as u32,
+                checksum: digest.checksum,
+            }));
+        })?;
+        self.unverified.sort_unstable_by_key(|page| std::cmp::Reverse(page.id));
+        Ok(())
+    }
+
+    /// Verifies the pages that end in the next chunk.
+    fn verify(&mut self, chunk: &[u8]) -> Result<(), Error> {
+        let shared = self.tx.shared();
+        let chunk_end = self.offset + chunk.len() as u64;
+        let position = |offset: u64| (offset.clamp(self.offset, chunk_end) - self.offset) as usize;
+        while let Some(&page) = self.unverified.last() {
+            let (start, end) = (shared.offset(page.id), shared.offset(page.id + u64::from(page.span)));
+            self.checksum = crc32c::crc32c_append(self.checksum, &chunk[position(start)..position(end)]);
+            if end > chunk_end {
+                break;
+            }
+            if std::mem::take(&mut self.checksum) != page.checksum {
+                shared.mismatch(page.id)?;
+            }
+            self.unverified.pop();
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, len: usize) -> Result<Bytes, Error> {
+        if self.offset == 0 {
+            self.collect_checksums()?;
+        }
         let mut chunk = vec![0; len];
         // Reads can be short if the file was truncated. Only free pages were removed.
         self.tx
@@ -47,6 +97,7 @@ impl<D: Disk> Stream<D> {
             .file
             .read_at(&mut chunk, self.offset)
             .map_err(self.tx.shared().io("read"))?;
+        self.verify(&chunk)?;
         let (meta, page_size) = (*self.tx.meta(), self.tx.shared().page_size);
         for slot in 0..2 {
             let start = slot * page_size as u64;

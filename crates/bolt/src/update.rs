@@ -10,9 +10,10 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use disk::Disk;
 
-use crate::bucket::{BucketHeader, Root};
+use crate::bucket::{BucketHeader, Root, link_at};
 use crate::commit::CommitBuilder;
 use crate::error::{Error, lossy};
+use crate::link::Link;
 use crate::node::{BranchItem, LeafItem, Node, branch_item, leaf_item};
 use crate::page::{BUCKET_FLAG, Kind, Page};
 use crate::read::MAX_DEPTH;
@@ -31,7 +32,7 @@ pub(crate) struct Change {
 #[derive(Debug)]
 pub(crate) enum NewRoot {
     Unchanged,
-    Page(u64),
+    Page(Link),
     /// The tree is a single small leaf that is stored in the bucket header.
     Inline(Node),
 }
@@ -71,8 +72,8 @@ impl<D: Disk> CommitBuilder<'_, D> {
                 None => return Ok(NewRoot::Unchanged),
                 Some(edited) => edited.node,
             },
-            Some(Root::Page(id)) => {
-                let page = self.page(*id)?;
+            Some(Root::Page(link)) => {
+                let page = self.page(*link)?;
                 match self.edit(&page, changes, fill, 0)? {
                     None => return Ok(NewRoot::Unchanged),
                     Some(edited) => {
@@ -245,26 +246,21 @@ impl<D: Disk> CommitBuilder<'_, D> {
 
     /// Frees all pages of a bucket and its nested buckets.
     pub fn free_bucket(&mut self, header: &BucketHeader) -> Result<(), Error> {
-        match &header.inline {
-            Some(_) => Ok(()),
-            None => self.free_tree(header.root, 0, &mut HashSet::new()),
+        match header.link() {
+            None => Ok(()),
+            Some(root) => self.free_tree(root, 0, &mut HashSet::new()),
         }
     }
 
-    fn free_tree(&mut self, id: u64, depth: usize, seen: &mut HashSet<u64>) -> Result<(), Error> {
-        if depth > MAX_DEPTH || !seen.insert(id) {
-            return Err(Error::corrupt(id, "the page has several references"));
+    fn free_tree(&mut self, link: Link, depth: usize, seen: &mut HashSet<u64>) -> Result<(), Error> {
+        if depth > MAX_DEPTH || !seen.insert(link.id) {
+            return Err(Error::corrupt(link.id, "the page has several references"));
         }
-        let page = self.page(id)?;
+        let page = self.page(link)?;
         self.free(&page);
         for index in 0..page.count() {
-            if page.kind == Kind::Branch {
-                self.free_tree(page.child(index), depth + 1, seen)?;
-            } else if page.is_bucket(index) {
-                let header = BucketHeader::read(page.id, &page.value_bytes(index))?;
-                if header.root != 0 {
-                    self.free_tree(header.root, depth + 1, seen)?;
-                }
+            if let Some(child) = link_at(&page, index)? {
+                self.free_tree(child, depth + 1, seen)?;
             }
         }
         Ok(())

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - There is only one at a time, which holds the writer lock.
-//! - The file is not modified before [`WriteTx::commit`], and dropping the transaction has no effect on it.
+//! - The contents do not change before [`WriteTx::commit`], and dropping the transaction has no effect on them.
+//! - The base snapshot has checksums. If another program wrote it, a separate commit adds them first.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
@@ -10,8 +11,8 @@ use std::sync::{Arc, MutexGuard};
 use bytes::Bytes;
 use disk::Disk;
 
-use crate::bucket::{BUCKET_HEADER, Bucket, BucketHeader, Overlay, Root, Tree, find_bucket};
-use crate::commit::{CommitBuilder, CommitOptions};
+use crate::bucket::{BUCKET_HEADER, Bucket, BucketHeader, Overlay, Root, Tree, find_bucket, with_root};
+use crate::commit::CommitBuilder;
 use crate::db::{Shared, Writer};
 use crate::error::{Error, lossy};
 use crate::meta::Meta;
@@ -31,7 +32,6 @@ pub struct WriteTx<'db, D: Disk> {
     writer: MutexGuard<'db, Writer>,
     base: Meta,
     edits: BTreeMap<Bytes, BucketEdit>,
-    options: CommitOptions,
 }
 
 /// Uncommitted changes of a bucket.
@@ -52,6 +52,7 @@ impl<'db, D: Disk> WriteTx<'db, D> {
             return Err(Error::ReadOnly);
         }
         let mut writer = shared.writer();
+        shared.ensure_intact()?;
         let state = shared.state();
         if let Some(cause) = &state.poisoned {
             return Err(Error::Poisoned { cause: cause.clone() });
@@ -59,12 +60,16 @@ impl<'db, D: Disk> WriteTx<'db, D> {
         writer.freelist.release(&state.readers);
         let base = state.meta;
         drop(state);
+        if base.root.digest.is_none() {
+            CommitBuilder::new(shared, &mut writer, base).add_checksums()?;
+            drop(writer);
+            return WriteTx::begin(shared);
+        }
         Ok(WriteTx {
             shared,
             writer,
             base,
             edits: BTreeMap::new(),
-            options: CommitOptions::default(),
         })
     }
 
@@ -195,10 +200,6 @@ impl<'db, D: Disk> WriteTx<'db, D> {
         Ok(())
     }
 
-    pub(crate) fn store_freelist(&mut self) {
-        self.options.store_freelist = true;
-    }
-
     /// Writes the changes, syncs, writes the meta page and syncs again. Only then can new readers see them.
     ///
     /// Errors: after [`Error::NoSpace`] or any other error before the first sync, the database is unchanged and later
@@ -230,10 +231,10 @@ impl<'db, D: Disk> WriteTx<'db, D> {
         }
         let fill = commit.shared.options.fill_percent;
         let root = match commit.update(Some(&Root::Page(base.root)), &headers, fill, false)? {
-            NewRoot::Page(id) => id,
+            NewRoot::Page(link) => link,
             NewRoot::Unchanged | NewRoot::Inline(_) => base.root,
         };
-        commit.finish(root, self.options)
+        commit.finish(root)
     }
 }
 
@@ -243,7 +244,7 @@ pub(crate) fn header(root: &NewRoot, sequence: u64) -> Option<Bytes> {
     value[8..16].copy_from_slice(&sequence.to_le_bytes());
     match root {
         NewRoot::Unchanged => return None,
-        NewRoot::Page(id) => value[0..8].copy_from_slice(&id.to_le_bytes()),
+        NewRoot::Page(link) => return Some(with_root(&value, *link)),
         NewRoot::Inline(node) => node.encode(0, 0, 0, &mut value),
     }
     Some(Bytes::from(value))

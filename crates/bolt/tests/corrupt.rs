@@ -22,14 +22,10 @@ fn path() -> &'static Path {
     Path::new("/db")
 }
 
-/// A small file with inline buckets, leaves, two levels of branches, overflow pages and a stored freelist.
-fn sample(max_freelist_pages: u64) -> Vec<u8> {
+/// A small file with inline buckets, leaves, two levels of branches and overflow pages.
+fn sample(has_checksums: bool) -> Vec<u8> {
     let disk = MemoryDisk::new(1);
-    let options = Options {
-        max_freelist_pages,
-        ..options()
-    };
-    let db = Db::open(disk.clone(), path(), options).unwrap();
+    let db = Db::open(disk.clone(), path(), options()).unwrap();
     for round in 0..4u32 {
         let mut tx = db.write().unwrap();
         for name in [&b"key"[..], b"lease", b"meta"] {
@@ -47,7 +43,11 @@ fn sample(max_freelist_pages: u64) -> Vec<u8> {
         tx.commit().unwrap();
     }
     assert_eq!(db.check(), []);
-    read_file(&disk, path())
+    let mut data = read_file(&disk, path());
+    if !has_checksums {
+        support::remove_checksums(&mut data, PAGE);
+    }
+    data
 }
 
 fn disk_with(data: &[u8]) -> MemoryDisk {
@@ -92,12 +92,12 @@ fn write_some(db: &Db<MemoryDisk>) -> Result<(), Error> {
     tx.delete_bucket(b"lease")?;
     tx.commit()?;
     while !db.compact_step(50)?.done {}
-    db.close()
+    Ok(())
 }
 
 /// Corrupts sample files. Returns how many could not be opened, had detected problems, or had none.
 fn corrupt_samples(seed: u64, rounds: usize, corrupt: impl Fn(&mut Random, &mut Vec<u8>)) -> [usize; 3] {
-    let samples = [sample(0), sample(16)];
+    let samples = [sample(false), sample(true)];
     let mut random = Random::new(seed);
     let mut outcome = [0; 3];
     for round in 0..rounds {
@@ -118,7 +118,7 @@ fn corrupt_samples(seed: u64, rounds: usize, corrupt: impl Fn(&mut Random, &mut 
         let _ = read_all(&db, data.len() * 4);
         db.check();
         for chunk in db.read().unwrap().stream(4096) {
-            chunk.unwrap();
+            assert!(chunk.is_ok() || !problems.is_empty(), "round {round}: {chunk:?}");
         }
     }
     outcome
@@ -132,7 +132,7 @@ fn detects_flipped_bits() {
             data[at] ^= 1 << random.below(8);
         }
     });
-    assert!(outcome[1] > 20, "{outcome:?}");
+    assert!(outcome[0] + outcome[1] > 40, "{outcome:?}");
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn detects_corrupt_headers_and_elements() {
         let value: u32 = [0, 1, 2, 3, 5, 0xFFFF, 0x1_0000, u32::MAX, random.next() as u32][random.below(9)];
         data[at..at + 4].copy_from_slice(&value.to_le_bytes());
     });
-    assert!(outcome[1] > 20, "{outcome:?}");
+    assert!(outcome[0] + outcome[1] > 40, "{outcome:?}");
 }
 
 /// Branches that refer to wrong pages: cycles, shared children and children of other trees.
@@ -212,8 +212,8 @@ fn rejects_other_files_without_modifying_them() {
 
 #[test]
 fn unmodified_samples_are_valid() {
-    for max in [0, 16] {
-        let disk = disk_with(&sample(max));
+    for has_checksums in [false, true] {
+        let disk = disk_with(&sample(has_checksums));
         let db = Db::open(disk.clone(), path(), options()).unwrap();
         assert!(matches!(Db::open(disk, path(), options()), Err(Error::Locked { .. })));
         assert_eq!(db.check(), []);

@@ -58,7 +58,6 @@ fn workload(disk: &MemoryDisk, seed: u64) -> Outcome {
             tx.commit()?;
             outcome.committed = outcome.attempted.clone();
             if commit == COMMITS / 2 {
-                db.close()?;
                 drop(db);
                 db = Db::open(disk.clone(), path(), options())?;
             }
@@ -69,7 +68,7 @@ fn workload(disk: &MemoryDisk, seed: u64) -> Outcome {
             }
         }
         while !db.compact_step(1000)?.done {}
-        db.close()
+        Ok(())
     };
     outcome.error = run(&mut outcome).err();
     outcome
@@ -153,9 +152,12 @@ fn io_errors_roll_back_or_poison() {
             let mut failed = None;
             for _ in 0..COMMITS {
                 let mut attempt = model.clone();
-                let mut tx = db.write().unwrap();
-                change(&mut random, &mut tx, &mut attempt, 60);
-                match tx.commit() {
+                // The first transaction starts with a commit that adds checksums.
+                let committed = db.write().and_then(|mut tx| {
+                    change(&mut random, &mut tx, &mut attempt, 60);
+                    tx.commit()
+                });
+                match committed {
                     Ok(()) => model = attempt,
                     Err(error) => {
                         failed = Some((error, attempt));

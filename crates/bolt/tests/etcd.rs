@@ -88,13 +88,13 @@ fn fill(db: &Db<RealDisk>, revisions: std::ops::Range<u64>) {
 #[test]
 #[ignore = "needs etcd"]
 fn etcdutl_reads_our_files() {
-    for max_freelist_pages in [0, 64] {
+    for page_size in [4096, 16384] {
         let dir = tempfile::tempdir().unwrap();
         let snap = dir.path().join("member/snap");
         std::fs::create_dir_all(&snap).unwrap();
         let path = snap.join("db");
         let options = Options {
-            max_freelist_pages,
+            page_size,
             ..Options::default()
         };
         let db = open(&path, options.clone());

@@ -9,11 +9,10 @@ use bytes::Bytes;
 use disk::{MemoryDisk, RealDisk};
 use support::{Model, Random, assert_consistent, compare, contents};
 
-fn run(seed: u64, commits: usize, page_size: usize, max_freelist_pages: u64) {
+fn run(seed: u64, commits: usize, page_size: usize) {
     let (disk, path) = (MemoryDisk::new(seed), std::path::Path::new("/db"));
     let options = Options {
         page_size,
-        max_freelist_pages,
         cache_bytes: 1 << 20,
         ..Options::default()
     };
@@ -69,9 +68,6 @@ fn run(seed: u64, commits: usize, page_size: usize, max_freelist_pages: u64) {
         }
         if random.chance(10) {
             readers.clear();
-            if random.chance(50) {
-                db.close().unwrap();
-            }
             drop(db);
             db = open();
             assert_consistent(&db, &format!("{context}, reopened"));
@@ -85,7 +81,7 @@ fn run(seed: u64, commits: usize, page_size: usize, max_freelist_pages: u64) {
 fn behaves_like_a_map_of_maps() {
     for seed in 0..6 {
         let page_size = [512, 4096, 1024, 16384][seed as usize % 4];
-        run(seed, 15, page_size, if seed % 3 == 0 { 0 } else { 16 });
+        run(seed, 15, page_size);
     }
 }
 
@@ -119,7 +115,7 @@ fn sequential_inserts_fill_pages() {
 }
 
 #[test]
-fn the_expected_size_of_a_value_does_not_change_the_result() {
+fn previous_lookup_does_not_change_the_result() {
     let options = Options {
         cache_bytes: 0,
         growth_bytes: 0,
@@ -135,10 +131,11 @@ fn the_expected_size_of_a_value_does_not_change_the_result() {
     tx.commit().unwrap();
     let tx = db.read().unwrap();
     let bucket = tx.bucket(b"b").unwrap().unwrap();
-    for expected in sizes.into_iter().chain([1 << 31]) {
+    for previous in 0..=8 {
         for (n, size) in (0..).zip(sizes) {
-            assert_eq!(bucket.get_sized(&[n], expected).unwrap().unwrap(), vec![n; size]);
+            bucket.get(&[previous]).unwrap();
+            assert_eq!(bucket.get(&[n]).unwrap().unwrap(), vec![n; size]);
         }
-        assert_eq!(bucket.get_sized(b"missing", expected).unwrap(), None);
+        assert_eq!(bucket.get(b"missing").unwrap(), None);
     }
 }

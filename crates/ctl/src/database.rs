@@ -184,7 +184,6 @@ fn rewrite(old: &Db<RealDisk>, path: &Path, new_path: &Path) -> Result<(), Error
         }
         write.commit()?;
     }
-    new.close()?;
     drop(new);
     RealDisk.rename(new_path, path).map_err(io_error("rename", new_path))?;
     let dir = path.parent().unwrap_or(path);

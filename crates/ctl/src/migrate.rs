@@ -91,7 +91,6 @@ pub fn migrate(migration: &Migration) -> Result<Outcome, Error> {
         write.put(Bucket::Meta.name(), STORAGE_VERSION, text.as_bytes())?;
     }
     write.commit()?;
-    db.close()?;
     Ok(match obstacle {
         None => Outcome::Migrated(target),
         Some(reason) => Outcome::Forced(target, reason),

@@ -148,7 +148,7 @@ pub fn salvage(config: &SalvageConfig) -> Result<Report, Error> {
 fn recover(context: &Context, sources: &[Source], roots: &[Root]) -> Result<Option<(PathBuf, Report)>, Error> {
     let newest_index = roots.first().map_or(0, |root| root.index);
     let current = roots.first().filter(|root| root.is_current);
-    // The log comes first, because it has checksums.
+    // The log comes first, because it always has checksums.
     let mut exact = replay::from_first_entry(context, current)?;
     for root in roots.iter().take(BASES_MAX) {
         if exact.as_ref().is_some_and(|exact| exact.index >= root.index) {

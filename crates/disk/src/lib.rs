@@ -70,6 +70,12 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
 pub trait File: Debug + Send + Sync + 'static {
     /// Reads up to `buf.len()` bytes at `offset`, fewer only at the end of the file.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
+    /// Like [`File::read_at`], but from the device instead of the system's page cache, as far as the file system allows.
+    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.read_at(buf, offset)
+    }
+    /// Advises the system to drop its cached copy of a range.
+    fn evict(&self, _offset: u64, _len: u64) {}
     /// Writes all of `buf` at `offset` and extends the file if necessary.
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()>;
     /// Sets the length. Added bytes read as zeros.

@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +16,11 @@ use crate::{Disk, File, LockKind, Open};
 /// The file system of the operating system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
+
+/// Direct I/O needs buffers, offsets and lengths that are multiples of the device's block size.
+const DIRECT_ALIGNMENT: usize = 4096;
+/// The page cache drops only whole folios, which have up to this size.
+const FOLIO_BYTES_MAX: u64 = 2 << 20;
 
 static SYNC_DISABLED: AtomicBool = AtomicBool::new(false);
 
@@ -109,7 +115,45 @@ impl Disk for RealDisk {
     }
 }
 
+impl RealFile {
+    /// Reads with `O_DIRECT`, which neither uses nor fills the page cache. A short read is an error.
+    fn read_direct(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        // The flag applies to an open file as a whole, and the name may belong to another file by now.
+        let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        let direct = fs::OpenOptions::new()
+            .read(true)
+            .custom_flags(nix::libc::O_DIRECT)
+            .open(path)?;
+        let skipped = (offset % DIRECT_ALIGNMENT as u64) as usize;
+        let len = (skipped + buf.len()).next_multiple_of(DIRECT_ALIGNMENT);
+        let mut space = vec![0; len + DIRECT_ALIGNMENT];
+        let address = space.as_ptr().addr();
+        let aligned = &mut space[address.next_multiple_of(DIRECT_ALIGNMENT) - address..][..len];
+        direct.read_exact_at(aligned, offset - skipped as u64)?;
+        buf.copy_from_slice(&aligned[skipped..][..buf.len()]);
+        Ok(())
+    }
+}
+
 impl File for RealFile {
+    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        if self.read_direct(buf, offset).is_ok() {
+            return Ok(buf.len());
+        }
+        // Not every file system supports direct I/O. An error of the device occurs again here.
+        self.evict(offset, buf.len() as u64);
+        self.read_at(buf, offset)
+    }
+
+    fn evict(&self, offset: u64, len: u64) {
+        use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+        let start = offset - offset % FOLIO_BYTES_MAX;
+        let len = (offset + len).next_multiple_of(FOLIO_BYTES_MAX) - start;
+        if let (Ok(start), Ok(len)) = (start.try_into(), len.try_into()) {
+            posix_fadvise(&self.file, start, len, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok();
+        }
+    }
+
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut done = 0;
         while done < buf.len() {
@@ -224,6 +268,28 @@ mod tests {
         let parent = Path::new("Cargo.toml").parent().unwrap();
         RealDisk.sync_dir(parent).unwrap();
         assert!(RealDisk.list(parent).unwrap().contains(&"Cargo.toml".to_owned()));
+    }
+
+    #[test]
+    fn uncached_reads_return_any_range_and_keep_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
+        let file = RealDisk.open(&path, Open::CreateNew).unwrap();
+        file.try_lock(LockKind::Flock).unwrap();
+        let content: Vec<u8> = (0..20_000).map(|n| (n % 251) as u8).collect();
+        file.write_all_at(&content, 0).unwrap();
+        for (offset, len) in [(0, 8192), (512, 512), (4000, 5000), (19_000, 4096)] {
+            let mut buf = vec![0; len];
+            let read = file.read_uncached_at(&mut buf, offset as u64).unwrap();
+            assert_eq!(buf[..read], content[offset..content.len().min(offset + len)]);
+        }
+        assert!(
+            RealDisk
+                .open(&path, Open::Read)
+                .unwrap()
+                .try_lock(LockKind::Flock)
+                .is_err()
+        );
     }
 
     #[test]

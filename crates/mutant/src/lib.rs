@@ -55,6 +55,7 @@ bugs! {
         OmitHardStateFromNewSegment
         WriteMetaBeforePageSync
         IgnoreMetaChecksum
+        IgnorePageChecksum
         RequireFirstMetaPage
         ReusePagesWithReaders
         LeadWithHangingDisk

@@ -18,7 +18,7 @@ use proto::raftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, Har
 use raft::MemoryStorage;
 use state_machine::StateMachine;
 use state_machine::membership::{Member, cluster_id};
-use wal::{Snapshotter, Wal};
+use wal::{LockedLog, Snapshotter, Wal};
 
 use crate::config::{Config, Identity, Incarnation, Start};
 use crate::error::OpenError;
@@ -205,14 +205,14 @@ fn first_entry(member: &Member, index: u64) -> Entry {
 fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Result<MemberStorage<D>, OpenError> {
     let wal_dir = config.wal_dir();
     let newest = wal::valid_snapshots(disk, &wal_dir)?.pop().unwrap_or_default();
-    let (wal, contents) = Wal::open_or_repair(disk, &wal_dir, &newest)?;
-    let metadata = Metadata::decode(contents.metadata.clone()).map_err(|error| OpenError::Metadata {
+    let log = LockedLog::read(disk, &wal_dir, &newest)?;
+    let metadata = Metadata::decode(log.contents().metadata.clone()).map_err(|error| OpenError::Metadata {
         dir: wal_dir.clone(),
         reason: error.to_string(),
     })?;
     if metadata.node_id == 0 || metadata.cluster_id == 0 {
         return Err(OpenError::Metadata {
-            dir: wal_dir,
+            dir: wal_dir.clone(),
             reason: "member or cluster id is missing".into(),
         });
     }
@@ -225,6 +225,9 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     let snapshot = newest.index();
     let path = config.database();
     let mut state = open_state(disk, config, identity)?;
+    let last = snapshot + log.contents().entries.len() as u64;
+    check_log_end(&state, &path, last)?;
+    let (mut wal, contents) = log.open_or_repair()?;
     let received = snapshotter.database_path(snapshot);
     if state.applied().index < snapshot
         && disk
@@ -239,6 +242,7 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
             .map_err(OpenError::io("syncing", snapshotter.dir()))?;
         drop(state);
         state = open_state(disk, config, identity)?;
+        check_log_end(&state, &path, last)?;
     }
     let applied = state.applied().index;
     if applied < snapshot {
@@ -247,10 +251,6 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
             applied,
             snapshot,
         });
-    }
-    let last = snapshot + contents.entries.len() as u64;
-    if applied > last {
-        return Err(OpenError::DatabaseAheadOfLog { path, applied, last });
     }
     let me = identity.member_id;
     let cluster = state.membership();
@@ -266,7 +266,6 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     let incarnation = incarnation(disk, config, !is_restored(&newest, applied, &contents.entries))?;
     snapshotter.remove_leftovers(snapshot + 1)?;
 
-    let mut wal = wal;
     wal.set_segment_bytes(config.segment_bytes);
     let mut hard_state = contents.hard_state;
     let mut entries = contents.entries;
@@ -314,6 +313,19 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         members,
         incarnation,
     })
+}
+
+/// Every entry in the database was durable in the log before, so a log that ends earlier is damaged.
+fn check_log_end<D: Disk>(state: &StateMachine<D>, path: &Path, last: u64) -> Result<(), OpenError> {
+    let applied = state.applied().index;
+    if applied > last {
+        return Err(OpenError::DatabaseAheadOfLog {
+            path: path.to_owned(),
+            applied,
+            last,
+        });
+    }
+    Ok(())
 }
 
 /// Whether the data is a restored snapshot that no member has used yet: the log consists of the entries that add the members, in term 1,

@@ -15,11 +15,18 @@ use crate::error::{Fatal, OpenError};
 pub enum Damage {
     /// The error has another cause.
     None,
-    /// The database, the log or a snapshot file is damaged or incomplete.
-    Corrupt,
+    /// A file is damaged or incomplete.
+    Corrupt(Part),
     /// The data belongs to another cluster or member.
     Foreign,
     DiskFull,
+}
+
+/// A part of the data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Part {
+    Database,
+    Log,
 }
 
 impl Damage {
@@ -27,9 +34,18 @@ impl Damage {
     pub fn name(self) -> &'static str {
         match self {
             Damage::None => "none",
-            Damage::Corrupt => "corrupt",
+            Damage::Corrupt(_) => "corrupt",
             Damage::Foreign => "foreign",
             Damage::DiskFull => "disk-full",
+        }
+    }
+
+    /// The value of the field `damaged-part` in a fatal log line.
+    pub fn part(self) -> Option<&'static str> {
+        match self {
+            Damage::Corrupt(Part::Database) => Some("database"),
+            Damage::Corrupt(Part::Log) => Some("log"),
+            Damage::None | Damage::Foreign | Damage::DiskFull => None,
         }
     }
 
@@ -37,7 +53,7 @@ impl Damage {
     pub fn of_storage(error: &state_machine::Error) -> Damage {
         use state_machine::Error;
         match error {
-            Error::StorageCorrupt(_) => Damage::Corrupt,
+            Error::StorageCorrupt(_) => Damage::Corrupt(Part::Database),
             Error::DiskFull(_) | Error::StorageFull(_) => Damage::DiskFull,
             _ => Damage::None,
         }
@@ -61,7 +77,7 @@ impl Damage {
             | Error::Torn { .. }
             | Error::Corrupt { .. }
             | Error::SnapshotMissing { .. }
-            | Error::CommitBeyondLog { .. } => Damage::Corrupt,
+            | Error::CommitBeyondLog { .. } => Damage::Corrupt(Part::Log),
             Error::Exists { .. }
             | Error::Locked { .. }
             | Error::SnapshotWithoutConfState { .. }
@@ -73,7 +89,7 @@ impl Damage {
         use state_machine::OpenError;
         match error {
             OpenError::Storage(error) => Damage::of_storage(error),
-            OpenError::Members(_) | OpenError::Record { .. } => Damage::Corrupt,
+            OpenError::Members(_) | OpenError::Record { .. } => Damage::Corrupt(Part::Database),
             OpenError::StorageTooNew { .. } | OpenError::ServerTooOld { .. } => Damage::None,
         }
     }
@@ -82,7 +98,7 @@ impl Damage {
         use raft::Error;
         match error {
             Error::CommitBeyondLog { .. } | Error::ConflictWithCommitted { .. } | Error::HardStateOutOfRange { .. } => {
-                Damage::Corrupt
+                Damage::Corrupt(Part::Log)
             }
             _ => Damage::None,
         }
@@ -97,10 +113,10 @@ impl OpenError {
             OpenError::Log(error) => Damage::of_log(error),
             OpenError::Database { source, .. } => Damage::of_database(source),
             OpenError::Raft(error) => Damage::of_raft(error),
-            OpenError::Metadata { .. }
-            | OpenError::DatabaseBehindLog { .. }
-            | OpenError::DatabaseAheadOfLog { .. }
-            | OpenError::LogMissing { .. } => Damage::Corrupt,
+            OpenError::DatabaseBehindLog { .. } => Damage::Corrupt(Part::Database),
+            OpenError::Metadata { .. } | OpenError::DatabaseAheadOfLog { .. } | OpenError::LogMissing { .. } => {
+                Damage::Corrupt(Part::Log)
+            }
             OpenError::OtherIdentity { .. } | OpenError::ForeignDatabase { .. } => Damage::Foreign,
             OpenError::NotInInitialCluster { .. }
             | OpenError::LogElsewhere { .. }
@@ -120,11 +136,11 @@ impl Fatal {
             Fatal::Storage(error) | Fatal::State(ApplyError::Storage { error, .. }) => Damage::of_storage(error),
             Fatal::Database { source, .. } => Damage::of_database(source),
             Fatal::Raft(error) => Damage::of_raft(error),
-            Fatal::ReceivedDatabase { .. }
-            | Fatal::State(ApplyError::Entry {
+            Fatal::ReceivedDatabase { .. } => Damage::Corrupt(Part::Database),
+            Fatal::State(ApplyError::Entry {
                 reason: EntryError::Gap { .. },
                 ..
-            }) => Damage::Corrupt,
+            }) => Damage::Corrupt(Part::Log),
             // The entry has a valid checksum, so every member has the same one.
             Fatal::State(ApplyError::Entry { .. }) | Fatal::OutOfOrder { .. } => Damage::None,
         }
@@ -169,6 +185,6 @@ mod tests {
             .unwrap()
             .write_all_at(&[1; 8192], 0)
             .unwrap();
-        assert_eq!(damage(), Damage::Corrupt);
+        assert_eq!(damage(), Damage::Corrupt(Part::Database));
     }
 }

@@ -58,8 +58,8 @@ pub enum OpenError {
     },
     /// The database has lost its log.
     #[error(
-        "{}: the database ends at index {applied}, but the log ends at {last}: the log was lost or replaced; bring back the \
-         log that belongs to the database, or add a new member with an empty directory",
+        "{}: the database ends at index {applied}, but the log ends at {last}: the write-ahead log is damaged or was \
+         replaced; bring back the log that belongs to the database, or add a new member with an empty directory",
         path.display()
     )]
     DatabaseAheadOfLog {
@@ -75,7 +75,7 @@ pub enum OpenError {
     )]
     LogElsewhere { wal_dir: PathBuf, found: PathBuf },
     #[error(
-        "{}: the database ends at index {applied}, but the log ends at 0: {} has no log; set --wal-dir to the directory of the \
+        "{}: the database ends at index {applied}, but the log ends at 0: {} has no log file; set --wal-dir to the directory of the \
          member's log, or choose another --data-dir for a new member",
         path.display(),
         wal_dir.display()

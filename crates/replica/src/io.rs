@@ -154,7 +154,7 @@ impl<D: Disk> DatabaseJob<D> {
                 observer.iter().for_each(|observer| observer.finished(Work::Compact));
                 JobResult::Compacted(result?.map(Box::new))
             }
-            // The file is unchanged. If it is damaged, the next commit fails.
+            // The file is unchanged. If it is damaged, the next tick stops the member.
             JobKind::Defragment(step) => JobResult::Defragmented(step()),
         };
         Ok(DatabaseReport {

@@ -29,7 +29,7 @@ mod writer;
 
 pub use bootstrap::{has_data, new_cluster, stored_incarnation};
 pub use config::{AutoCompaction, Config, Identity, Incarnation, Start};
-pub use damage::Damage;
+pub use damage::{Damage, Part};
 pub use error::{Fatal, OpenError};
 pub use ids::RequestIds;
 pub use io::{DatabaseJob, DatabaseReport, Input, Output};

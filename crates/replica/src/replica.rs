@@ -172,7 +172,7 @@ impl<D: Disk> Replica<D> {
     /// Accepts an input. What follows from it comes out of [`Replica::poll`].
     ///
     /// # Errors
-    /// [`Fatal`]: stop the member. The replica must not be used after one.
+    /// [`Fatal`]: stop the member. The replica must not be used after one, except for [`Replica::resign`].
     pub fn feed(&mut self, input: Input<D>, now: Uptime) -> Result<(), Fatal> {
         match input {
             Input::Tick => self.tick(now)?,
@@ -223,6 +223,23 @@ impl<D: Disk> Replica<D> {
         }
     }
 
+    /// The last message of a leader that stops after a [`Fatal`] error. It makes the most recent follower campaign without
+    /// waiting for its election timeout.
+    pub fn resign(&self) -> Option<Message> {
+        let followers = self
+            .raft
+            .progress()
+            .filter(|(id, progress)| *id != self.identity.member_id && !progress.is_learner);
+        let (to, _) = followers.max_by_key(|(_, progress)| (progress.matched, progress.recent_active))?;
+        self.is_leader().then(|| Message {
+            r#type: MessageType::MsgTimeoutNow as i32,
+            from: self.identity.member_id,
+            to,
+            term: self.term(),
+            ..Message::default()
+        })
+    }
+
     /// Reads the database file as it is after a compaction step, so that the pages which the step moved can be freed.
     ///
     /// # Errors
@@ -232,6 +249,8 @@ impl<D: Disk> Replica<D> {
     }
 
     fn tick(&mut self, now: Uptime) -> Result<(), Fatal> {
+        // Reads, watchers, snapshots and the scrub find damage on other threads.
+        self.state.backend().ensure_intact()?;
         self.check_disks()?;
         if !self.delays_election() {
             self.raft.tick()?;

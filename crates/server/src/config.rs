@@ -26,6 +26,7 @@ pub use duration::Nanos;
 pub use features::{Features, Stage};
 pub use help::{USAGE, help, version};
 pub use load::{Error, Invocation, Notice, load};
+pub use replica::state_machine::OnDamage;
 pub use rotation::Rotation;
 pub use thread_layout::ThreadLayout;
 pub use url::{Scheme, Url, join_urls, parse_members, split_host_port, url_strings};
@@ -100,6 +101,8 @@ pub struct Config {
     pub memory_mlock: bool,
     /// `None` is `auto`.
     pub thread_layout: Option<ThreadLayout>,
+    pub on_damage: OnDamage,
+    pub scrub_interval: Nanos,
     pub client_statistics: bool,
     /// Empty for none.
     pub audit_log_output: String,
@@ -200,6 +203,8 @@ impl Default for Config {
             raft_write_timeout: Nanos::from_secs(5),
             memory_mlock: false,
             thread_layout: None,
+            on_damage: OnDamage::Stop,
+            scrub_interval: Nanos::from_secs(3600),
             client_statistics: true,
             audit_log_output: String::new(),
             audit_log_read_prefixes: Vec::new(),

@@ -2,7 +2,7 @@
 //!
 //! Invariants: the exit code is 0 after a requested stop, `--help` and `--version`, 2 for an invalid command line, and
 //! 1 for all other errors, which are logged. The field `damage` of a fatal log line classifies the state of the data
-//! directory ([`replica::Damage`]).
+//! directory ([`replica::Damage`]), and `damaged-part` names what is corrupt.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -129,7 +129,8 @@ async fn run_until_stopped(config: Config) -> ExitCode {
                     "keep this member's directories until the cluster works again: they may hold the last copy of its data"
                 );
             }
-            tracing::error!(fatal = true, name, %error, damage = error.damage().name(), "failed to start");
+            let damage = error.damage();
+            tracing::error!(fatal = true, name, %error, damage = damage.name(), damaged_part = damage.part(), "failed to start");
             return ExitCode::FAILURE;
         }
     };
@@ -158,7 +159,8 @@ async fn run_until_stopped(config: Config) -> ExitCode {
             ExitCode::SUCCESS
         }
         ExitReason::Failed(error) => {
-            tracing::error!(fatal = true, name, %error, damage = error.damage().name(), "fatal error, shutting down");
+            let damage = error.damage();
+            tracing::error!(fatal = true, name, %error, damage = damage.name(), damaged_part = damage.part(), "fatal error, shutting down");
             ExitCode::FAILURE
         }
     }

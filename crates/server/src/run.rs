@@ -43,6 +43,8 @@ const EARLY_ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for the last jobs of the log and the database on shutdown. A restart finds everything acknowledged without them.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the transport to send the last message of a failed leader. If it is lost, the others hold a regular election.
+const RESIGN_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -119,7 +121,13 @@ pub fn start(
         };
         let mut reason = ended.unwrap_or_else(ExitReason::Failed);
         stopping.set();
-        let closed = run_loop.close();
+        let closed = match reason {
+            ExitReason::Failed(_) => {
+                run_loop.resign();
+                Ok(())
+            }
+            ExitReason::Stopped | ExitReason::Removed => run_loop.close(),
+        };
         // Dropping the job queues ends the worker threads. The log writer syncs its last records, and then all files are closed.
         drop(run_loop);
         watches.stop();
@@ -295,6 +303,7 @@ impl RunLoop {
             self.waiters.remove_closed(2 * self.shared.limits.request_timeout);
         }
         self.publish_database_size();
+        self.publish_damage();
         Ok(())
     }
 
@@ -357,7 +366,35 @@ impl RunLoop {
         status.quota.store(quota, Ordering::Relaxed);
     }
 
-    /// Commits all applied entries to the database, unless the replica has failed.
+    /// Only a member with `--on-damage=report` continues with a damaged database.
+    fn publish_damage(&self) {
+        let damage = self.replica.state().backend().db().damage();
+        let gauge = &self.settings.metrics.database_damaged;
+        if let Some(problem) = damage.filter(|_| gauge.get() == 0) {
+            tracing::error!(
+                page = problem.page,
+                reason = problem.message,
+                "the database is damaged; replace this member"
+            );
+        }
+        gauge.set(damage.is_some().into());
+    }
+
+    /// Hands over the leadership after a fatal error. Nothing is committed, because an entry may be applied only partly.
+    fn resign(&mut self) {
+        self.waiters.wake();
+        self.waiters = Waiters::default();
+        if let Some(message) = self.replica.resign() {
+            tracing::warn!(
+                to = format!("{:x}", message.to),
+                "handing over leadership after a fatal error"
+            );
+            self.peers.send(vec![message]);
+            std::thread::sleep(RESIGN_DELAY);
+        }
+    }
+
+    /// Commits all applied entries to the database.
     fn close(&mut self) -> Result<(), Fatal> {
         self.waiters.wake();
         self.waiters = Waiters::default();

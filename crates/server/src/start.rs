@@ -14,6 +14,7 @@ mod limits;
 mod notify;
 mod replica_config;
 mod resolve;
+mod scrub;
 mod serve;
 mod server;
 mod sockets;

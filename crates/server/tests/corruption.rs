@@ -10,7 +10,7 @@ use fixture::cluster::Cluster;
 use fixture::process::quorate;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, CompactionRequest};
+use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, CompactionRequest, RangeRequest};
 use test_support::{eventually, tool};
 
 const VALUE: &[u8] = b"a value that is unique in the database: good";
@@ -80,7 +80,13 @@ async fn finds_corrupt_member(programs: [PathBuf; 3], flags: &[&str]) {
     .await;
     cluster.stop(2);
     corrupt(&cluster, 2);
-    cluster.start(2, flags);
+    // Otherwise the member would find the damage itself, and refuse to start.
+    let tolerant: &[&str] = if cluster.programs[2] == quorate() {
+        &["--on-damage=report"]
+    } else {
+        &[]
+    };
+    cluster.start(2, &[flags, tolerant].concat());
     cluster.move_leader(0).await;
     cluster.status(2).await;
     let start = Instant::now();
@@ -108,6 +114,17 @@ async fn finds_corrupt_member(programs: [PathBuf; 3], flags: &[&str]) {
     assert_eq!(found, vec![expected], "{}", cluster.log(0));
     let error = cluster.put(0, "key", b"rejected").await.unwrap_err();
     assert_eq!(error.message(), "etcdserver: corrupt cluster");
+    if cluster.programs[2] == quorate() {
+        let request = RangeRequest {
+            key: "corrupted".into(),
+            ..RangeRequest::default()
+        };
+        eventually("the corrupt member rejects reads", async || {
+            let error = KvClient::new(cluster.channel(2)).range(request.clone()).await.err()?;
+            (error.code() == tonic::Code::DataLoss).then_some(())
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

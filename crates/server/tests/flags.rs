@@ -497,6 +497,8 @@ fn help_lists_the_same_flags() {
             "audit-log-read-prefixes",
             "client-statistics",
             "config-file",
+            "on-damage",
+            "scrub-interval",
             "thread-layout",
             "version"
         ]

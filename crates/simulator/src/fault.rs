@@ -33,12 +33,18 @@ pub enum Fault {
     LogBitFlip,
     SnapshotBitFlip,
     PageBitFlip,
+    ZeroedPage,
+    /// A page of the database gets its earlier contents back, as after a lost write.
+    StalePage,
+    /// A page of the database gets the contents of another one.
+    MisplacedPage,
     MetaBitFlip,
     EmptyDisk,
     OldDiskImage,
     LeaderTransfer,
     Defragmentation,
     Backup,
+    Scrub,
     MembershipChange,
 }
 
@@ -74,6 +80,10 @@ impl Fault {
         Fault::PeriodicPause,
         Fault::HangingDisk,
         Fault::HangingDatabase,
+        Fault::ZeroedPage,
+        Fault::StalePage,
+        Fault::MisplacedPage,
+        Fault::Scrub,
     ];
 }
 

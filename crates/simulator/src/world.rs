@@ -7,6 +7,7 @@
 //! - The first failed check ends the world and is its result.
 
 mod checks;
+mod damage;
 mod event;
 mod faults;
 mod health;

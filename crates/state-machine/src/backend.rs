@@ -23,7 +23,7 @@ use bytes::{Bytes, BytesMut};
 use disk::Disk;
 
 pub use commit::{CommitJob, CommitResult};
-pub use snapshot::Snapshot;
+pub use snapshot::{Lookup, Snapshot};
 
 use crate::error::Error;
 use crate::schema::Bucket;
@@ -153,6 +153,25 @@ impl<D: Disk> Backend<D> {
             arena: BytesMut::new(),
             writes: None,
         })
+    }
+
+    /// Adds the checksums that are missing after another program has written the file, which reads all of it. On a
+    /// full disk, the first commit does that instead.
+    ///
+    /// # Errors
+    /// [`Error::Storage`], [`Error::StorageCorrupt`].
+    pub fn add_checksums(&mut self) -> Result<(), Error> {
+        match self.db.add_checksums() {
+            Ok(()) => self.refresh(),
+            Err(bolt::Error::NoSpace { .. } | bolt::Error::ReadOnly) => Ok(()),
+            Err(error) => Err(storage_error(error)),
+        }
+    }
+
+    /// # Errors
+    /// [`Error::StorageCorrupt`] once any thread has found a damaged page.
+    pub fn ensure_intact(&self) -> Result<(), Error> {
+        self.db.ensure_intact().map_err(storage_error)
     }
 
     pub fn put(&mut self, bucket: Bucket, key: Bytes, value: Bytes) {
@@ -375,6 +394,10 @@ impl<D: Disk> Reader<D> {
     /// [`Error::Storage`] if the file cannot be read.
     pub fn scan(&self, bucket: Bucket, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, Error> {
         self.snapshot(bucket).scan(from, to, limit)
+    }
+
+    pub(crate) fn db(&self) -> &Arc<bolt::Db<D>> {
+        &self.db
     }
 
     /// See [`Backend::size`].

@@ -73,7 +73,9 @@ macro_rules! errors {
             pub fn code(&self) -> Code {
                 match self {
                     $(Error::$name => Code::$code,)*
-                    Error::Other(_) | Error::DiskFull(_) | Error::Storage(_) | Error::StorageCorrupt(_) | Error::StorageFull(_) => Code::Unknown,
+                    Error::Other(_) | Error::DiskFull(_) | Error::Storage(_) | Error::StorageFull(_) => Code::Unknown,
+                    // Clients retry on another member.
+                    Error::StorageCorrupt(_) => Code::Unavailable,
                 }
             }
         }

@@ -24,6 +24,7 @@ pub mod version;
 pub use bolt::ReadTx as FileView;
 /// Checks the page structure of a database file.
 pub use bolt::check as check_file;
+pub use bolt::{OnDamage, Scrub};
 
 pub use apply::{Action, ApplyError, ApplyOutcome, ConfChangeOutcome, EntryError, Response};
 pub use auth::{Auth, AuthInfo};

@@ -127,11 +127,10 @@ impl<D: Disk> LoadJob<D> {
     pub fn run(&self) -> Result<LoadedDatabase<D>, OpenError> {
         let mut backend = Backend::open(self.disk.clone(), &self.path, self.config.backend.clone())?;
         backend.hash_writes(self.config.audit);
-        Ok(LoadedDatabase {
-            tables: Tables::read(&backend, &self.config)?,
-            store: mvcc::LoadedStore::read(&backend)?,
-            backend,
-        })
+        let tables = Tables::read(&backend, &self.config)?;
+        let store = mvcc::LoadedStore::read(&backend)?;
+        backend.add_checksums()?;
+        Ok(LoadedDatabase { backend, tables, store })
     }
 }
 
@@ -174,6 +173,8 @@ impl<D: Disk> StateMachine<D> {
         backend.hash_writes(config.audit);
         let tables = Tables::read(&backend, &config)?;
         let (store, leased) = Store::open(&backend)?;
+        // This comes after reading, so that a file with malformed records stays unchanged.
+        backend.add_checksums()?;
         let leases = Leases::new(config.lease);
         let mut leases_found = tables.leases;
         if mutant::planted(Bug::ForgetNegativeLeaseIdsOnRestart) {

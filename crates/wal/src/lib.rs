@@ -7,6 +7,7 @@
 //! - A snapshot is valid only if it has a record in the log *and* the persisted commit index has reached it.
 
 mod error;
+mod locked;
 mod log;
 mod names;
 mod read;
@@ -16,6 +17,7 @@ pub mod salvage;
 mod snapshotter;
 
 pub use error::Error;
+pub use locked::LockedLog;
 pub use log::{SEGMENT_BYTES, Wal, exists};
 pub use read::{Contents, read, valid_snapshots};
 pub use repair::repair;

@@ -16,12 +16,13 @@ use prost::Message as _;
 use proto::raftpb::{Entry, HardState};
 use proto::walpb;
 
+use crate::Error;
 use crate::error::is_full;
+use crate::locked::LockedLog;
 use crate::names::{pair_name, parse_pair, segments};
-use crate::read::{Contents, check, scan_from};
+use crate::read::Contents;
 use crate::record::{Encoder, Kind, Segment};
 use crate::repair::lock;
-use crate::{Error, repair};
 
 /// A new segment starts before the write that would exceed this size (etcd storage/wal SegmentSizeBytes). On a full disk, only what fits has
 /// space.
@@ -156,24 +157,32 @@ impl<D: Disk> Wal<D> {
 
     /// Opens a log at a snapshot that has a record in it, reads all later records and prepares the log for appending.
     ///
-    /// Returns [`Error::Torn`] for an incomplete tail: call [`repair()`] and open the log again, or use
+    /// Returns [`Error::Torn`] for an incomplete tail: call [`crate::repair()`] and open the log again, or use
     /// [`Wal::open_or_repair`].
     pub fn open(disk: &D, dir: &Path, start: &walpb::Snapshot) -> Result<(Wal<D>, Contents), Error> {
+        Wal::resume(LockedLog::read(disk, dir, start)?)
+    }
+
+    pub(crate) fn resume(log: LockedLog<'_, D>) -> Result<(Wal<D>, Contents), Error> {
+        let LockedLog {
+            disk,
+            dir,
+            segments,
+            mut scan,
+            ..
+        } = log;
         for name in disk.list(dir).map_err(Error::io("listing", dir))? {
             if name.ends_with(".tmp") {
-                // Preallocated by the previous run. A process that still runs holds the lock on it and on the segments
-                // below.
+                // Preallocated by the previous run.
                 let path = dir.join(name);
                 let file = disk.open(&path, Open::Write).map_err(Error::io("opening", &path))?;
                 lock(&file, &path)?;
                 disk.remove(&path).map_err(Error::io("removing", &path))?;
             }
         }
-        let (segments, mut scan) = scan_from(disk, dir, start, Open::Write)?;
         if let Some(torn) = scan.torn.take() {
             return Err(torn);
         }
-        check(&scan, dir, start)?;
         // After the end of the records there may be bytes of an incomplete write. New records would overwrite only part
         // of them and leave the rest to be read as records.
         let tail = segments.last().expect("segments_from returns at least one segment");
@@ -216,13 +225,7 @@ impl<D: Disk> Wal<D> {
 
     /// Like [`Wal::open`], but first repairs an incomplete tail.
     pub fn open_or_repair(disk: &D, dir: &Path, start: &walpb::Snapshot) -> Result<(Wal<D>, Contents), Error> {
-        match Wal::open(disk, dir, start) {
-            Err(Error::Torn { .. }) if !mutant::planted(Bug::RejectTornWalTail) => {
-                repair(disk, dir)?;
-                Wal::open(disk, dir, start)
-            }
-            other => other,
-        }
+        LockedLog::read(disk, dir, start)?.open_or_repair()
     }
 
     /// Appends entries and a hard state (zeros: none). Returns whether a sync is required, which is the case for

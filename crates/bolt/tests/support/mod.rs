@@ -176,3 +176,28 @@ pub fn read_file<D: Disk>(disk: &D, path: &Path) -> Vec<u8> {
     file.read_exact_at(&mut data, 0).unwrap();
     data
 }
+
+/// Makes a file look as if bbolt had written it: clears the digests in the meta pages and in the bucket headers.
+pub fn remove_checksums(file: &mut [u8], page_size: usize) {
+    fn number(file: &[u8], at: usize) -> usize {
+        u32::from_le_bytes(file[at..at + 4].try_into().unwrap()) as usize
+    }
+    let newer = [0, page_size]
+        .into_iter()
+        .max_by_key(|meta| number(file, meta + 64))
+        .unwrap();
+    let mut pages = vec![number(file, newer + 32)];
+    while let Some(page) = pages.pop().map(|id| id * page_size) {
+        for element in (1..=number(file, page + 10) & 0xFFFF).map(|index| page + 16 * index) {
+            if file[page + 8] == 1 {
+                pages.push(number(file, element + 8));
+            } else if number(file, element + 12) == 24 {
+                // Shortens the value to the header itself.
+                file[element + 12] = 16;
+            }
+        }
+    }
+    for meta in [0, page_size] {
+        file[meta + 80..meta + page_size].fill(0);
+    }
+}

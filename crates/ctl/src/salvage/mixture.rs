@@ -157,9 +157,12 @@ fn describe_keys(survey: &Survey, unread: usize, report: &mut Report) {
         ));
     }
     let damaged = select(&|newest| newest.state == State::Damaged);
+    report.damaged_keys = damaged.iter().map(|key| key.escape_ascii().to_string()).collect();
+    report.damaged_keys.sort_unstable();
     if !damaged.is_empty() {
         say(format!(
-            "{} keys were left out because their value is damaged, or contains a sector of zeros that the log does not confirm: {}.",
+            "{} keys were left out because their value is damaged, is in a page that does not match its checksum, or contains \
+             a sector of zeros that the log does not confirm: {}.",
             damaged.len(),
             examples(damaged)
         ));

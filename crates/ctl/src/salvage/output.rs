@@ -179,8 +179,7 @@ impl DatabaseWriter {
     }
 
     pub fn close(mut self) -> Result<(), Error> {
-        self.commit()?;
-        Ok(self.db.close()?)
+        self.commit()
     }
 
     fn commit(&mut self) -> Result<(), Error> {
@@ -226,5 +225,5 @@ pub(super) fn close_machine(mut machine: StateMachine<RealDisk>, report: &mut Re
     report.total_key = machine.reader().range(&all)?.count.unsigned_abs();
     report.revision = machine.store().current_revision();
     report.auth_enabled = machine.auth().is_enabled();
-    Ok(machine.backend().db().close()?)
+    Ok(())
 }

@@ -1,6 +1,8 @@
 //! Decides whether a record of the `key` bucket can be trusted.
 //!
-//! Invariant: a value that overlaps a sector of zeros is accepted only with evidence that it was written that way.
+//! Invariants:
+//! - A record in a page that does not match its checksum is never accepted. It only names an uncertain key.
+//! - Without a checksum, a value that overlaps a sector of zeros is accepted only with evidence that it was written that way.
 
 use std::cell::OnceCell;
 use std::collections::HashSet;
@@ -63,6 +65,9 @@ impl<'a> Verifier<'a> {
     }
 
     fn is_intact(&self, record: &Record, kv: &KeyValue) -> bool {
+        if record.fails_checksum {
+            return false;
+        }
         // Every Kubernetes object ends with two empty fields. Its last zero can be alone in the last sector of a page.
         let is_kubernetes_ending = record.intact_len + 1 == record.key.len() + record.value.len()
             && kv.value.starts_with(b"k8s\0")

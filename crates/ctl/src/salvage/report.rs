@@ -29,6 +29,9 @@ pub struct Report {
     pub sources: Vec<String>,
     /// Sentences; empty if the snapshot is complete.
     pub uncertain: Vec<String>,
+    /// The keys that were left out because their newest record may be damaged, with ASCII escapes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub damaged_keys: Vec<String>,
 }
 
 impl Report {
@@ -68,7 +71,11 @@ impl fmt::Display for Report {
             "Size:       {}\nCluster ID: {cluster_id}",
             human_bytes(self.total_size)
         )?;
-        for (title, lines) in [("Sources", &self.sources), ("Uncertain", &self.uncertain)] {
+        for (title, lines) in [
+            ("Sources", &self.sources),
+            ("Uncertain", &self.uncertain),
+            ("Damaged keys", &self.damaged_keys),
+        ] {
             if !lines.is_empty() {
                 writeln!(f, "{title}:")?;
                 lines.iter().try_for_each(|line| writeln!(f, "  - {line}"))?;

@@ -8,7 +8,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use bolt::salvage::{DamagedFile, Pages, Record, Tree};
+use bolt::salvage::{DamagedFile, Link, Pages, Record, Tree};
 use bytes::Bytes;
 use disk::{Disk, File, LockKind, Open, RealDisk, RealFile};
 use prost::Message;
@@ -101,8 +101,18 @@ pub(super) fn find<'a>(sources: &'a [Source], log: &Log) -> Vec<Root<'a>> {
         let origin = ["the only valid meta page", "the older meta page"][usize::from(metas.len() == 2)];
         let older = metas.last().and_then(|page| Root::read(source, *page, false, origin));
         roots.extend(older.filter(|root| !has_current || root.index <= index_max));
-        let others = source.root_pages.iter().filter(|page| !metas.contains(page));
-        let others = others.filter_map(|page| Root::read(source, *page, false, "a root page without a meta page"));
+        let others = source
+            .root_pages
+            .iter()
+            .filter(|page| metas.iter().all(|root| root.id != **page));
+        let others = others.filter_map(|page| {
+            Root::read(
+                source,
+                Link::unverified(*page),
+                false,
+                "a root page without a meta page",
+            )
+        });
         roots.extend(others.filter(|root| root.index <= index_max && root.has_term_of(log)));
     }
     roots.sort_by_key(|root| std::cmp::Reverse((root.index, root.is_current, root.finished)));
@@ -144,7 +154,7 @@ pub(super) enum Step {
 }
 
 impl<'a> Root<'a> {
-    fn read(source: &'a Source, page: u64, is_current: bool, origin: &'static str) -> Option<Root<'a>> {
+    fn read(source: &'a Source, page: Link, is_current: bool, origin: &'static str) -> Option<Root<'a>> {
         let mut root = Root {
             source,
             is_current,

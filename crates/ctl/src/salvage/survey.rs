@@ -46,7 +46,7 @@ pub(super) struct Survey<'a> {
     pub keys: HashMap<Box<[u8]>, Newest>,
     /// The revisions between which the tree has lost records, exclusive and in order.
     pub gaps: Vec<(Revision, Revision)>,
-    /// The highest revision that was seen; 0 if there is no record.
+    /// The highest revision of an intact record; 0 if there is none.
     pub revision: i64,
 }
 
@@ -154,7 +154,10 @@ impl<'a> Survey<'a> {
     }
 
     fn add(&mut self, revision: Revision, change: &Change, place: Place, is_leaf_intact: bool) {
-        self.revision = self.revision.max(revision.main);
+        // The revision of a damaged record may be wrong, too.
+        if !matches!(change, Change::Damaged(_)) {
+            self.revision = self.revision.max(revision.main);
+        }
         let (key, state) = match change {
             Change::Bump => return,
             Change::Delete(key) => (key, State::Deleted),

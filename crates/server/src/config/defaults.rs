@@ -12,6 +12,8 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("max-wals", "5"),
     ("quota-backend-bytes", "0"),
     ("thread-layout", "auto"),
+    ("on-damage", "stop"),
+    ("scrub-interval", "1h0m0s"),
     ("client-statistics", "true"),
     ("max-txn-ops", "128"),
     ("max-request-bytes", "1572864"),

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use super::{Config, Nanos, ThreadLayout, url};
+use super::{Config, Nanos, OnDamage, ThreadLayout, url};
 
 pub(super) struct Flag {
     pub name: &'static str,
@@ -158,6 +158,15 @@ pub(super) fn integer(text: &str) -> Result<i128, &'static str> {
     Ok(if negative { -number } else { number })
 }
 
+fn on_damage(field: &mut OnDamage, value: &str) -> Result<(), String> {
+    *field = match value {
+        "stop" => OnDamage::Stop,
+        "report" => OnDamage::Report,
+        _ => return Err("invalid value (must be one of: report, stop)".into()),
+    };
+    Ok(())
+}
+
 fn duration(to: &mut Nanos, value: &str) -> SetResult {
     *to = Nanos::parse(value).map_err(|_| "parse error")?;
     Ok(())
@@ -262,6 +271,8 @@ pub(super) static FLAGS: &[Flag] = flags! {
     "audit-log-read-prefixes" List "Also log reads and watches of keys with these prefixes. Write other bytes, such as commas, as %2C. etcd does not have this flag." => |c, v| { c.audit_log_read_prefixes = v.split(',').filter(|prefix| !prefix.is_empty()).map(crate::percent::decode).collect(); Ok(()) };
     "audit-log-maxbackup" Number "Number of rotated audit log files to keep (0: all). etcd does not have this flag." => |c, v| number(&mut c.audit_log_maxbackup, v);
     "thread-layout" Text "'shared': one thread runs the replica and all connections. 'dedicated': the replica has its own thread, and connections have one per core. 'auto': shared on up to two cores. etcd does not have this flag." => |c, v| { c.thread_layout = ThreadLayout::parse(v)?; Ok(()) };
+    "on-damage" Text "What happens when a database page does not match its checksum. 'stop': the member exits. 'report': it logs the damage and uses the page. etcd does not have this flag." => |c, v| on_damage(&mut c.on_damage, v);
+    "scrub-interval" Duration "Pause between two verifications of the whole database on the disk (0: disabled). etcd does not have this flag." => |c, v| duration(&mut c.scrub_interval, v);
     "memory-mlock" Bool "No effect: the database is not mapped into memory." => |c, v| boolean(&mut c.memory_mlock, v);
     "quota-backend-bytes" Number "Maximum size of the database (0: 2 GiB, negative: unlimited)." => |c, v| number(&mut c.quota_backend_bytes, v);
     "backend-bbolt-freelist-type" Text "No effect: this server has one type of freelist." => |c, v| text(&mut c.backend_bbolt_freelist_type, v);

@@ -53,6 +53,7 @@ impl Kv for Api {
             let origin = self.origin(&caller);
             let caller = caller.info()?;
             self.member.auth.table.check_range(&caller, &request)?;
+            self.member.check_not_corrupt()?;
             origin.inspect(|origin| origin.reads(request.operation()));
             let chunk_bytes = usize::try_from(self.member.config.max_request_bytes).unwrap_or(usize::MAX);
             Ok::<_, Error>((self.member.kv.range_stream(request, chunk_bytes)?, caller.revision))

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use disk::RealDisk;
-use proto::etcdserverpb::{HashKvResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse};
+use proto::etcdserverpb::{
+    AlarmMember, AlarmType, HashKvResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
+};
 use replica::state_machine::Error as Refusal;
 use replica::state_machine::mvcc::Listing;
 use replica::state_machine::txn;
@@ -105,6 +107,10 @@ impl Member {
         let auth_info = caller.map(Caller::info).transpose()?;
         if let Some(info) = &auth_info {
             self.auth.table.check_range(info, request)?;
+            // Probes count keys to find out whether the cluster has a quorum.
+            if !request.count_only {
+                self.check_not_corrupt()?;
+            }
         }
         Ok(AuthorizedRead {
             auth_revision: auth_info.map_or(0, |info| info.revision),
@@ -133,6 +139,7 @@ impl Member {
         }
         let auth_info = caller.info()?;
         self.auth.table.check_txn(&auth_info, &request)?;
+        self.check_not_corrupt()?;
         let request = Arc::new(request);
         let (kv, txn) = (self.kv.clone(), request.clone());
         let result = self.long_reads.run(move || kv.txn_read_only(&txn)).await?;
@@ -141,6 +148,16 @@ impl Member {
         self.observe_request("ReadonlyTxn", took, result.is_ok());
         self.check_auth_revision(auth_info.revision)?;
         Ok(result?)
+    }
+
+    /// A member for which the CORRUPT alarm is raised has data that differs from the others', so it must not serve it.
+    pub(crate) fn check_not_corrupt(&self) -> Result<(), Error> {
+        let is_own =
+            |alarm: &AlarmMember| alarm.alarm() == AlarmType::Corrupt && alarm.member_id == self.handle.member_id();
+        match self.handle.membership().alarms.iter().any(is_own) {
+            true => Err(Error::Refused(Refusal::Corrupt)),
+            false => Ok(()),
+        }
     }
 
     /// Fails if permissions have changed since a read was authorized at `auth_revision`; 0 means that it was not

@@ -216,7 +216,7 @@ impl WatchThread {
             loop {
                 let status = hub.step(clock.elapsed(), watch::StepBudget::default());
                 if let Err(error) = &status {
-                    // The next commit to the same file fails and stops the member. Until then, watchers must not skip events.
+                    // If the file is damaged, the next tick stops the member. Until then, watchers must not skip events.
                     tracing::error!(%error, "cannot read events for watchers that are behind");
                 }
                 if !matches!(status, Ok(watch::CatchUpStatus::More)) {

@@ -10,7 +10,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::sockets::Sockets;
-use super::{corruption, leaderless, serve, versions};
+use super::{corruption, leaderless, scrub, serve, versions};
 use crate::clients::limits;
 use crate::member::Member;
 use crate::run::ExitReason;
@@ -57,6 +57,7 @@ impl Server {
         let mut monitors = JoinSet::new();
         monitors.spawn(versions::monitor(member.clone()));
         monitors.spawn(corruption::monitor(member.clone()));
+        monitors.spawn(scrub::repeat(member.clone()));
         monitors.spawn(leaderless::report(member.clone()));
         monitors.spawn(limits::share(member.clone()));
         let mut client_tasks = JoinSet::new();

@@ -18,6 +18,7 @@ pub struct Directory {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Damage {
+    FlippedBit,
     ZeroedPages,
     Truncated,
     NewerMeta,
@@ -30,6 +31,7 @@ pub enum Damage {
 }
 
 impl Damage {
+    /// The damages that can be recognized without checksums.
     pub const ALL: [Damage; 9] = [
         Damage::ZeroedPages,
         Damage::Truncated,
@@ -96,6 +98,7 @@ impl Directory {
                     self.database[rng.random_range(2..pages) * PAGE..][..PAGE].fill(0);
                 }
             }
+            Damage::FlippedBit => self.database[rng.random_range(0..pages * PAGE)] ^= 1 << rng.random_range(0..8),
             Damage::Truncated => self.database.truncate(rng.random_range(2 * PAGE..pages * PAGE)),
             Damage::NewerMeta => {
                 let txid =

@@ -10,7 +10,7 @@ mod workload;
 use std::fs;
 use std::path::Path;
 
-use directory::{Directory, PAGE};
+use directory::{Damage, Directory, PAGE};
 use fixture::process::quorate;
 use proto::etcdserverpb::PutRequest;
 use rand::rngs::StdRng;
@@ -47,7 +47,23 @@ fn put(key: &'static str, value: &[u8]) -> PutRequest {
 }
 
 #[tokio::test]
-async fn zeros_in_a_value_need_confirmation_by_the_log() {
+async fn flipped_bits_never_reach_the_result() {
+    let (mut intact, history) = record(async |workload| {
+        workload.run(60).await;
+        workload.compact(workload.history.revision()).await;
+    })
+    .await;
+    // Without its first entry, the log alone is not enough.
+    intact.segment[64..128].fill(0);
+    for seed in 0..20 {
+        let mut directory = intact.clone();
+        directory.damage(Damage::FlippedBit, &mut StdRng::seed_from_u64(seed));
+        Salvaged::from(&directory, &history).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn zeros_in_a_value_need_confirmation_by_a_checksum_or_the_log() {
     let (mut directory, history) = record(async |workload| {
         workload.put(put("zeros", &[0; 3 * PAGE])).await;
         workload.put(put("large", b"previous")).await;
@@ -74,6 +90,7 @@ async fn zeros_in_a_value_need_confirmation_by_the_log() {
         salvaged.report
     );
     assert!(salvaged.warns("does not confirm: \"large\"."), "{}", salvaged.report);
+    assert_eq!(salvaged.report["damagedKeys"], serde_json::json!(["large"]));
 }
 
 #[tokio::test]

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use disk::{Disk, MemoryDisk};
+use disk::Disk;
 use proto::etcdserverpb::RangeRequest;
 use proto::raftpb::{Message, MessageType};
-use replica::Replica;
+use replica::state_machine::Error;
 
 use super::World;
 use super::member::DiskProgress;
@@ -19,29 +19,16 @@ const UNLIMITED_ENTRIES_BYTES: u64 = 5_000;
 /// Changes that are not limited: those of one entry and one compaction step, and of entries that must be applied at once.
 const UNLIMITED_CHANGES_BYTES: usize = 400_000;
 
-/// All keys at a revision; 0 for the newest.
-fn everything(revision: i64) -> RangeRequest {
+/// All keys at the newest revision.
+fn everything() -> RangeRequest {
     RangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
-        revision,
         ..RangeRequest::default()
     }
 }
 
 impl World {
-    /// Whether a member has the right content at every revision that clients can read. Members detect a difference by comparing hashes.
-    pub(super) fn is_intact(&self, replica: &Replica<MemoryDisk>) -> bool {
-        let reader = replica.state().reader();
-        let view = reader.view();
-        let (first, last) = (reader.compact_revision().max(1), view.current_revision());
-        let is_same = |revision| {
-            let found = view.range(&everything(revision));
-            found.is_ok_and(|found| found.kvs == self.oracle.model.range_at(b"\0", b"\0", revision))
-        };
-        self.oracle.revision_at(replica.applied()) == Some(last) && (first..=last).all(is_same)
-    }
-
     /// Checks after each tick that a process whose disks hang neither keeps leading nor collects more and more data.
     pub(super) fn check_disk_progress(&mut self, id: u64) {
         let (name, ticks_max) = (self.name(id), 2 * self.config.election_ticks + 5);
@@ -116,7 +103,7 @@ impl World {
         let state = process.replica.state();
         let view = state.reader().view();
         let revision = view.current_revision();
-        let found = view.range(&everything(0));
+        let found = view.range(&everything());
         let mut leases = state.leases().ids_by_expiry();
         leases.sort_unstable();
         let applied = state.applied().index;
@@ -138,6 +125,7 @@ impl World {
                     expected.len()
                 ));
             }
+            Err(Error::StorageCorrupt(reason)) => return self.check_damage_report(id, &reason),
             Err(error) => return self.fail(format!("{name} cannot be read: {error}")),
         }
         let expected: Vec<i64> = self.oracle.model.leases.keys().copied().collect();
@@ -150,8 +138,6 @@ impl World {
     pub(super) fn compare_all_members(&mut self) -> Result<(), String> {
         let ids: Vec<u64> = self.cluster_members().iter().map(|member| member.id).collect();
         let mut first: Option<(u64, _)> = None;
-        // A flipped bit changes the hash even where no read returns it.
-        let is_corrupted = self.members.values().any(|member| member.corrupted);
         for id in ids {
             self.compare_with_model(id);
             self.compare_members_with_raft(id);
@@ -172,7 +158,7 @@ impl World {
             }
             let hash = state.reader().view().hash_kv(0).map_err(|error| error.to_string())?;
             // Without live keys, etcd's hash includes records that a compaction has not removed yet.
-            let hash = (state.reader().live_keys() > 0 && !is_corrupted).then_some(hash);
+            let hash = (state.reader().live_keys() > 0).then_some(hash);
             let members: Vec<_> = state.membership().members().cloned().collect();
             let summary = (state.applied(), hash, members, state.alarms().list(0));
             match &first {

@@ -17,7 +17,7 @@ use super::{Event, MS, SECOND, Time, World};
 use crate::fault::{Fault, ScheduledFault};
 use crate::random::Random;
 
-const DATABASE: &str = "/data/member/snap/db";
+pub(super) const DATABASE: &str = "/data/member/snap/db";
 
 /// Where faults come from. They do not use the world's generator, so that a script can replace the random ones.
 pub(super) enum FaultSource {
@@ -83,6 +83,7 @@ impl World {
         self.trace.record(&[6, next.fault as u64, target, self.now]);
         self.trace.log(self.now, || format!("-- {name} ({})", next.member));
         self.stats.count_fault(&name);
+        self.remember_database(target);
         self.injected.push(next);
     }
 
@@ -182,6 +183,9 @@ impl World {
             | Fault::LyingDisk
             | Fault::LogBitFlip
             | Fault::PageBitFlip
+            | Fault::ZeroedPage
+            | Fault::StalePage
+            | Fault::MisplacedPage
             | Fault::EmptyDisk
             | Fault::OldDiskImage => {
                 return self.may_break_disk(target) && self.break_disk(fault, target, end, random);
@@ -204,6 +208,7 @@ impl World {
             }
             Fault::Defragmentation => self.feed(self.process_id(target), Input::Defragment),
             Fault::Backup => self.feed(self.process_id(target), Input::TakeSnapshot),
+            Fault::Scrub => self.scrub(target),
             Fault::MembershipChange => self.maintenance.requested_changes.push(target),
         }
         true
@@ -268,7 +273,14 @@ impl World {
                 }
                 self.restart(target, random);
             }
-            Fault::PageBitFlip => return self.flip_bit_in_page(target, random),
+            Fault::PageBitFlip | Fault::ZeroedPage | Fault::StalePage | Fault::MisplacedPage => {
+                if !self.damage_page(fault, target, random) {
+                    return false;
+                }
+                if random.chance(300) {
+                    self.restart(target, random);
+                }
+            }
             Fault::OldDiskImage => {
                 let image = member.disk.fork(random.any());
                 image.set_tear_sectors(false);
@@ -311,40 +323,6 @@ impl World {
         let path = random.pick(&files).clone();
         let offset = random.within(0, max);
         member.disk.flip_bits(&path, offset, 1 << random.below(8)).is_ok()
-    }
-
-    /// Flips a bit in a database page with revisions. Pages have no checksums: members detect the difference by comparing hashes.
-    fn flip_bit_in_page(&mut self, target: u64, random: &mut Random) -> bool {
-        let size = self.config.page_size;
-        let Some(member) = self.members.get_mut(&target) else {
-            return false;
-        };
-        let path = Path::new(DATABASE);
-        let read = || -> std::io::Result<Vec<u8>> {
-            let file = member.disk.open(path, disk::Open::Read)?;
-            let mut bytes = vec![0; file.len()? as usize];
-            file.read_exact_at(&mut bytes, 0)?;
-            Ok(bytes)
-        };
-        // Byte 8 marks a leaf page. After its header of 16 bytes comes the length of the first key: 17 for a revision, 18 for a deletion.
-        let has_revisions = |page: &[u8]| page[8..10] == [2, 0] && matches!(page[24..28], [17 | 18, 0, 0, 0]);
-        let bytes = read().unwrap_or_default();
-        let pages = bytes.chunks_exact(size).enumerate();
-        let pages: Vec<usize> = pages
-            .filter(|(_, page)| has_revisions(page))
-            .map(|(number, _)| number)
-            .collect();
-        if pages.is_empty() {
-            return false;
-        }
-        let offset = (*random.pick(&pages) * size) as u64 + random.below(size as u64);
-        if member.disk.flip_bits(path, offset, 1 << random.below(8)).is_err() {
-            return false;
-        }
-        member.may_fail = true;
-        member.corrupted = true;
-        self.restart(target, random);
-        true
     }
 
     /// Flips a bit in the older meta page of the database, which must never be taken for the newer one.
@@ -446,6 +424,7 @@ impl World {
             if member.process.is_none() {
                 self.schedule(10 * MS, Event::Start(id));
             }
+            self.scrub(id);
         }
         for client in &mut self.clients {
             client.replies_after_faults = 0;

@@ -14,7 +14,7 @@ use disk::{Disk, MemoryDisk};
 use replica::state_machine::check_file;
 use replica::state_machine::mvcc::{Notify, WatchHub};
 use replica::state_machine::quota::Quota;
-use replica::{AutoCompaction, Config, DatabaseJob, LogWriter, PersistJob, Replica, Start};
+use replica::{AutoCompaction, Config, Damage, DatabaseJob, LogWriter, Part, PersistJob, Replica, Start};
 
 use super::{Event, MS, SECOND, TTL_MIN, Time, World, uptime};
 use crate::client::Request;
@@ -39,8 +39,10 @@ pub struct Member {
     pub(crate) may_fail: bool,
     /// A sync did nothing or failed unnoticed: the next power cut loses acknowledged data.
     pub(crate) may_lose_data: bool,
-    /// A bit of its database flipped: it may continue only if everything that can be read is correct.
+    /// A page of its database was damaged.
     pub(crate) corrupted: bool,
+    /// The source of stale pages.
+    pub(super) earlier_database: Vec<u8>,
     /// Failed syncs of its disk before the current job.
     pub(super) failed_syncs: u64,
     /// The capacity of its disk is limited.
@@ -163,6 +165,7 @@ impl World {
             may_fail: false,
             may_lose_data: false,
             corrupted: false,
+            earlier_database: Vec::new(),
             failed_syncs: 0,
             disk_limited: false,
             drift,
@@ -219,7 +222,6 @@ impl World {
         config.state.backend.file.page_size = world.page_size;
         config.state.backend.file.cache_bytes = 256 << 10;
         config.state.backend.file.growth_bytes = 64 << 10;
-        config.state.backend.file.max_freelist_pages = 4;
         Some(config)
     }
 
@@ -251,6 +253,9 @@ impl World {
             Ok(opened) => opened,
             Err(error) => {
                 self.trace.log(self.now, || format!("{name} cannot start: {error}"));
+                if error.damage() == Damage::Corrupt(Part::Database) {
+                    self.check_damage_report(id, &error.to_string());
+                }
                 return self.process_failed(id, "start", &error.to_string());
             }
         };
@@ -295,14 +300,6 @@ impl World {
             && !damage_expected
         {
             self.fail(format!("the database of {name} is damaged after a start: {problem:?}"));
-            return false;
-        }
-        if member.corrupted && !self.is_intact(replica) {
-            self.trace
-                .log(self.now, || format!("{name} differs from the others and is replaced"));
-            if let Some(member) = self.members.get_mut(&id) {
-                member.lost = true;
-            }
             return false;
         }
         true
@@ -366,6 +363,19 @@ impl World {
 
     /// A process failed by itself or lost power.
     pub(super) fn process_failed(&mut self, id: u64, thread: &str, reason: &str) {
+        if let Some(process) = self.process(id)
+            && process.replica.state().backend().db().damage().is_some()
+        {
+            let resignation = process.replica.resign();
+            self.check_damage_report(id, reason);
+            if let Some(message) = resignation {
+                self.send(self.process_id(id), message);
+            }
+            // The power may have failed at that message.
+            if self.process(id).is_none() {
+                return;
+            }
+        }
         let name = self.name(id);
         let Some(member) = self.members.get_mut(&id) else {
             return;

@@ -39,25 +39,20 @@ impl<D: Disk> Snapshot<D> {
     /// # Errors
     /// [`Error::Storage`] if the file cannot be read.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.get_sized(key, 0)
+        self.lookup().get(key)
     }
 
-    /// Like [`Snapshot::get`], and faster for a large value whose size is known.
-    ///
-    /// # Errors
-    /// [`Error::Storage`] if the file cannot be read.
-    pub fn get_sized(&self, key: &[u8], value_bytes: usize) -> Result<Option<Bytes>, Error> {
-        let upper = self
-            .active
-            .get(key)
-            .or_else(|| self.frozen.as_ref().and_then(|table| table.get(key)));
-        if let Some(found) = upper {
-            return Ok(found.clone());
+    /// For many keys in any order; faster than [`Snapshot::get`] for each.
+    pub fn lookup(&self) -> Lookup<'_, D> {
+        Lookup {
+            snapshot: self,
+            stored: None,
         }
-        match self.file.bucket(self.bucket.name()).map_err(storage_error)? {
-            Some(bucket) => bucket.get_sized(key, value_bytes).map_err(storage_error),
-            None => Ok(None),
-        }
+    }
+
+    /// The value or deletion of a key that is not in the file yet.
+    fn pending(&self, key: &[u8]) -> Option<&Option<Bytes>> {
+        self.active.get(key).or_else(|| self.frozen.as_ref()?.get(key))
     }
 
     /// Returns the values of many keys, which must be sorted, in one pass over the file.
@@ -71,11 +66,7 @@ impl<D: Disk> Snapshot<D> {
         let mut values = Vec::with_capacity(keys.len());
         for key in keys {
             let key = key.as_ref();
-            let upper = self
-                .active
-                .get(key)
-                .or_else(|| self.frozen.as_ref().and_then(|table| table.get(key)));
-            if let Some(found) = upper {
+            if let Some(found) = self.pending(key) {
                 values.push(found.clone());
                 continue;
             }
@@ -179,5 +170,31 @@ impl<D: Disk> Snapshot<D> {
                 return Ok(());
             }
         }
+    }
+}
+
+/// Looks up keys in a [`Snapshot`].
+#[derive(Debug)]
+pub struct Lookup<'a, D: Disk> {
+    snapshot: &'a Snapshot<D>,
+    /// The bucket in the file, once it was needed.
+    stored: Option<bolt::Bucket<'a, D>>,
+}
+
+impl<D: Disk> Lookup<'_, D> {
+    /// # Errors
+    /// [`Error::Storage`] if the file cannot be read.
+    pub fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let snapshot = self.snapshot;
+        if let Some(found) = snapshot.pending(key) {
+            return Ok(found.clone());
+        }
+        if self.stored.is_none() {
+            self.stored = snapshot.file.bucket(snapshot.bucket.name()).map_err(storage_error)?;
+        }
+        self.stored
+            .as_ref()
+            .map_or(Ok(None), |bucket| bucket.get(key))
+            .map_err(storage_error)
     }
 }

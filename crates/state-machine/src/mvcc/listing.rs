@@ -16,7 +16,7 @@ use super::index::IndexEntry;
 use super::read::{KvReader, ReadView, default_order, has_revision_filter, missing};
 use super::revision::Revision;
 use super::store::decode_record;
-use crate::backend::Snapshot;
+use crate::backend::{Lookup, Snapshot};
 use crate::error::Error;
 
 /// Smaller records share their pages, and are read faster all at once, in the order of the file.
@@ -97,10 +97,8 @@ fn field_len(record_len: usize) -> usize {
     1 + encoded_len_varint(record_len as u64) + record_len
 }
 
-fn read<D: Disk>(stored: &Snapshot<D>, revision: Revision, len: usize) -> Result<Bytes, Error> {
-    stored
-        .get_sized(&revision.to_bytes(), len)?
-        .ok_or_else(|| missing(revision))
+fn read<D: Disk>(stored: &mut Lookup<'_, D>, revision: Revision) -> Result<Bytes, Error> {
+    stored.get(&revision.to_bytes())?.ok_or_else(|| missing(revision))
 }
 
 impl<D: Disk> Records<D> {
@@ -108,7 +106,7 @@ impl<D: Disk> Records<D> {
         let mut rest = Vec::with_capacity(found.len());
         for IndexEntry { modification, .. } in found {
             let len = match modification.bytes {
-                0 => read(&view.records, modification.revision, 0)?.len(),
+                0 => read(&mut view.records.lookup(), modification.revision)?.len(),
                 bytes => bytes as usize,
             };
             rest.push((modification.revision, len));
@@ -133,8 +131,9 @@ impl<D: Disk> Records<D> {
             (count, total) = (count + 1, total + field_len(*len));
         }
         let mut part = Vec::with_capacity(total);
+        let mut stored = self.stored.lookup();
         for (revision, len) in self.rest.by_ref().take(count) {
-            let record = read(&self.stored, revision, len)?;
+            let record = read(&mut stored, revision)?;
             if record.len() != len {
                 return Err(missing(revision));
             }
@@ -151,7 +150,8 @@ impl<D: Disk> Records<D> {
     /// # Errors
     /// See [`Records::encode_next`].
     pub fn decode(self) -> Result<Vec<KeyValue>, Error> {
-        let decode = |(revision, len)| decode_record(revision, read(&self.stored, revision, len)?);
+        let mut stored = self.stored.lookup();
+        let decode = |(revision, _)| decode_record(revision, read(&mut stored, revision)?);
         self.rest.map(decode).collect()
     }
 }

@@ -86,6 +86,11 @@ impl<D: Disk> KvReader<D> {
         self.shared.with(|state| state.backend.size_in_use())
     }
 
+    /// The current database file. Do not keep it: a snapshot from the leader replaces it.
+    pub fn file(&self) -> Arc<bolt::Db<D>> {
+        self.shared.with(|state| state.backend.db().clone())
+    }
+
     /// The size of the live keys in a range, with their values and about 15 bytes of metadata each. Reads only the index.
     pub fn live_bytes(&self, range: KeyRange<'_>) -> u64 {
         self.shared.with(|state| state.index.live_bytes(range))
@@ -286,8 +291,8 @@ impl<D: Disk> ReadView<D> {
         Ok(RangeResponse { kvs, more, ..response })
     }
 
-    fn load(&self, &Modification { revision, bytes, .. }: &Modification) -> Result<KeyValue, Error> {
-        match self.records.get_sized(&revision.to_bytes(), bytes as usize)? {
+    fn load(&self, &Modification { revision, .. }: &Modification) -> Result<KeyValue, Error> {
+        match self.records.get(&revision.to_bytes())? {
             Some(record) => decode_record(revision, record),
             None => Err(missing(revision)),
         }
