@@ -65,10 +65,19 @@ pub async fn separate(programs: &Programs) -> anyhow::Result<String> {
 /// Runs a phase of `kubeadm init` that writes only below `directory`. `etcd` is that field of the ClusterConfiguration.
 async fn phase(programs: &Programs, directory: &Path, etcd: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let root = directory.display();
+    let mut command = Command::new(programs.upstream("kubeadm")?);
+    command.args(["version", "--output=short"]);
+    let version = run(command, TIMEOUT).await?.success()?.trim().to_owned();
+    // kubeadm accepts v1beta4 from 1.31 on.
+    let api = if version.starts_with("v1.30.") {
+        "v1beta3"
+    } else {
+        "v1beta4"
+    };
     let configuration = format!(
-        "apiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\nlocalAPIEndpoint: {{advertiseAddress: 192.0.2.11}}\n\
+        "apiVersion: kubeadm.k8s.io/{api}\nkind: InitConfiguration\nlocalAPIEndpoint: {{advertiseAddress: 192.0.2.11}}\n\
          nodeRegistration: {{name: m0, criSocket: 'unix://{root}/none'}}\n---\n\
-         apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nkubernetesVersion: v1.35.4\ncertificatesDir: {root}/pki\n{etcd}"
+         apiVersion: kubeadm.k8s.io/{api}\nkind: ClusterConfiguration\nkubernetesVersion: {version}\ncertificatesDir: {root}/pki\n{etcd}"
     );
     std::fs::write(directory.join("kubeadm.yaml"), configuration)?;
     let mut command = Command::new(programs.upstream("kubeadm")?);
@@ -78,7 +87,15 @@ async fn phase(programs: &Programs, directory: &Path, etcd: &str, arguments: &[&
         .args(["--config", "kubeadm.yaml"])
         .env("KUBEADM_INIT_DRYRUN_DIR", directory)
         .current_dir(directory);
-    run(command, TIMEOUT).await?.success().map(drop)
+    run(command, TIMEOUT).await?.success()?;
+    // Older versions write the files of each dry run to a new subdirectory.
+    for dry_run in std::fs::read_dir(directory.join("tmp")).into_iter().flatten() {
+        for file in std::fs::read_dir(dry_run?.path())? {
+            let file = file?;
+            std::fs::rename(file.path(), directory.join(file.file_name()))?;
+        }
+    }
+    Ok(())
 }
 
 /// Checks docs/runbooks/control-plane.md: etcd with kubeadm's certificates and TLS flags is adopted, and kubeadm accepts the result.
