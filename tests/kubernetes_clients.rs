@@ -265,14 +265,17 @@ async fn secrets_of_cert_manager_belong_to_the_cluster() {
     assert_eq!(entry(&published, "ca.crt"), Some(ca.current.certificate.clone()));
     let uid = clusters.get("db").await.unwrap().uid().unwrap();
     let is_issued = |secret: &Secret| secret.annotations().contains_key("cert-manager.io/certificate-name");
-    let all = secrets.list(&ListParams::default()).await.unwrap();
-    let issued: Vec<&Secret> = all.iter().filter(|secret| is_issued(secret)).collect();
-    // Of the member on both sides, of the operator, of the users, and of the client.
-    assert!(issued.len() >= 5, "{} Secrets", issued.len());
-    for secret in issued {
-        let owned = secret.owner_references().iter().any(|owner| owner.uid == uid);
-        assert!(owned, "{} has no owner", secret.name_any());
-    }
+    // There are two for the member, and one each for the operator, the users and the client. They are requested in any order.
+    eventually("the cluster owns all five issued Secrets", async || {
+        issue(&certificates, &secrets, &ca).await;
+        let all = secrets.list(&ListParams::default()).await.unwrap();
+        let is_owned = |secret: &Secret| secret.owner_references().iter().any(|owner| owner.uid == uid);
+        let issued = all.iter().filter(|secret| is_issued(secret));
+        let owned: BTreeMap<String, bool> = issued.map(|secret| (secret.name_any(), is_owned(secret))).collect();
+        let is_complete = owned.len() >= 5 && owned.values().all(|is_owned| *is_owned);
+        is_complete.then_some(()).ok_or(format!("{owned:?}"))
+    })
+    .await;
 
     delete_cluster(&clusters).await;
     assert_eq!(certificates.list(&ListParams::default()).await.unwrap().items.len(), 0);
