@@ -5,11 +5,11 @@
 //! 2. After its first success, the probe always succeeds and no longer calls the API server.
 
 use crate::api::EtcdCluster;
-use crate::http_server;
+use crate::{http_server, kube_client};
 use anyhow::{Context, ensure};
 use clap::Args;
 use http::StatusCode;
-use kube::{Api, Client, ResourceExt};
+use kube::{Api, ResourceExt};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
@@ -68,7 +68,7 @@ impl Probe {
 }
 
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let client = Client::try_default().await.context("connecting to the API server")?;
+    let client = kube_client::builder(kube_client::infer().await?)?.build();
     let listener = http_server::listen(options.address).await;
     let listener = listener.with_context(|| format!("listening on {}", options.address))?;
     let probe = Arc::new(Probe {

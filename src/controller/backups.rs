@@ -392,7 +392,13 @@ impl<'a> KubernetesBackups<'a> {
                 }
                 Progress::Succeeded(_) | Progress::Failed(_) => true,
             };
-            if is_abandoned && let Err(error) = jobs::delete(&self.pods, &pod, self.now()).await {
+            let delete = async {
+                match self.pods.get_opt(&pod.name_any()).await? {
+                    Some(live) if live.uid() == pod.uid() => jobs::delete(&self.pods, &live, self.now()).await,
+                    _ => Ok(()),
+                }
+            };
+            if is_abandoned && let Err(error) = delete.await {
                 tracing::warn!(pod = pod.name_any(), %error, "cannot delete an abandoned pod");
             }
         }
