@@ -1,0 +1,121 @@
+//! An object that cannot be decoded affects no other, and a watch that keeps failing is visible.
+
+use crate::control_plane::{ControlPlane, OLDEST, QUORATE, documents, http_get};
+use quorate::api::crds;
+use serde_json::json;
+use std::process::Command;
+use test_support::{ApiServer, output_text, wait_for};
+
+fn wait_for_output(server: &ApiServer, arguments: &[&str], expected: &str) {
+    wait_for(&format!("kubectl {arguments:?} prints {expected:?}"), || {
+        let output = server.kubectl(arguments);
+        output.contains(expected).then_some(()).ok_or(output)
+    });
+}
+
+fn wait_for_status(server: &ApiServer, object: &str, expected: &str) {
+    wait_for_output(server, &["get", object, "--output=jsonpath={.status}"], expected);
+}
+
+#[tokio::test]
+#[ignore = "needs kube-apiserver and kubectl"]
+async fn undecodable_objects_are_reported_and_affect_no_other() {
+    let plane = ControlPlane::start(OLDEST, &[]).await;
+    let server = &plane.server;
+    // Objects may have been stored under CRDs that accept more than ours.
+    let mut lenient = documents(&crds::yaml());
+    for crd in &mut lenient {
+        crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"] =
+            json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
+        server.install_crds(&crd.to_string());
+    }
+    let too_large = json!({ "options": { "maxConcurrentStreams": u32::MAX } });
+    let backup = json!({ "clusterRef": { "name": "db" }, "destination": { "pvc": { "claimName": "backups" } } });
+    let mut policy = backup.clone();
+    policy["schedule"] = json!("@daily");
+    policy["retention"] = json!({ "keepLast": u32::MAX });
+    for (kind, name, spec) in [
+        ("EtcdCluster", "odd", &too_large),
+        ("EtcdCluster", "db", &json!({ "replicas": 1 })),
+        ("EtcdBackup", "policy", &policy),
+        ("EtcdBackup", "stored", &backup),
+    ] {
+        plane.create(kind, "default", name, spec).await.unwrap();
+    }
+    server.kubectl(&[
+        "patch",
+        "etcdb/stored",
+        "--subresource=status",
+        "--type=merge",
+        r#"--patch={"status":{"failures":4294967295}}"#,
+    ]);
+
+    let _operator = plane.start_operator(&server.kubeconfig());
+    plane.assert_served("default", "db").await;
+    wait_for_status(server, "etcd/odd", "spec.options.maxConcurrentStreams");
+    wait_for_status(server, "etcdb/policy", "spec.retention.keepLast");
+    let events = |name: &str| format!("--field-selector=involvedObject.name={name}");
+    wait_for_output(server, &["get", "events", &events("stored")], "status.failures");
+    let plugin = Command::new(QUORATE)
+        .args(["kubectl", "status"])
+        .env("KUBECONFIG", server.kubeconfig())
+        .output();
+    let listed = output_text(&plugin.unwrap());
+    assert!(listed.contains("odd") && listed.contains("db"), "{listed}");
+
+    // A cluster that becomes undecodable keeps its members, and is maintained with its last accepted spec.
+    wait_for_output(server, &["get", "pods", "--output=name"], "pod/db-");
+    let members = || server.kubectl(&["get", "pods,pvc", "--output=jsonpath={.items[*].metadata.uid}"]);
+    let before = members();
+    server.kubectl(&[
+        "patch",
+        "etcd/db",
+        "--type=merge",
+        "--patch",
+        &json!({ "spec": too_large }).to_string(),
+    ]);
+    wait_for_output(
+        server,
+        &["get", "events", &events("db")],
+        "spec.options.maxConcurrentStreams",
+    );
+    plane.assert_served("default", "db").await;
+    assert_eq!(members(), before);
+    wait_for_status(server, "etcdb/stored", "4294967295");
+
+    // With the current CRDs, such objects can be corrected and deleted.
+    server.install_crds(&crds::yaml());
+    server.kubectl(&[
+        "patch",
+        "etcd/odd",
+        "--type=merge",
+        r#"--patch={"spec":{"options":null}}"#,
+    ]);
+    plane.assert_served("default", "odd").await;
+    server.kubectl(&["delete", "etcd/db", "etcdb/policy", "--timeout=300s"]);
+}
+
+#[tokio::test]
+#[ignore = "needs kube-apiserver and kubectl"]
+async fn a_failing_watch_shows_in_readiness_and_metrics_until_it_recovers() {
+    let plane = ControlPlane::start(OLDEST, &[]).await;
+    plane.server.install_crds(&crds::yaml());
+    let operator = plane.start_operator(&plane.server.kubeconfig());
+    let wait_for_response = |path: &str, expected: &str| {
+        wait_for(&format!("{path} returns {expected:?}"), || {
+            let response = http_get(&operator.metrics, path);
+            response.contains(expected).then_some(()).ok_or(response)
+        });
+    };
+    wait_for_response("/readyz", "200 OK");
+
+    plane.server.kubectl(&["delete", "crd", "etcdbackups.quorate.dev"]);
+    wait_for_response("/readyz", "the watch of EtcdBackup keeps failing");
+    wait_for_response("/metrics", "quorate_watches_failing{kind=\"EtcdBackup\"} 1");
+    // A restart would not help.
+    wait_for_response("/healthz", "200 OK");
+
+    plane.server.install_crds(&crds::yaml());
+    wait_for_response("/readyz", "200 OK");
+    wait_for_response("/metrics", "quorate_watches_failing{kind=\"EtcdBackup\"} 0");
+}
