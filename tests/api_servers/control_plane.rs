@@ -26,7 +26,7 @@ pub struct ControlPlane {
 }
 
 pub struct Operator {
-    pub process: Process,
+    _process: Process,
     pub metrics: ReservedPort,
 }
 
@@ -70,22 +70,16 @@ impl ControlPlane {
         ]);
         let mut process = Process::spawn(&mut command, &self.directory.path().join("operator.log"));
         process.wait_for("the operator listens", || TcpStream::connect(metrics.address()));
-        Operator { process, metrics }
+        Operator {
+            _process: process,
+            metrics,
+        }
     }
 
     pub fn api(&self, api_version: &str, kind: &str, namespace: &str) -> Api<DynamicObject> {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
         Api::namespaced_with(self.client.clone(), namespace, &resource)
-    }
-
-    pub async fn create_namespace(&self, name: &str) {
-        let mut namespace = k8s_openapi::api::core::v1::Namespace::default();
-        namespace.metadata.name = Some(name.to_owned());
-        Api::all(self.client.clone())
-            .create(&PostParams::default(), &namespace)
-            .await
-            .unwrap();
     }
 
     /// Creates an object of one of our kinds.

@@ -55,7 +55,11 @@ async fn undecodable_objects_are_reported_and_affect_no_other() {
     wait_for_status(server, "etcd/odd", "spec.options.maxConcurrentStreams");
     wait_for_status(server, "etcdb/policy", "spec.retention.keepLast");
     let events = |name: &str| format!("--field-selector=involvedObject.name={name}");
-    wait_for_output(server, &["get", "events", &events("stored")], "status.failures");
+    wait_for_output(
+        server,
+        &["get", "events", "--output=json", &events("stored")],
+        "status.failures",
+    );
     let plugin = Command::new(QUORATE)
         .args(["kubectl", "status"])
         .env("KUBECONFIG", server.kubeconfig())
@@ -76,7 +80,7 @@ async fn undecodable_objects_are_reported_and_affect_no_other() {
     ]);
     wait_for_output(
         server,
-        &["get", "events", &events("db")],
+        &["get", "events", "--output=json", &events("db")],
         "spec.options.maxConcurrentStreams",
     );
     plane.assert_served("default", "db").await;
