@@ -288,6 +288,8 @@ async fn restores_have_the_live_hash(server: Option<PathBuf>) {
         data.to_str().unwrap(),
     ]);
     cluster.expect("backup db", &[]);
+    // An idle recorder lists the store only every five minutes, and would find the new snapshot too late.
+    cluster.put("/round", "done").await;
     cluster.wait_for_status("provenRevision").await;
 }
 
