@@ -52,6 +52,10 @@ impl Objects {
 
 /// Renders the release `app` of a parent chart with these values for its subchart. The operator accepts the objects of its kinds.
 fn render(values: &str) -> Result<Objects, String> {
+    render_with_flags(values, &[])
+}
+
+fn render_with_flags(values: &str, flags: &[&str]) -> Result<Objects, String> {
     let parent = tempfile::tempdir().expect("a directory");
     let write =
         |name: &str, text: &str| quorate::files::write(&parent.path().join(name), text.as_bytes()).expect("writes");
@@ -66,7 +70,7 @@ fn render(values: &str) -> Result<Objects, String> {
     std::os::unix::fs::symlink(chart, parent.path().join("charts/etcd")).expect("links the chart");
     let mut command = Command::new(tool("helm"));
     command.args(["template", "app", "--namespace=team", "--kube-version=1.30.0"]);
-    let output = command.arg(parent.path()).output().expect("runs helm");
+    let output = command.args(flags).arg(parent.path()).output().expect("runs helm");
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).into_owned());
     }
@@ -302,6 +306,13 @@ fn old_names_and_presets_have_the_effect_of_their_equivalents() {
         render(old).expect("renders").spec(),
         render(new).expect("renders").spec()
     );
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn an_upgrade_with_the_ambiguous_auth_switch_keeps_authentication() {
+    let objects = render_with_flags("{auth: {rbac: {enabled: false}}}", &["--is-upgrade"]).expect("renders");
+    assert_eq!(objects.spec()["auth"]["enabled"], true);
 }
 
 #[test]

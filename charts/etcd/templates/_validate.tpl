@@ -61,7 +61,8 @@ global.imageRegistry does not apply to the operator: set quorate.{{ . }}.reposit
   {{- end }}
   {{- end }}
 {{- end }}
-{{- if and $values.auth.rbac.create (eq (toJson $values.auth.rbac.enabled) "false") }}
+{{- /* An existing release may have been installed with these values. It has authentication, and keeps it. */}}
+{{- if and .Release.IsInstall $values.auth.rbac.create (eq (toJson $values.auth.rbac.enabled) "false") }}
 auth.rbac.enabled: false disables authentication only in old versions of Bitnami's chart: also set auth.rbac.create: false, or set auth.rbac.enabled: true to keep authentication
 {{- end }}
 {{- if and (dig "peer" "secureTransport" false $values.auth) (not $values.auth.client.secureTransport) }}
