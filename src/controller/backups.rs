@@ -39,10 +39,10 @@ use crate::reconciler::backups::{
 use crate::reconciler::runtime::{Error, Event};
 use crate::runtime::kubernetes::cache::Key;
 use crate::runtime::kubernetes::jobs::{self, Progress};
+use crate::runtime::kubernetes::reader::{ReadApi, Reader, is_object_name};
 use crate::runtime::kubernetes::{self, Failure};
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
-use kube::core::PartialObjectMeta;
 use kube::{Api, Client, Resource, ResourceExt};
 use pod::Origin;
 use queue::{Queue, Slot};
@@ -59,6 +59,8 @@ const KEY_INTERVAL: Duration = Duration::from_secs(60);
 const QUEUED_REPORT_DELAY: Duration = Duration::from_secs(10);
 /// A rejection may differ each time, and each new status wakes the worker. This pause prevents a hot loop.
 const REJECTED_PAUSE: Duration = Duration::from_secs(5);
+/// Conflicts are common and end with a retry, so only this many failures in a row are reported in the object.
+const REPORTED_FAILURES: u32 = 3;
 /// The first pause after a failure, and the longest.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
@@ -153,10 +155,15 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
                 let pause = (RETRY_BACKOFF.0 * 2u32.saturating_pow(failures.min(6))).min(RETRY_BACKOFF.1);
                 failures += 1;
                 tracing::warn!(backup = %key, %error, "reconcile failed, retrying in {pause:?}");
+                if failures >= REPORTED_FAILURES
+                    && let Err(error) = Box::pin(backups::report_failure(&*runtime, &cached, &error)).await
+                {
+                    tracing::debug!(backup = %key, %error, "cannot report the failure");
+                }
                 pause
             }
         };
-        let min_pause = if activity == Some(Activity::Rejected) {
+        let min_pause = if activity == Some(Activity::Rejected) || failures >= REPORTED_FAILURES {
             REJECTED_PAUSE
         } else {
             Duration::ZERO
@@ -414,9 +421,12 @@ impl<'a> KubernetesBackups<'a> {
             && !(is_deleting && is_namespace_terminating(&self.context.clients.backups, self.namespace).await?))
     }
 
+    fn secrets(&self) -> ReadApi<Secret> {
+        Reader::new(self.context.clients.backups.clone()).namespaced(self.namespace)
+    }
+
     /// Describes a Secret that the backup references and that does not exist. Contents are never read here.
     async fn missing_secret(&self, object: &EtcdBackup) -> Result<Option<Obstacle>, Error> {
-        let api: Api<PartialObjectMeta<Secret>> = Api::namespaced(self.context.clients.backups.clone(), self.namespace);
         let named = mounts::secrets(&object.spec.destination)
             .into_iter()
             .map(|(field, name)| (format!("spec.destination.{field}"), name))
@@ -435,8 +445,11 @@ impl<'a> KubernetesBackups<'a> {
                     .map(|named| ("spec.passwordSecretRef".to_owned(), named.name.clone())),
             );
         for (field, name) in named {
-            if api.get_opt(&name).await?.is_none() {
-                let why = format!("{field}: Secret {name:?} does not exist in this namespace: create it");
+            if self.secrets().get_metadata_opt(&name).await?.is_none() {
+                let why = match is_object_name(&name) {
+                    true => format!("{field}: Secret {name:?} does not exist in this namespace: create it"),
+                    false => format!("{field}: {name:?} is not a valid Secret name: use only a-z, 0-9, - and ."),
+                };
                 return Ok(Some(if field.ends_with(KEY_FIELD) {
                     Obstacle::KeyMissing(why)
                 } else {
@@ -453,9 +466,12 @@ impl<'a> KubernetesBackups<'a> {
         let Some(why) = decode::describe_errors(object) else {
             return false;
         };
-        self.emit(object, &Event::warning("Undecodable", why)).await;
-        let may_be_stored = object.artifact().is_some() || !decode::errors_in(object, "status").is_empty();
-        object.spec.schedule.is_none() && may_be_stored
+        let has_bad_status = !decode::errors_in(object, "status").is_empty();
+        let must_skip = object.spec.schedule.is_none() && (object.artifact().is_some() || has_bad_status);
+        if must_skip || has_bad_status {
+            self.emit(object, &Event::warning("Undecodable", why)).await;
+        }
+        must_skip
     }
 
     async fn put_finalizers(&self, object: &EtcdBackup, finalizers: &[String]) -> Result<(), Error> {
@@ -507,8 +523,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
         if let Some((version, _)) = versions().get(&key) {
             return Ok(version.clone());
         }
-        let api: Api<Secret> = Api::namespaced(self.context.clients.backups.clone(), self.namespace);
-        let found = api.get_metadata_opt(&secret.name).await?;
+        let found = self.secrets().get_metadata_opt(&secret.name).await?;
         let version = found
             .and_then(|found| found.resource_version())
             .unwrap_or_else(|| "missing".to_owned());

@@ -17,7 +17,7 @@ mod recorder;
 use super::runtime::{Error, Event};
 use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, POD_BLOCKED};
 use crate::api::schedule::rfc3339;
-use crate::api::{EtcdBackup, convert};
+use crate::api::{EtcdBackup, convert, decode};
 use crate::backup::continuous::report::{Known, Report};
 use crate::backup::run::Outcome;
 use crate::planner::Timestamp;
@@ -35,6 +35,8 @@ pub const RESYNC: Duration = Duration::from_secs(300);
 
 /// The reason of the condition `Ready` while a backup waits for others.
 const QUEUED: &str = "Queued";
+/// The reason of the condition `Ready` while every reconciliation fails.
+const RECONCILE_FAILED: &str = "ReconcileFailed";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -321,6 +323,22 @@ pub async fn report_queued(runtime: &impl BackupRuntime, object: &EtcdBackup, wh
     (status.phase, status.message) = (Some(BackupPhase::Pending), Some(why.to_owned()));
     lifecycle::set_condition(&mut status, "Ready", "False", QUEUED, why, runtime.now());
     publish(runtime, object, status, None).await
+}
+
+/// Publishes an error that keeps recurring, such as a ResourceQuota that rejects the backups of a policy. A backup that has started
+/// gets only an event, because its condition describes its result.
+pub async fn report_failure(runtime: &impl BackupRuntime, object: &EtcdBackup, error: &Error) -> Result<(), Error> {
+    let why = format!("the operator cannot proceed, and keeps retrying: {error}");
+    let event = Event::warning(RECONCILE_FAILED, &why);
+    let is_waiting = object.phase() == BackupPhase::Pending && decode::describe_errors(object).is_none();
+    if object.spec.schedule.is_none() && !is_waiting {
+        runtime.emit(object, &event).await;
+        return Ok(());
+    }
+    let mut status = object.status.clone().unwrap_or_default();
+    lifecycle::set_condition(&mut status, "Ready", "False", RECONCILE_FAILED, &why, runtime.now());
+    status.message = Some(why);
+    publish(runtime, object, status, Some(event)).await
 }
 
 /// Publishes what keeps a job from running. That is not a failed attempt, and proves nothing about a stored backup.

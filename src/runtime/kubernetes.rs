@@ -64,7 +64,7 @@ mod passwords;
 mod pod_security;
 mod pods;
 mod predecessor;
-mod reader;
+pub(crate) mod reader;
 mod record;
 mod releases;
 pub mod render;

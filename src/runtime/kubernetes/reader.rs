@@ -11,6 +11,13 @@ pub struct Reader(Client);
 /// The reading calls of an [`Api`].
 pub struct ReadApi<K>(Api<K>);
 
+/// Whether an object can have this name. Names come from specs, and kube puts them into URLs unescaped: `a%` is a bad request, and
+/// `a?b` would read the object `a`.
+pub fn is_object_name(name: &str) -> bool {
+    let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    name.starts_with(is_alphanumeric) && name.chars().all(|c| is_alphanumeric(c) || c == '-' || c == '.')
+}
+
 impl Reader {
     pub fn new(client: Client) -> Reader {
         Reader(client)
@@ -30,11 +37,17 @@ impl Reader {
 
 impl<K: Clone + DeserializeOwned + std::fmt::Debug> ReadApi<K> {
     pub async fn get_opt(&self, name: &str) -> kube::Result<Option<K>> {
-        self.0.get_opt(name).await
+        match is_object_name(name) {
+            true => self.0.get_opt(name).await,
+            false => Ok(None),
+        }
     }
 
     pub async fn get_metadata_opt(&self, name: &str) -> kube::Result<Option<PartialObjectMeta<K>>> {
-        self.0.get_metadata_opt(name).await
+        match is_object_name(name) {
+            true => self.0.get_metadata_opt(name).await,
+            false => Ok(None),
+        }
     }
 
     pub async fn list(&self, params: &ListParams) -> kube::Result<ObjectList<K>> {
