@@ -1,4 +1,4 @@
-//! An object that cannot be decoded affects no other, and a watch that keeps failing is visible.
+//! An object that cannot be decoded affects no other, nor does a client that cannot be published, and a watch that keeps failing is visible.
 
 use crate::control_plane::{ControlPlane, OLDEST, QUORATE, documents, http_get, wait_for_output, wait_for_status};
 use quorate::api::crds;
@@ -111,4 +111,28 @@ async fn a_failing_watch_shows_in_readiness_and_metrics_until_it_recovers() {
     plane.server.install_crds(&crds::yaml());
     wait_for_response("/readyz", "200 OK");
     wait_for_response("/metrics", "quorate_watches_failing{kind=\"EtcdBackup\"} 0");
+}
+
+#[tokio::test]
+#[ignore = "needs kube-apiserver and kubectl"]
+async fn a_removed_client_loses_its_secret_while_another_cannot_be_published() {
+    let plane = ControlPlane::start(OLDEST, &[]).await;
+    let server = &plane.server;
+    server.install_crds(&crds::yaml());
+    let _operator = plane.start_operator(&server.kubeconfig());
+    let client = |name: &str| json!({ "name": name, "permissions": [{ "prefix": "/" }], "secret": { "name": name } });
+    let spec = json!({ "replicas": 1, "auth": { "enabled": true }, "clients": [client("kept"), client("removed")] });
+    plane.create("EtcdCluster", "default", "db", &spec).await.unwrap();
+    let secrets = ["get", "secrets", "--output=name"];
+    wait_for_output(server, &secrets, "secret/removed");
+
+    let mut refused = client("kept");
+    refused["secret"]["namespace"] = json!("not-allowed");
+    let patch = json!({ "spec": { "clients": [refused] } }).to_string();
+    server.kubectl(&["patch", "etcd/db", "--type=merge", "--patch", &patch]);
+    wait_for_status(server, "etcd/db", "must not publish Secrets in namespace not-allowed");
+    wait_for("the Secret of the removed client is deleted", || {
+        !server.kubectl(&secrets).contains("secret/removed")
+    });
+    assert!(server.kubectl(&secrets).contains("secret/kept"));
 }

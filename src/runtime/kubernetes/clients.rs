@@ -43,13 +43,21 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// Namespace and name.
 type SecretKey = (String, String);
 
+/// The published Secrets that must not be deleted.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct InUse {
+    secrets: BTreeSet<SecretKey>,
+    /// Clients that cannot be published now. They may still use any of their earlier Secrets.
+    clients: BTreeSet<String>,
+}
+
 /// Secrets that were published.
 #[derive(Debug, Default)]
 pub struct PublishedClients {
     /// Those in other namespaces, and when they were read or written.
     elsewhere: BTreeMap<SecretKey, (Secret, Instant)>,
-    /// The Secrets that were desired when others were last deleted.
-    cleaned: Option<(BTreeSet<SecretKey>, Instant)>,
+    /// The Secrets that were in use when others were last deleted.
+    cleaned: Option<(InUse, Instant)>,
     /// By client.
     certificates: BTreeMap<String, PublishedCertificate>,
     /// When an event last reported the outdated copies of a client.
@@ -87,7 +95,7 @@ impl KubernetesRuntime {
     /// Publishes the credentials of `clients`, and deletes those of others. One client never delays another.
     pub(super) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), Failure> {
         let mut problems = Vec::new();
-        let mut desired = BTreeSet::new();
+        let mut in_use = InUse::default();
         let is_in_spec = |name: &String| clients.iter().any(|client| client.name == *name);
         self.clients.certificates.retain(|name, _| is_in_spec(name));
         self.clients.warned.retain(|name, _| is_in_spec(name));
@@ -99,13 +107,18 @@ impl KubernetesRuntime {
         }
         for client in clients {
             match self.publish_client(client, source.as_ref()).await {
-                Ok(secrets) => desired.extend(secrets),
-                Err(failure) => problems.push(format!("spec.clients {}: {failure}", client.name)),
+                Ok(secrets) => in_use.secrets.extend(secrets),
+                Err(failure) => {
+                    in_use.clients.insert(client.name.clone());
+                    problems.push(format!("spec.clients {}: {failure}", client.name));
+                }
             }
         }
-        // A Secret of a client with a problem may still be in use.
-        if problems.is_empty() {
-            self.delete_other_clients(clients, desired).await?;
+        if let Err(failure) = self.delete_other_clients(clients, in_use).await {
+            match problems.is_empty() {
+                true => return Err(failure),
+                false => problems.push(failure.to_string()),
+            }
         }
         match problems.is_empty() {
             true => Ok(()),
@@ -328,15 +341,15 @@ impl KubernetesRuntime {
         }
     }
 
-    /// Deletes published Secrets that are not desired any more, when something has changed and now and then.
-    async fn delete_other_clients(&mut self, clients: &[Client], desired: BTreeSet<SecretKey>) -> Result<(), Failure> {
+    /// Deletes published Secrets that are not in use any more, when something has changed and now and then.
+    async fn delete_other_clients(&mut self, clients: &[Client], in_use: InUse) -> Result<(), Failure> {
         if let Some((known, at)) = &self.clients.cleaned
-            && *known == desired
-            && (desired.is_empty() || clock::since(*at) < RESYNC_INTERVAL)
+            && *known == in_use
+            && (clients.is_empty() || clock::since(*at) < RESYNC_INTERVAL)
         {
             return Ok(());
         }
-        let gone = self.delete_published(&desired).await?;
+        let gone = self.delete_published(&in_use).await?;
         for client in gone
             .iter()
             .filter(|gone| !clients.iter().any(|client| client.name == **gone))
@@ -344,12 +357,12 @@ impl KubernetesRuntime {
             self.delete_certificate(&self.observer.render.names.client_certificate(client))
                 .await?;
         }
-        self.clients.cleaned = Some((desired, clock::now()));
+        self.clients.cleaned = Some((in_use, clock::now()));
         Ok(())
     }
 
     /// Deletes all published Secrets but those in `kept`. Returns the names of their clients.
-    pub(super) async fn delete_published(&mut self, kept: &BTreeSet<SecretKey>) -> Result<BTreeSet<String>, Failure> {
+    pub(super) async fn delete_published(&mut self, kept: &InUse) -> Result<BTreeSet<String>, Failure> {
         let own = self.observer.render.desired.namespace.clone();
         let mut places: Vec<Api<Secret>> = vec![self.secrets_in(&own)];
         let allowed = &self.shared.settings.client_namespaces;
@@ -379,11 +392,12 @@ impl KubernetesRuntime {
             };
             for secret in listed {
                 let key = (secret.namespace().unwrap_or_default(), secret.name_any());
-                if kept.contains(&key) {
+                let client = secret.annotations().get(CLIENT_NAME);
+                if kept.secrets.contains(&key) || client.is_some_and(|client| kept.clients.contains(client)) {
                     continue;
                 }
                 apply::delete(&self.secrets_in(&key.0), &secret, None).await?;
-                clients.extend(secret.annotations().get(CLIENT_NAME).cloned());
+                clients.extend(client.cloned());
                 self.clients.elsewhere.remove(&key);
             }
         }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a claim is the member's only if it has the recorded uid.
 
+use super::clients::InUse;
 use super::names::{INSTANCE, MEMBER, RETIRED, VOLUME};
 use super::{Failure, KubernetesRuntime, apply};
 use crate::api::quantity::Quantity;
@@ -11,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use kube::ResourceExt;
 use kube::api::{Api, Patch};
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Whether a claim was never bound, so that it holds no data.
 pub fn is_unbound(claim: &PersistentVolumeClaim) -> bool {
@@ -142,7 +143,7 @@ impl KubernetesRuntime {
                 }
             }
         }
-        self.delete_published(&BTreeSet::new()).await?;
+        self.delete_published(&InUse::default()).await?;
         // The cluster owns their Secrets, so that little is lost.
         if let Err(error) = self.delete_all_certificates().await {
             tracing::warn!(cluster = self.observer.render.desired.name, %error, "cannot delete its cert-manager Certificates");
