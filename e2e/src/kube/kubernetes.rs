@@ -1,7 +1,7 @@
 //! The Kubernetes cluster of a suite: e2e/kube/cluster.sh, kubectl and helm.
 
 use crate::harness::process::{CommandOutput, run};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use tokio::process::Command;
 
 /// For calls of kubectl that do not wait for anything.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+const DELETION_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[derive(Debug, Clone)]
 pub struct Kubernetes {
@@ -174,7 +175,8 @@ impl Kubernetes {
     /// Runs `kubectl apply --server-side`, which may fail.
     pub async fn try_apply(&self, namespace: &str, manifest: &str, dry_run: bool) -> anyhow::Result<CommandOutput> {
         let mut file = tempfile::NamedTempFile::with_suffix(".yaml")?;
-        file.write_all(manifest.as_bytes())?;
+        // Older versions of kubectl read a file that starts with a brace as JSON, even if it is YAML.
+        write!(file, "---\n{manifest}")?;
         let path = file.path().to_string_lossy().into_owned();
         let mut arguments = vec![
             "-n",
@@ -202,8 +204,21 @@ impl Kubernetes {
             .map(drop)
     }
 
-    /// Creates a namespace that enforces the restricted Pod Security Standard.
+    /// Creates a namespace that enforces the restricted Pod Security Standard, once an earlier one of that name is deleted.
     pub async fn create_restricted_namespace(&self, name: &str) -> anyhow::Result<()> {
+        let is_usable = || async {
+            let phase = [
+                "get",
+                "namespace",
+                name,
+                "--ignore-not-found",
+                "-o=jsonpath={.status.phase}",
+            ];
+            ensure!(self.kubectl(&phase).await?.trim() != "Terminating", "it is terminating");
+            Ok(())
+        };
+        self.wait_until(DELETION_TIMEOUT, &format!("namespace {name} is deleted"), is_usable)
+            .await?;
         let labels = ["enforce", "warn", "audit"]
             .map(|mode| format!("    pod-security.kubernetes.io/{mode}: restricted\n"))
             .concat();

@@ -103,14 +103,14 @@ pub async fn namespace(k8s: &Kubernetes) -> anyhow::Result<String> {
     let external = format!(
         "{{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {{name: plane}}, spec: {{external: {{endpoints: ['{endpoint}']}}}}}}"
     );
-    k8s.apply(&cluster.namespace, &format!("---\n{external}")).await?;
+    k8s.apply(&cluster.namespace, &external).await?;
     start_recording(&cluster, &s3).await?;
 
     k8s.kubectl(&["create", "namespace", SHOP]).await?;
     k8s.apply(SHOP, DEFINITION).await?;
     k8s.kubectl(&["wait", "--for=condition=Established", "crd/widgets.example.com"])
         .await?;
-    k8s.apply(SHOP, &format!("---{APPLICATION}")).await?;
+    k8s.apply(SHOP, APPLICATION).await?;
     let map = |number| json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": format!("map-{number}") }, "data": { "k": "v" } });
     let maps = tempfile::NamedTempFile::new()?;
     serde_json::to_writer(
@@ -126,7 +126,11 @@ pub async fn namespace(k8s: &Kubernetes) -> anyhow::Result<String> {
         let shown = plugin
             .run_json(&["get", "plane", name, "--kube-namespace", SHOP])
             .await?;
-        let live = k8s.get(&["-n", SHOP, name]).await?;
+        let mut live = k8s.get(&["-n", SHOP, name]).await?;
+        // Older API servers print the missing time of a pod template as null.
+        if let Some(Value::Object(metadata)) = live.pointer_mut("/spec/template/metadata") {
+            metadata.retain(|_, value| !value.is_null());
+        }
         ensure!(
             shown["versions"][0]["value"]["object"]["spec"] == live["spec"],
             "{name} is shown as {shown}, not as {live}"
