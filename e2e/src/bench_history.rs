@@ -167,6 +167,7 @@ pub async fn suite(programs: &Programs, rounds: usize) -> anyhow::Result<bool> {
                 "kubectl",
                 "undelete",
                 "--prefix=",
+                "--settle=0s",
                 "--stored",
                 "--yes",
                 "--dir",

@@ -34,6 +34,7 @@ pub struct Watch {
 }
 
 /// A write that takes effect only if the key still has the revision `expected`; 0 if it must be missing.
+#[derive(Clone)]
 pub struct GuardedPut {
     pub key: Bytes,
     pub value: Bytes,

@@ -1,6 +1,6 @@
 //! Which keys a query concerns.
 
-use crate::kubernetes::{ObjectKey, builtin_resource, plurals};
+use crate::kubernetes::{ObjectKey, builtin_resource, control_plane_prefix, plurals};
 use serde::{Deserialize, Serialize};
 
 /// The start of kube-apiserver's keys, unless `--etcd-prefix` is set.
@@ -42,6 +42,15 @@ fn object_name(key: &str) -> Option<(String, Option<&str>, &str)> {
 }
 
 impl Filter {
+    /// The filter for the namespace that is stored under this key.
+    pub(crate) fn of_namespace(key: &[u8]) -> Option<Filter> {
+        let (directory, name) = std::str::from_utf8(key).ok()?.rsplit_once('/')?;
+        Some(Filter::Namespace {
+            root: format!("{}/", directory.strip_suffix("/namespaces")?),
+            name: name.to_owned(),
+        })
+    }
+
     pub fn matches(&self, candidate: &[u8]) -> bool {
         match self {
             Filter::Prefix(prefix) => candidate.starts_with(prefix.as_bytes()),
@@ -72,9 +81,8 @@ impl Filter {
     /// Ranges without overlap that contain all matching keys.
     pub fn ranges(&self) -> Vec<Range> {
         let (key, root, namespace) = match self {
-            Filter::Prefix(prefix) | Filter::Namespace { root: prefix, .. } => {
-                return vec![Range::Prefix(prefix.clone())];
-            }
+            Filter::Prefix(prefix) => return vec![Range::Prefix(prefix.clone())],
+            Filter::Namespace { root, .. } => return vec![Range::Prefix(control_plane_prefix(root).to_owned())],
             Filter::Key { key, root, namespace } => (key, root, namespace),
         };
         let mut ranges = vec![Range::Key(key.clone())];
@@ -86,7 +94,11 @@ impl Filter {
                     ranges.push(Range::Key(format!("{root}{resource}/{namespace}/{name}")));
                 }
                 (None, Some(group)) => ranges.push(Range::Prefix(format!("{root}{group}/"))),
-                (None, None) => ranges.extend(namespace.as_ref().map(|_| Range::Prefix(root.clone()))),
+                (None, None) => ranges.extend(
+                    namespace
+                        .as_ref()
+                        .map(|_| Range::Prefix(control_plane_prefix(root).to_owned())),
+                ),
             }
         }
         ranges

@@ -2,12 +2,15 @@
 //!
 //! Built-in kinds are `k8s\0` and a protobuf envelope, custom resources are JSON, and encrypted values start with `k8s:enc:`.
 
+mod owners;
 mod schema;
 
 use bytes::Bytes;
 use prost::Message;
 use serde::Deserialize;
 use serde_json::Value;
+
+pub use owners::with_owners;
 
 const PROTOBUF: &[u8] = b"k8s\0";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
@@ -81,6 +84,14 @@ pub(crate) fn builtin_resource(name: &str, group: Option<&str>) -> Option<&'stat
     Some(if path.is_empty() { plural } else { path })
 }
 
+/// On OpenShift, kube-apiserver has this root, and a second API server stores Routes and other objects next to it.
+const OPENSHIFT_ROOTS: [&str; 2] = ["kubernetes.io/", "openshift.io/"];
+
+/// The prefix of all objects of the control plane with this root.
+pub(crate) fn control_plane_prefix(root: &str) -> &str {
+    root.strip_suffix(OPENSHIFT_ROOTS[0]).unwrap_or(root)
+}
+
 /// `ROOT[GROUP/]RESOURCE/[NAMESPACE/]NAME`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObjectKey<'a> {
@@ -92,9 +103,13 @@ pub struct ObjectKey<'a> {
 
 impl<'a> ObjectKey<'a> {
     pub fn parse(root: &str, key: &'a [u8]) -> Option<ObjectKey<'a>> {
-        let path = std::str::from_utf8(key.strip_prefix(root.as_bytes())?).ok()?;
+        let prefix = control_plane_prefix(root);
+        let mut path = std::str::from_utf8(key.strip_prefix(prefix.as_bytes())?).ok()?;
+        if prefix != root {
+            path = OPENSHIFT_ROOTS.iter().find_map(|root| path.strip_prefix(root))?;
+        }
         let (first, rest) = path.split_once('/')?;
-        let length = match first == "services" || first.contains('.') {
+        let length = match first == "services" || first == "oauth" || first.contains('.') {
             true => first.len() + 1 + rest.find('/')?,
             false => first.len(),
         };
@@ -146,6 +161,10 @@ struct Object {
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct ObjectMeta {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, tag = "3")]
+    namespace: String,
     #[prost(string, tag = "5")]
     uid: String,
     #[prost(message, optional, tag = "9")]
@@ -172,6 +191,9 @@ struct Owner {
 pub struct Metadata {
     pub api_version: String,
     pub kind: String,
+    pub name: String,
+    /// Empty if the object is cluster-scoped.
+    pub namespace: String,
     pub uid: String,
     pub is_terminating: bool,
     /// UIDs.
@@ -180,6 +202,11 @@ pub struct Metadata {
 }
 
 impl Metadata {
+    /// Whether it lacks some of these owners, and has no others.
+    pub fn lacks_owners(&self, owners: &[String]) -> bool {
+        self.owners.len() < owners.len() && self.owners.iter().all(|owner| owners.contains(owner))
+    }
+
     /// The kind, unless it is that of a custom resource.
     pub fn builtin_kind(&self) -> Option<&str> {
         let group = self.api_version.split_once('/').map_or("", |(group, _)| group);
@@ -211,6 +238,8 @@ pub fn metadata(value: &Bytes) -> Option<Metadata> {
     Some(Metadata {
         api_version,
         kind,
+        name: metadata.name,
+        namespace: metadata.namespace,
         uid: metadata.uid,
         is_terminating: metadata.deletion_timestamp.is_some(),
         is_controlled: metadata.owner_references.iter().any(|owner| owner.controller),

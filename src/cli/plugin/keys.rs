@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! sources   chooses between the members and the stores     live   reads the history that the members have
-//! reader    the pod that reads a store                     undelete
+//! reader    the pod that reads a store                     retry  waits at a limit                         undelete
 //! ```
 //! Invariant: every result names its source.
 
 mod live;
+mod retry;
 mod sources;
 pub mod undelete;
 

@@ -1,5 +1,6 @@
 //! Reads the history that the members still have: the keys at one revision, and a watch from there.
 
+use super::retry::throttled;
 use crate::cli::plugin::top::select_member;
 use crate::etcd_client::key_space::KeySpace;
 use crate::platform::MemberConnections;
@@ -45,8 +46,8 @@ impl Live {
     pub async fn connect(members: MemberConnections, filter: &Filter) -> anyhow::Result<Live> {
         let keys = KeySpace::new(&select_member(&members, None).await?.1)?;
         let range = filter.ranges().swap_remove(0);
-        let (cluster_id, head) = keys.head(&range).await?;
-        let oldest = keys.oldest(&range, 1, head).await?;
+        let (cluster_id, head) = throttled(|| keys.head(&range)).await?;
+        let oldest = throttled(|| keys.oldest(&range, 1, head)).await?;
         Ok(Live {
             keys,
             cluster_id,
@@ -77,12 +78,16 @@ impl Live {
     async fn read_state(&self, range: &Range, revision: i64, writer: &mut Writer) -> anyhow::Result<()> {
         let (mut last, mut count, mut progress) = (None, 0, Progress::new());
         loop {
-            let mut keys = self.keys.keys(range, last.as_ref(), revision).await?;
+            let mut keys = throttled(|| self.keys.keys(range, last.as_ref(), revision)).await?;
             let Some(end) = keys.last().cloned() else { return Ok(()) };
             (last, count) = (Some(end), count + keys.len());
             keys.retain(|key| writer.filter().matches(key));
             for batch in keys.chunks(READ_KEYS) {
-                for kv in self.keys.get(batch, revision).await?.into_iter().flatten() {
+                for kv in throttled(|| self.keys.get(batch, revision))
+                    .await?
+                    .into_iter()
+                    .flatten()
+                {
                     writer.add(Change::new(kv, false))?;
                 }
             }

@@ -1,0 +1,253 @@
+//! `undelete` against real members: limits, keys that fail, leases, and the Kubernetes garbage collector.
+
+#![cfg(feature = "local")]
+
+mod local_cluster;
+
+use local_cluster::LocalCluster;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::process::Command;
+use test_support::{ApiServer, Etcd, Process, output_text, tool, try_run, wait_for};
+
+const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+
+fn undelete(endpoints: &str, arguments: &str) -> Command {
+    let mut command = Command::new(QUORATE);
+    command
+        .env_clear()
+        .args(["kubectl", "undelete", "--endpoints", endpoints]);
+    command.args(arguments.split(' '));
+    command
+}
+
+/// Runs a command that must succeed or fail, and print the texts.
+fn expect(command: &mut Command, succeeds: bool, texts: &[&str]) {
+    let output = command.output().unwrap();
+    let text = output_text(&output);
+    assert!(
+        output.status.success() == succeeds && texts.iter().all(|part| text.contains(part)),
+        "{command:?}\n{text}"
+    );
+}
+
+/// Starts a cluster with the client `t`, which may use `/t/`. Returns it with its endpoints.
+fn start(limits: &str) -> (LocalCluster, String) {
+    let mut cluster = LocalCluster::new();
+    let client = format!("{{name: t, password: {{}}, permissions: [{{prefix: /t/}}], limits: {limits}}}");
+    cluster.write_manifest(&format!(
+        "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {{name: db}}\n\
+         spec: {{replicas: 1, tls: {{insecure: true}}, auth: {{enabled: true}}, clients: [{client}]}}\n"
+    ));
+    cluster.start_operator();
+    let endpoints = wait_for("authentication is enabled", || {
+        let env = std::fs::read_to_string(cluster.cluster().join("client.env")).ok()?;
+        let endpoints = env
+            .lines()
+            .find_map(|line| line.strip_prefix("export ETCDCTL_ENDPOINTS="))?;
+        let is_ready = !endpoints.is_empty()
+            && cluster.etcdctl(&["auth", "status"]).1.contains("true")
+            && cluster.etcdctl(&["user", "get", "t"]).0;
+        is_ready.then(|| endpoints.to_owned())
+    });
+    (cluster, endpoints)
+}
+
+fn etcdctl(cluster: &LocalCluster, line: &str) -> String {
+    let (succeeded, output) = cluster.etcdctl(&line.split(' ').collect::<Vec<_>>());
+    assert!(succeeded, "{line}: {output}");
+    output
+}
+
+#[test]
+fn slows_down_at_a_rate_limit_and_continues_past_a_rejected_key() {
+    let (cluster, endpoints) = start("{writesPerSecond: 2, storage: 10Ki}");
+    let password = std::fs::read_to_string(cluster.cluster().join("clients/t/password")).unwrap();
+    let as_client = |mut command: Command| {
+        command
+            .env("ETCDCTL_USER", "t")
+            .env("ETCDCTL_PASSWORD", password.trim());
+        command
+    };
+    let large = "x".repeat(20_000);
+    wait_for("the limits apply", || {
+        let mut put = Command::new(QUORATE);
+        put.env_clear()
+            .args(["etcdctl", "--endpoints", &endpoints, "put", "/t/0", &large]);
+        let result = try_run(&mut as_client(put), "");
+        etcdctl(&cluster, "del /t/0");
+        result.is_err_and(|error| error.contains("space exceeded"))
+    });
+    etcdctl(&cluster, &format!("put /t/0 {large}"));
+    for key in 1..=8 {
+        etcdctl(&cluster, &format!("put /t/{key} v"));
+    }
+    etcdctl(&cluster, "del /t/ --prefix");
+    let mut command = as_client(undelete(&endpoints, "--prefix /t/ --yes --settle 0s"));
+    expect(
+        &mut command,
+        false,
+        &["restored 8 keys", "not restored: /t/0", "space exceeded"],
+    );
+    expect(&mut command, false, &["1 keys to restore", "restored 0 keys"]);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn plan_separates_deletions_and_result_reports_keys_that_did_not_stay() {
+    let directory = tempfile::tempdir().unwrap();
+    let etcd = Etcd::start(&directory.path().join("etcd"), &[]);
+    let revision = |line: &str| {
+        etcd.json(&line.split(' ').collect::<Vec<_>>())["header"]["revision"]
+            .as_i64()
+            .unwrap()
+    };
+    let lease = etcd.json(&["lease", "grant", "3600"])["ID"].as_i64().unwrap();
+    revision(&format!("put /app/a 1 --lease {lease:x}"));
+    revision(&format!("put /app/b 1 --lease {lease:x}"));
+    revision("put /revoked 1");
+    let accident = revision("del /app/ --prefix");
+    revision("del /revoked");
+    let run = |arguments: &str| undelete(&etcd.url(), &format!("--prefix / {arguments}"));
+    let candidate = format!("--deletion {accident}");
+    expect(
+        &mut run("--plan"),
+        true,
+        &["1 keys to restore:\n  /revoked", &candidate, "/app/a"],
+    );
+    expect(
+        &mut run(&format!("--plan --at {}", accident - 1)),
+        true,
+        &["/app/b\ndeleted later, and restored too", "/revoked"],
+    );
+    expect(
+        &mut run(&format!("--yes {candidate}")),
+        true,
+        &["deleted later, and not restored", "restored 2 keys"],
+    );
+    assert_eq!(etcd.ctl(&["get", "/revoked"]), "");
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            wait_for("the key is deleted again", || {
+                etcd.ctl(&["del", "/revoked"]).trim() == "1"
+            })
+        });
+        expect(
+            &mut run("--yes --settle 10s"),
+            false,
+            &["/revoked: it was written, but has been deleted again"],
+        );
+    });
+}
+
+const DEFINITION: &str = "
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: widgets.example.com}
+spec:
+  group: example.com
+  scope: Namespaced
+  names: {plural: widgets, kind: Widget}
+  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
+";
+const FAMILIES: usize = 10;
+
+/// The UID and the owner references of each object.
+fn objects(server: &ApiServer, namespace: &str) -> BTreeMap<String, Value> {
+    let kinds = "widgets,deployments,replicasets,configmaps,secrets,serviceaccounts";
+    let list: Value = serde_json::from_str(&server.kubectl(&["get", kinds, "-n", namespace, "-o", "json"])).unwrap();
+    let entry = |object: &Value| {
+        let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap().to_owned();
+        let metadata = &object["metadata"];
+        (
+            text("/kind") + "/" + &text("/metadata/name"),
+            json!([metadata["uid"], metadata["ownerReferences"]]),
+        )
+    };
+    list["items"].as_array().unwrap().iter().map(entry).collect()
+}
+
+/// Creates Widgets that each own a Deployment, which owns a ReplicaSet and a ConfigMap, which owns a Secret.
+fn create_families(server: &ApiServer, namespace: &str) {
+    server.kubectl(&["create", "namespace", namespace]);
+    let mut owner: Option<(&str, &str)> = None;
+    for (version, kind) in [
+        ("example.com/v1", "Widget"),
+        ("apps/v1", "Deployment"),
+        ("v1", "ConfigMap"),
+        ("v1", "Secret"),
+    ] {
+        let existing = objects(server, namespace);
+        let item = |number: usize| {
+            let name = format!("family-{number}");
+            let owners = Vec::from_iter(owner.map(|(version, kind)| {
+                json!({ "apiVersion": version, "kind": kind, "name": name, "uid": existing[&format!("{kind}/{name}")][0] })
+            }));
+            let metadata = json!({ "name": name, "namespace": namespace, "ownerReferences": owners });
+            let mut item = json!({ "apiVersion": version, "kind": kind, "metadata": metadata });
+            if kind == "Deployment" {
+                let pod = json!({ "metadata": { "labels": { "app": name } }, "spec": { "containers": [{ "name": "c", "image": "none" }] } });
+                item["spec"] =
+                    json!({ "replicas": 0, "selector": { "matchLabels": { "app": name } }, "template": pod });
+            }
+            item
+        };
+        let list = json!({ "apiVersion": "v1", "kind": "List", "items": Vec::from_iter((0..FAMILIES).map(item)) });
+        try_run(
+            server
+                .command("kubectl")
+                .args(["create", "--validate=false", "--filename=-"]),
+            &list.to_string(),
+        )
+        .unwrap();
+        owner = Some((version, kind));
+    }
+}
+
+/// `QUORATE_UNDELETES` sets how often each of the four namespaces is deleted and restored.
+#[test]
+#[ignore = "needs etcd, kube-apiserver and kube-controller-manager"]
+fn garbage_collector_keeps_three_levels_of_owners() {
+    let rounds: usize = std::env::var("QUORATE_UNDELETES").map_or(1, |text| text.parse().unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let etcd = Etcd::start(&directory.path().join("etcd"), &["--unsafe-no-fsync"]);
+    let server = ApiServer::start_with(&tool("kube-apiserver"), &etcd.url(), &[]);
+    server.install_crds(DEFINITION);
+    let mut command = server.command("kube-controller-manager");
+    command.arg("--kubeconfig").arg(server.kubeconfig());
+    command.args([
+        "--leader-elect=false",
+        "--secure-port=0",
+        "--kube-api-qps=200",
+        "--kube-api-burst=200",
+    ]);
+    let _controllers = Process::spawn(&mut command, &directory.path().join("controllers.log"));
+    let exercise = |namespace: &str| {
+        create_families(&server, namespace);
+        // Controllers add the ReplicaSets, a ServiceAccount and a ConfigMap.
+        let before = wait_for("the controllers have created their objects", || {
+            Some(objects(&server, namespace)).filter(|found| found.len() == 5 * FAMILIES + 2)
+        });
+        for round in 0..rounds {
+            // The garbage collector remembers the owners that are deleted before their dependents.
+            let selection: &[&str] = if round % 2 == 0 {
+                &["namespace", namespace]
+            } else {
+                &["widgets", "--all", "-n", namespace]
+            };
+            server.kubectl(&[&["delete"], selection].concat());
+            wait_for("the dependents are deleted", || objects(&server, namespace).len() <= 2);
+            expect(
+                &mut undelete(&etcd.url(), &format!("--kube-namespace {namespace} --yes")),
+                true,
+                &["10 Deployment: "],
+            );
+            assert_eq!(objects(&server, namespace), before, "{namespace}, round {round}");
+        }
+    };
+    std::thread::scope(|scope| {
+        for namespace in ["a", "b", "c", "d"] {
+            scope.spawn(move || exercise(namespace));
+        }
+    });
+}
