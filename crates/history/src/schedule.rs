@@ -78,6 +78,8 @@ pub struct Write {
     pub offset: Offset,
     /// The revision that the key must still have; 0 if it must be missing.
     pub expected: i64,
+    /// The object exists with the same UID, and is not terminating.
+    pub is_present: bool,
     /// An earlier undelete has written the object, so only its owner references are missing.
     pub is_detached: bool,
     /// Empty unless it is a readable Kubernetes object.
@@ -97,6 +99,7 @@ impl Write {
             key: Bytes::copy_from_slice(&change.key),
             offset,
             expected,
+            is_present: false,
             is_detached: false,
             uid,
             owners,
@@ -130,8 +133,9 @@ pub struct Stage {
 type Position = (usize, Option<Rank>, usize);
 
 pub fn stages(writes: &[Write]) -> Vec<Stage> {
+    // An owner that is only overwritten is known to the garbage collector, so its dependents keep their references.
     let by_uid: HashMap<&str, usize> = (writes.iter().enumerate())
-        .filter(|(_, write)| !write.uid.is_empty())
+        .filter(|(_, write)| !write.uid.is_empty() && (write.is_detached || !write.is_present))
         .map(|(index, write)| (write.uid.as_str(), index))
         .collect();
     let owners: Vec<Vec<usize>> = (writes.iter())

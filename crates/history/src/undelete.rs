@@ -35,8 +35,13 @@ impl Skip {
 pub fn skip_reason(old: &Change, metadata: Option<&Metadata>, filter: &Filter, was_stopped: bool) -> Option<Skip> {
     let Some(metadata) = metadata else {
         let key = kubernetes::is_encrypted(&old.value).then(|| String::from_utf8_lossy(&old.key))?;
-        let resource = key.rsplit('/').nth(2);
-        return matches!(resource, Some("events" | "leases")).then_some(Skip::Transient);
+        let mut segments = key.rsplit('/').skip(2);
+        let is_transient = matches!(segments.next(), Some("events" | "leases"));
+        // A custom resource may have the same plural. Its API group precedes that.
+        let is_custom = segments
+            .next()
+            .is_some_and(|group| group.contains('.') && group != "kubernetes.io");
+        return (is_transient && !is_custom).then_some(Skip::Transient);
     };
     // The kubelets have stopped the pods of a deleted namespace. Those of a control plane that lost its keys may still run.
     let is_stopped = (was_stopped || matches!(filter, Filter::Namespace { .. })) && metadata.is_controlled;

@@ -245,6 +245,44 @@ fn encrypted_objects_get_their_values_from_before_the_namespace_deletion() {
         delete(91, NAMESPACE),
     ];
     assert!(newest(&changes).values().eq(["k8s:enc:current"; 2]));
+    let first_revision = Criteria {
+        revision: Some(50),
+        ..Criteria::default()
+    };
+    assert_eq!(
+        pending(vec![(1, 91, changes.to_vec())], &first_revision),
+        newest(&changes)
+    );
+}
+
+#[test]
+fn encrypted_events_are_skipped_but_custom_resources_with_that_plural_are_not() {
+    let (event, custom) = ("/registry/events/shop/e", "/registry/example.com/events/shop/e");
+    let changes = [
+        put(2, event, "k8s:enc:1"),
+        put(3, custom, "k8s:enc:2"),
+        delete(4, custom),
+        delete(5, event),
+    ];
+    assert!(newest(&changes).keys().eq([custom]));
+}
+
+#[test]
+fn overwriting_existing_objects_does_not_remove_their_owner_references() {
+    let changes = vec![
+        put(2, "dependent", object("Widget", "d", &["o"], false)),
+        put(2, "owner", object("Widget", "o", &[], false)),
+    ];
+    let excerpt = excerpt(&Filter::Prefix(String::new()), vec![(1, 2, changes)]);
+    let overwrite = |offset| {
+        let change = excerpt.change(offset).unwrap();
+        let mut write = Write::new(&change, offset, kubernetes::metadata(&change.value), 3);
+        write.is_present = true;
+        write
+    };
+    let writes = Vec::from_iter(excerpt.state(0, 2).unwrap().into_values().map(overwrite));
+    let steps = schedule::stages(&writes).into_iter().flat_map(|stage| stage.steps);
+    assert!(steps.eq([Step::Put(vec![0]), Step::Put(vec![1])]));
 }
 
 #[test]

@@ -229,6 +229,10 @@ impl Search<'_> {
                     ..self.start_run(Shape::Namespace)
                 },
             };
+            // The first write to an encrypted namespace is not a deletion, but plans identify the run by its revision.
+            if self.criteria.revision == Some(start.revision) {
+                self.selected = Some(start);
+            }
             self.namespaces.push(Terminating {
                 key: key.to_vec(),
                 contents,

@@ -19,6 +19,8 @@ pub(super) fn is_temporary(error: &Error) -> bool {
     ];
     match error.server_message() {
         Some(message) if message.starts_with("etcdserver:") => TEXTS.iter().any(|text| message.contains(text)),
+        // gRPC rejects an oversized request before the member sees it.
+        Some(message) if message.contains("message larger than max") => false,
         _ => !error.is_access_denied(),
     }
 }

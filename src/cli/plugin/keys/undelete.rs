@@ -70,6 +70,11 @@ pub(in crate::cli::plugin) async fn run(
     let (choice, live) = (choice?, sources.live.map_err(|why| anyhow!(why))?);
     let writes = comparison::compare(&live, &choice, &filter, options.overwrite, &mut plan).await?;
     let limit = if output == Format::Wide { usize::MAX } else { LISTED_MAX };
+    // Without --deletion, the next call would select an older run if other clients have written the remaining keys.
+    let again = match options.at {
+        Some(_) => "run the command again".to_owned(),
+        None => format!("run the command again with --deletion {}", plan.revision + 1),
+    };
     if options.plan || writes.is_empty() {
         table::print(&plan, output, |_| plan.text(limit))?;
     } else {
@@ -79,11 +84,11 @@ pub(in crate::cli::plugin) async fn run(
         }
         let result = execution::run(&live.keys, &choice.excerpt, &writes, options.settle, &mut plan).await;
         table::print(&plan, output, |_| plan.result_text(limit))?;
-        result.context("the undelete has stopped; run the command again to continue")?;
+        result.with_context(|| format!("the undelete has stopped; to continue, {again}"))?;
     }
     ensure!(
         options.plan || plan.failures.is_empty(),
-        "{} keys are not restored: remove the cause, and run the command again",
+        "{} keys are not restored: remove the cause, and {again}",
         plan.failures.len()
     );
     Ok(())

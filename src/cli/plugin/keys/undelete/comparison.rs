@@ -47,7 +47,7 @@ pub(super) async fn compare(
                 plan.warnings.extend(lost_volume(live, &old, metadata.as_ref()).await?);
                 let expected = present.map_or(0, |present| present.mod_revision);
                 let mut write = Write::new(&old, candidate.offset, metadata, expected);
-                write.is_detached = is_detached;
+                (write.is_present, write.is_detached) = (is_same_object, is_detached);
                 writes.push(write);
                 continue;
             };

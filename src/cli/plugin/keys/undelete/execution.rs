@@ -130,8 +130,9 @@ impl Execution<'_> {
     }
 
     fn fail(&mut self, index: usize, reason: &str) {
-        if self.outcomes[index] == Outcome::Waiting && !self.writes[index].is_detached {
-            self.missing.insert(&self.writes[index].uid);
+        let write = &self.writes[index];
+        if self.outcomes[index] == Outcome::Waiting && !write.is_present {
+            self.missing.insert(&write.uid);
         }
         self.outcomes[index] = Outcome::Failed(reason.to_owned());
     }
@@ -170,7 +171,9 @@ impl Execution<'_> {
         let results = retry(|| self.keys.put_guarded(puts.clone())).await?;
         for ((&index, put), succeeded) in batch.iter().zip(&puts).zip(results) {
             // The guard also fails if an earlier attempt took effect without a response.
-            let is_ours = |present: KeyValue| present.value == put.value || has_uid(&present, &self.writes[index].uid);
+            let write = &self.writes[index];
+            let is_ours =
+                |present: KeyValue| present.value == put.value || (!write.is_present && has_uid(&present, &write.uid));
             match succeeded || self.get(&put.key).await?.is_some_and(is_ours) {
                 true => self.outcomes[index] = Outcome::Written,
                 false => self.fail(index, CONFLICT),
