@@ -31,65 +31,78 @@ fn expect(command: &mut Command, succeeds: bool, texts: &[&str]) {
     );
 }
 
-/// Starts a cluster with the client `t`, which may use `/t/`. Returns it with its endpoints.
+/// Starts a cluster with the client `t`, which may use `/t/` and `/kubernetes.io/`. Returns it with its endpoints.
 fn start(limits: &str) -> (LocalCluster, String) {
     let mut cluster = LocalCluster::new();
-    let client = format!("{{name: t, password: {{}}, permissions: [{{prefix: /t/}}], limits: {limits}}}");
+    let permissions = "[{prefix: /t/}, {prefix: /kubernetes.io/}]";
+    let client = format!("{{name: t, password: {{}}, permissions: {permissions}, limits: {limits}}}");
     cluster.write_manifest(&format!(
         "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {{name: db}}\n\
          spec: {{replicas: 1, tls: {{insecure: true}}, auth: {{enabled: true}}, clients: [{client}]}}\n"
     ));
     cluster.start_operator();
-    let endpoints = wait_for("authentication is enabled", || {
+    let endpoints = wait_for("the cluster has endpoints and passwords", || {
         let env = std::fs::read_to_string(cluster.cluster().join("client.env")).ok()?;
         let endpoints = env
             .lines()
             .find_map(|line| line.strip_prefix("export ETCDCTL_ENDPOINTS="))?;
-        let is_ready = !endpoints.is_empty()
-            && cluster.etcdctl(&["auth", "status"]).1.contains("true")
-            && cluster.etcdctl(&["user", "get", "t"]).0;
+        let files = ["login/username", "login/password", "clients/t/password"];
+        let is_ready = !endpoints.is_empty() && files.iter().all(|file| cluster.cluster().join(file).exists());
         is_ready.then(|| endpoints.to_owned())
     });
     (cluster, endpoints)
 }
 
-fn etcdctl(cluster: &LocalCluster, line: &str) -> String {
-    let (succeeded, output) = cluster.etcdctl(&line.split(' ').collect::<Vec<_>>());
-    assert!(succeeded, "{line}: {output}");
-    output
-}
-
 #[test]
-fn slows_down_at_a_rate_limit_and_continues_past_a_rejected_key() {
+fn tenant_waits_at_a_rate_limit_and_continues_past_a_rejected_key() {
     let (cluster, endpoints) = start("{writesPerSecond: 2, storage: 10Ki}");
-    let password = std::fs::read_to_string(cluster.cluster().join("clients/t/password")).unwrap();
-    let as_client = |mut command: Command| {
+    let read = |file: &str| std::fs::read_to_string(cluster.cluster().join(file)).unwrap();
+    let admin = [read("login/username"), read("login/password")];
+    let tenant = ["t".to_owned(), read("clients/t/password")];
+    let log_in = |mut command: Command, [user, password]: &[String; 2]| {
         command
-            .env("ETCDCTL_USER", "t")
+            .env("ETCDCTL_USER", user.trim())
             .env("ETCDCTL_PASSWORD", password.trim());
         command
     };
+    let etcdctl = |login: &[String; 2], line: &str| {
+        let mut command = Command::new(QUORATE);
+        command
+            .env_clear()
+            .args(["etcdctl", "--command-timeout=60s", "--endpoints", &endpoints]);
+        try_run(log_in(command, login).args(line.split(' ')), "")
+    };
     let large = "x".repeat(20_000);
     wait_for("the limits apply", || {
-        let mut put = Command::new(QUORATE);
-        put.env_clear()
-            .args(["etcdctl", "--endpoints", &endpoints, "put", "/t/0", &large]);
-        let result = try_run(&mut as_client(put), "");
-        etcdctl(&cluster, "del /t/0");
-        result.is_err_and(|error| error.contains("space exceeded"))
+        // An earlier attempt may have succeeded. Its key lies outside the prefix of the undelete.
+        etcdctl(&tenant, "del /t/probe").is_ok()
+            && etcdctl(&tenant, &format!("put /t/probe {large}")).is_err_and(|error| error.contains("space exceeded"))
     });
-    etcdctl(&cluster, &format!("put /t/0 {large}"));
+    etcdctl(&admin, &format!("put /t/keys/0 {large}")).unwrap();
     for key in 1..=8 {
-        etcdctl(&cluster, &format!("put /t/{key} v"));
+        etcdctl(&admin, &format!("put /t/keys/{key} v")).unwrap();
     }
-    etcdctl(&cluster, "del /t/ --prefix");
-    let mut command = as_client(undelete(&endpoints, "--prefix /t/ --yes --settle 0s"));
+    etcdctl(&admin, "del /t/keys/ --prefix").unwrap();
+    let run = |arguments: &str| log_in(undelete(&endpoints, arguments), &tenant);
+    let mut command = run("--prefix /t/keys/ --yes --settle 0s");
     expect(
         &mut command,
         false,
-        &["restored 8 keys", "not restored: /t/0", "space exceeded"],
+        &[
+            "restored 8 keys",
+            "not restored: /t/keys/0",
+            "space exceeded",
+            "again with --deletion ",
+        ],
     );
     expect(&mut command, false, &["1 keys to restore", "restored 0 keys"]);
+
+    // A client that may not read `/openshift.io/` can still search its own prefix.
+    expect(
+        &mut run("--prefix /kubernetes.io --kube-namespace shop --plan"),
+        false,
+        &["only keys below /kubernetes.io/ are read", "no deletion in"],
+    );
 }
 
 #[test]
