@@ -23,7 +23,15 @@ fn undelete(endpoints: &str, arguments: &str) -> Command {
 
 /// Runs a command that must succeed or fail, and print the texts.
 fn expect(command: &mut Command, succeeds: bool, texts: &[&str]) {
-    let output = command.output().unwrap();
+    // On a loaded machine, the login may time out. The command has written nothing at that point.
+    let output = wait_for("the command connects", || {
+        let output = command.output().unwrap();
+        let text = output_text(&output);
+        match text.contains("undelete needs a running cluster") {
+            true => Err(text),
+            false => Ok(output),
+        }
+    });
     let text = output_text(&output);
     assert!(
         output.status.success() == succeeds && texts.iter().all(|part| text.contains(part)),
@@ -65,24 +73,23 @@ fn tenant_waits_at_a_rate_limit_and_continues_past_a_rejected_key() {
             .env("ETCDCTL_PASSWORD", password.trim());
         command
     };
-    let etcdctl = |login: &[String; 2], line: &str| {
+    let etcdctl = |login: &[String; 2], line: &str, input: &str| {
         let mut command = Command::new(QUORATE);
-        command
-            .env_clear()
-            .args(["etcdctl", "--command-timeout=60s", "--endpoints", &endpoints]);
-        try_run(log_in(command, login).args(line.split(' ')), "")
+        command.env_clear().args(["etcdctl", "--endpoints", &endpoints]);
+        // The dial timeout includes the login, which takes seconds on a loaded machine.
+        command.args(["--dial-timeout=60s", "--command-timeout=60s"]);
+        try_run(log_in(command, login).args(line.split(' ')), input)
     };
     let large = "x".repeat(20_000);
     wait_for("the limits apply", || {
         // An earlier attempt may have succeeded. Its key lies outside the prefix of the undelete.
-        etcdctl(&tenant, "del /t/probe").is_ok()
-            && etcdctl(&tenant, &format!("put /t/probe {large}")).is_err_and(|error| error.contains("space exceeded"))
+        etcdctl(&tenant, "del /t/probe", "").is_ok()
+            && etcdctl(&tenant, "put /t/probe", &large).is_err_and(|error| error.contains("space exceeded"))
     });
-    etcdctl(&admin, &format!("put /t/keys/0 {large}")).unwrap();
-    for key in 1..=8 {
-        etcdctl(&admin, &format!("put /t/keys/{key} v")).unwrap();
-    }
-    etcdctl(&admin, "del /t/keys/ --prefix").unwrap();
+    let puts = Vec::from_iter((1..=8).map(|key| format!("put /t/keys/{key} v\n"))).concat();
+    etcdctl(&admin, "put /t/keys/0", &large).unwrap();
+    etcdctl(&admin, "txn", &format!("\n{puts}\n\n")).unwrap();
+    etcdctl(&admin, "del /t/keys/ --prefix", "").unwrap();
     let run = |arguments: &str| log_in(undelete(&endpoints, arguments), &tenant);
     let mut command = run("--prefix /t/keys/ --yes --settle 0s");
     expect(
