@@ -19,7 +19,8 @@ RUN PROFILE=${PROFILE} images/assemble.sh /files
 FROM scratch AS prebuilt
 COPY . /files/
 
-FROM ${FILES_FROM} AS files
+# buildah 1.28 ignores the default of an ARG when it selects the stages to build.
+FROM ${FILES_FROM:-builder} AS files
 
 # A member. Called as etcd, etcdctl or etcdutl it is that program, at the paths of etcd's own image.
 FROM scratch AS quorate-server

@@ -23,7 +23,7 @@ packages=$(apt-cache depends --recurse --installed --important bash dash coreuti
 ln -sf gcc "$files/usr/bin/cc"
 buildah config --env "PATH=$sysroot/bin:/usr/bin" --env "CARGO_HOME=$cargo_home" --env CARGO_NET_OFFLINE=true \
   --env CARGO_INCREMENTAL=0 --env CARGO_PROFILE_DEV_DEBUG=false "$base"
-buildah commit --quiet --rm "$base" localhost/builder > /dev/null
+buildah commit --quiet --rm "$base" localhost/toolchain > /dev/null
 
 git clone --quiet . "$work/clone"
 cargo fetch --quiet --locked --target "$(rustc --print host-tuple)"
@@ -32,7 +32,7 @@ for image in quorate quorate-server; do
   # The operator is the default target.
   target=()
   [ "$image" = quorate ] || target=(--target "$image")
-  buildah bud --layers --build-arg BUILDER_IMAGE=localhost/builder --build-arg "PROFILE=${PROFILE:-dev}" "${target[@]}" "$@" \
+  buildah bud --layers --build-arg BUILDER_IMAGE=localhost/toolchain --build-arg "PROFILE=${PROFILE:-dev}" "${target[@]}" "$@" \
     --volume "$cargo_home:$cargo_home" --volume "$work/target:/src/target" -t "localhost/$image" "$work/clone"
   buildah push --quiet "localhost/$image" "docker-archive:$work/$image.tar"
   diff <(sed -n "s#^$image: ##p" images/contents.txt | sort) <(images/list-files.sh "$work/$image.tar")
