@@ -36,9 +36,9 @@ const OWNED: [(&str, &str); 7] = [
 /// edited in an object of its own, which is not compared with a new one.
 const NOT_COMPARED: [&str; 4] = ["/replicas", "/storage", "/paused", "/updateStrategy/type"];
 
-/// The values of these fields name a Secret or a namespace that does not exist. A client then keeps the credentials that it has, and a
-/// new one has none, so such a spec is never the final one.
-const MISSING_REFERENCES: [&str; 2] = ["/clients/0/password/secretRef", "/clients/0/secret/namespace"];
+/// Fields with one of these in their path name an object that does not exist. An edited cluster then keeps its members and credentials,
+/// and a new one waits for the object, so such a spec is never the final one.
+const MISSING_REFERENCES: [&str; 4] = ["SecretRef", "/secretRef", "/issuerRef", "/secret/namespace"];
 
 fn setting<T: std::str::FromStr>(name: &str, default: T) -> T {
     std::env::var(name).map_or(default, |text| text.parse().ok().expect(name))
@@ -254,7 +254,7 @@ async fn edit(plane: &ControlPlane, number: usize, group: &Group<'_>) -> Vec<(St
                 continue;
             };
             count += 1;
-            if edited.is_accepted(&object) && !MISSING_REFERENCES.iter().any(|prefix| pointer.starts_with(prefix)) {
+            if edited.is_accepted(&object) && !MISSING_REFERENCES.iter().any(|part| pointer.contains(part)) {
                 final_specs.push(spec);
             }
         }
