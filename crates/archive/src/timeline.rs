@@ -144,13 +144,31 @@ impl Timeline {
     /// The snapshots that were taken from this history, oldest first. A cluster that was restored by hand may have the same id and
     /// reuse revisions, so the times must agree too.
     pub fn bases<'a>(&self, all: &'a [Base]) -> Vec<&'a Base> {
+        let is_candidate = |base: &&Base| base.cluster_id == self.id.cluster_id && base.taken >= self.id.start;
+        // The highest revision among each segment and those before it.
+        let mut highest = i64::MIN;
+        let reached: Vec<i64> = Vec::from_iter(self.segments.iter().map(|segment| {
+            highest = highest.max(segment.last);
+            highest
+        }));
+        // Last revisions in descending order, each with the earliest time at which it or a higher one was recorded.
+        let mut ends: Vec<(i64, u64)> = self.segments.iter().map(|segment| (segment.last, segment.to)).collect();
+        ends.sort_by_key(|(last, _)| std::cmp::Reverse(*last));
+        let mut earliest = u64::MAX;
+        for (_, time) in &mut ends {
+            earliest = earliest.min(*time);
+            *time = earliest;
+        }
         let belongs = |base: &&Base| {
-            let contains = |segment: &Segment| (segment.after..=segment.last).contains(&base.revision);
-            let contradicts = |segment: &Segment| segment.last > base.revision && segment.to + SKEW < base.started;
-            base.cluster_id == self.id.cluster_id
-                && base.taken >= self.id.start
-                && self.segments.iter().any(contains)
-                && !self.segments.iter().any(contradicts)
+            let starting_before = self.segments.partition_point(|segment| segment.after <= base.revision);
+            let ending_after = ends.partition_point(|(last, _)| *last > base.revision);
+            let is_contained = reached[..starting_before]
+                .last()
+                .is_some_and(|last| *last >= base.revision);
+            let is_contradicted = ends[..ending_after]
+                .last()
+                .is_some_and(|(_, to)| to.saturating_add(SKEW) < base.started);
+            is_candidate(base) && is_contained && !is_contradicted
         };
         let mut bases: Vec<&Base> = all.iter().filter(belongs).collect();
         bases.sort_by_key(|base| (base.revision, base.taken));
