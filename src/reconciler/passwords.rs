@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! 1. A root password is stored before it is set in etcd, and the previous ones are kept until then: the operator can always log in.
+//!    With simple tokens they are kept for longer, because a restored backup accepts only the password that it contains.
 //! 2. Users' Secrets are read, never changed.
 //! 3. An error names the Secret and its key, never the content.
 
@@ -165,7 +166,10 @@ impl ClientPasswords {
 }
 
 /// The stored login without its previous passwords, if it has any. Store it once etcd has the desired password.
-pub async fn without_previous(secrets: &mut impl SecretReader) -> Result<Option<Login>, String> {
+pub async fn without_previous(secrets: &mut impl SecretReader, settings: &Passwords) -> Result<Option<Login>, String> {
+    if settings.tokens.is_none() {
+        return Ok(None);
+    }
     let login = stored(secrets).await?.filter(|login| login.passwords.len() > 1);
     Ok(login.map(|mut login| {
         login.passwords.truncate(1);

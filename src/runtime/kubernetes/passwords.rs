@@ -83,8 +83,10 @@ impl KubernetesRuntime {
             .ensure(&self.observer.connections, self.observer.endpoints.values(), users);
         synced.await.map_err(|error| Failure::Other(error.to_string()))?;
         if enabled
-            && desired.passwords.is_some()
-            && let Some(login) = passwords::without_previous(self).await.map_err(Failure::Other)?
+            && let Some(settings) = &desired.passwords
+            && let Some(login) = passwords::without_previous(self, settings)
+                .await
+                .map_err(Failure::Other)?
         {
             self.store_login(login).await?;
         }

@@ -72,8 +72,8 @@ impl LocalRuntime {
             .ensure(&self.observer.connections, self.observer.endpoints.values(), users)
             .await?;
         if enabled
-            && desired.passwords.is_some()
-            && let Some(login) = passwords::without_previous(&mut self.observer)
+            && let Some(settings) = &desired.passwords
+            && let Some(login) = passwords::without_previous(&mut self.observer, settings)
                 .await
                 .map_err(Error::runtime)?
         {
