@@ -169,6 +169,40 @@ impl Excerpt {
         Ok(state)
     }
 
+    /// What restores have changed, which no watch reports: the differences between the end of one cluster id and the start of the next.
+    /// Each has the revision at which the restored cluster started.
+    pub fn restorations(&self) -> Result<Vec<Change>, Error> {
+        let mut changes = Vec::new();
+        for (index, pair) in self.parts.windows(2).enumerate() {
+            let (before, after) = (&pair[0], &pair[1]);
+            if before.cluster_id == after.cluster_id || before.cluster_id == 0 || after.cluster_id == 0 {
+                continue;
+            }
+            let (mut old, revision) = (self.state(index, before.last)?, after.first);
+            for (key, offset) in self.state(index + 1, revision)? {
+                let (new, old) = (
+                    self.change(offset)?,
+                    old.remove(&key).map(|old| self.change(old)).transpose()?,
+                );
+                // A newer change is an ordinary write, whose history was compacted.
+                if new.revision <= before.last && old.is_none_or(|old| old.revision != new.revision) {
+                    changes.push(Change {
+                        revision,
+                        time: 0,
+                        ..new
+                    });
+                }
+            }
+            changes.extend(old.into_keys().map(|key| Change {
+                key,
+                revision,
+                deleted: true,
+                ..Change::default()
+            }));
+        }
+        Ok(changes)
+    }
+
     /// The newest `limit` changes of all parts, oldest first, and whether there are older ones.
     pub fn newest(&self, limit: usize) -> Result<(Vec<Change>, bool), Error> {
         let (mut kept, mut has_more) = (BTreeMap::new(), false);

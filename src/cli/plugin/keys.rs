@@ -143,6 +143,9 @@ struct Version {
     /// Only the archive knows it.
     time: Option<String>,
     deleted: bool,
+    /// A restore of the cluster has made this change.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    restored: bool,
     version: i64,
     create_revision: i64,
     /// In hexadecimal.
@@ -158,6 +161,7 @@ impl Version {
             revision: change.revision,
             time: (change.time != 0).then(|| Timestamp(change.time).exact()),
             deleted: change.deleted,
+            restored: false,
             version: change.version,
             create_revision: change.create_revision,
             lease: (change.lease != 0).then(|| format!("{:x}", change.lease)),
@@ -209,10 +213,16 @@ pub(super) async fn history(selection: &Selection, options: &HistoryOptions, out
     let filter = sources.close().await;
     let excerpt = excerpt?;
     let (changes, has_more) = excerpt.newest(limit)?;
-    let changes = changes.iter().filter(|change| change.revision >= start);
-    let versions = changes
-        .map(|change| Version::new(change, options.key.show_secrets))
-        .collect();
+    let version = |change: &Change| Version::new(change, options.key.show_secrets);
+    let mut versions: Vec<Version> = changes.iter().map(version).collect();
+    versions.extend(excerpt.restorations()?.iter().map(|change| Version {
+        restored: true,
+        ..version(change)
+    }));
+    versions.retain(|version| version.revision >= start);
+    versions.sort_by_key(|version| version.revision);
+    let has_more = has_more || versions.len() > limit;
+    versions.drain(..versions.len().saturating_sub(limit));
     let shown = Versions {
         sources: source_names(&excerpt),
         versions,
@@ -232,6 +242,8 @@ fn history_text(versions: &[Version], colors: bool) -> String {
     let short = |version: &Version| Some(version.text()).filter(|text| text.len() <= 80 && text.lines().count() <= 1);
     let row = |version: &Version| {
         let change = match (version.deleted, version.version) {
+            (true, _) if version.restored => "removed by a restore".to_owned(),
+            (false, number) if version.restored => format!("restored to version {number}"),
             (true, _) => "deleted".to_owned(),
             (false, 1) => "created".to_owned(),
             (false, number) => format!("version {number}"),
