@@ -9,6 +9,8 @@
 //! - A backup is never overwritten, and is deleted only by the object that describes it.
 //! - A restore never uses an artifact that differs from its manifest, or from what was planned.
 
+pub mod address;
+pub mod catalog;
 pub mod cloud;
 mod connector;
 pub mod continuous;
@@ -16,6 +18,7 @@ mod directory;
 pub mod fetch;
 pub mod identity;
 mod idle;
+pub mod listing;
 pub mod location;
 pub mod manifest;
 pub mod mounts;
@@ -29,6 +32,7 @@ pub mod take;
 pub mod tool;
 pub mod trial;
 mod unpack;
+mod when;
 
 use jiff::Timestamp;
 use std::path::PathBuf;

@@ -2,6 +2,7 @@
 //!
 //! Invariant: errors go to stderr, name a remedy, and set the exit code to 1. Wrong usage sets it to 2.
 
+mod backups;
 mod plan;
 pub mod plugin;
 mod readiness;
@@ -76,6 +77,8 @@ pub enum Command {
     ReadHistory(pod::ReadArgs),
     /// Write a snapshot file from a backup, or from any time of a continuous backup
     Restore(pod::RestoreArgs),
+    /// List the lineages, restorable times and sizes in a backup location. No cluster is needed
+    Backups(backups::Options),
     /// Run an end-to-end demo locally: a cluster with TLS, failures and their repair, backup and restore
     #[cfg(feature = "local")]
     Demo(demo::Options),
@@ -203,6 +206,7 @@ pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
             pod::take(&options, etcdutl(exe), server).await
         }
         Command::Restore(options) => pod::restore(&options, &etcdutl(exe)).await,
+        Command::Backups(options) => backups::run(&options).await,
         Command::ReadHistory(options) => pod::read_history(&options, &etcdutl(exe)).await,
         Command::Readiness(options) => readiness::run(options).await,
         Command::Uninstall(options) => uninstall::run(&options).await,

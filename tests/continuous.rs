@@ -53,6 +53,11 @@ fn segments(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// Runs `quorate backups`, which must succeed.
+fn list_backups(store: &Path, format: &str) -> String {
+    test_support::run(Command::new(QUORATE).args(["backups", "-o", format]).arg(store))
+}
+
 impl LocalCluster {
     async fn recording(fields: &str, server: Option<PathBuf>) -> LocalCluster {
         let mut cluster = LocalCluster::new();
@@ -81,6 +86,10 @@ impl LocalCluster {
     fn status(&self) -> Value {
         let text = std::fs::read(self.cluster().join("backups/policy.json")).unwrap_or_default();
         serde_json::from_slice::<Value>(&text).unwrap_or_default()["status"].take()
+    }
+
+    fn cluster_status(&self) -> Value {
+        serde_yaml::from_slice(&std::fs::read(self.cluster().join("status.yaml")).unwrap()).unwrap()
     }
 
     async fn wait_for_status(&self, text: &str) {
@@ -257,8 +266,7 @@ async fn restores_have_the_live_hash(server: Option<PathBuf>) {
         eventually("a compaction", compact).await;
         compacted = next;
         cluster.wait_for_archive(head).await;
-        let status: Value =
-            serde_yaml::from_slice(&std::fs::read(cluster.cluster().join("status.yaml")).unwrap()).unwrap();
+        let status = cluster.cluster_status();
         let follower = status["members"]
             .as_array()
             .unwrap()
@@ -435,6 +443,70 @@ async fn cluster_returns_to_a_time_and_survives_the_loss_of_all_data() {
     })
     .await;
     cluster.wait_for_value("db", "a", "last").await;
+}
+
+#[tokio::test]
+async fn optional_restore_starts_empty_once_and_then_brings_the_data_back() {
+    let mut cluster = LocalCluster::new();
+    let fields = "replicas: 1, bootstrap: {restore: {backupRef: {name: policy}, optional: true}}";
+    cluster.write_manifest(&manifest(fields));
+    let store = cluster.path("backups");
+    assert!(list_backups(&store, "table").contains("holds nothing"));
+
+    // A store that cannot be read is not an empty store.
+    std::os::unix::fs::symlink(&store, &store).unwrap();
+    cluster.start_operator();
+    let is_waiting = async || cluster.kubectl("explain db").1.contains("symbolic links").then_some(());
+    eventually("the status names the cause", is_waiting).await;
+    assert_eq!(cluster.cluster_status()["clusterID"], Value::Null);
+    std::fs::remove_file(&store).unwrap();
+
+    cluster.wait_for_archive(1).await;
+    assert_eq!(cluster.cluster_status()["restored"], Value::Null);
+    let first = cluster.put("a", "first").await;
+    assert_eq!(first, 2, "an empty start needs no revision bump");
+    let good = cluster.put("a", "good").await;
+    cluster.wait_for_archive(cluster.put("a", "bad").await).await;
+    cluster.expect(&format!("restore db --in-place --yes --at {good}"), &[]);
+    cluster.wait_for_value("db", "a", "good").await;
+    let last = cluster.put("b", "last").await;
+    cluster.wait_for_archive(last).await;
+
+    // Only the store and the manifests are left.
+    cluster.kill_operator();
+    assert!(cluster.quorate(&["local", "down", "--dir"]).0);
+    std::fs::rename(cluster.root(), cluster.path("lost")).unwrap();
+    cluster.start_operator();
+    cluster.wait_for_value("db", "b", "last").await;
+    cluster.wait_for_value("db", "a", "good").await;
+    let newest = cluster.put("b", "rebuilt").await;
+    assert!(newest > last + 1, "revision {newest} after {last}");
+    cluster.wait_for_archive(newest).await;
+    let restored = cluster.cluster_status()["restored"].take();
+    assert_eq!(
+        (&restored["revision"], &restored["warning"]),
+        (&last.into(), &Value::Null)
+    );
+
+    let listed: Value = serde_json::from_str(&list_backups(&store, "json")).unwrap();
+    let [lineage] = &listed["lineages"].as_array().unwrap()[..] else {
+        panic!("expected one lineage: {listed}")
+    };
+    assert_eq!(lineage["latestRevision"], newest, "{listed}");
+    let branches = lineage["branches"].as_array().unwrap();
+    let parents = Vec::from_iter(branches.iter().map(|branch| branch["parentRevision"].as_i64()));
+    assert_eq!(parents, [None, Some(good), Some(last)], "{listed}");
+    for pair in branches.windows(2) {
+        assert_eq!(pair[1]["parentClusterID"], pair[0]["clusterID"], "{listed}");
+    }
+    let table = list_backups(&store, "table");
+    for text in [&format!("latest: revision {newest}"), "restorable: ", ", encrypted"] {
+        assert!(table.contains(text), "{text} is missing: {table}");
+    }
+
+    // No EtcdBackup describes the snapshots from before the loss.
+    cluster.expect(&format!("restore db --in-place --yes --at {first}"), &[]);
+    cluster.wait_for_value("db", "a", "first").await;
 }
 
 #[tokio::test]

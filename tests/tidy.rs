@@ -54,6 +54,7 @@ const PURE: &[&str] = &[
     "crates/raft/src",
     "crates/state-machine/src",
     "crates/replica/src",
+    "src/backup/catalog",
     "src/planner",
 ];
 const IMPURE: &[&str] = &[

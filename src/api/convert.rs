@@ -22,7 +22,10 @@ use super::quantity::{Duration, Quantity};
 use super::schedule::Schedule;
 
 pub use accepted::Accepted;
-pub use backup::{SCHEDULED_AT_ANNOTATION, SCHEDULED_BY_LABEL, check_backup, child, fingerprint, policy, run};
+pub use backup::{
+    SCHEDULED_AT_ANNOTATION, SCHEDULED_BY_LABEL, check_backup, child, effective_backup, fingerprint, policy, requested,
+    run,
+};
 pub(super) use changes::{VERSION_CHANGE_MESSAGE, version_change_rule};
 pub use changes::{check_backup_change, check_change};
 pub use cluster::{

@@ -237,8 +237,9 @@ pub struct Retention {
     #[serde(default = "keep_last")]
     #[schemars(range(min = 1))]
     pub keep_last: i32,
-    /// Maximum age of backups, e.g. `720h`.
+    /// Maximum age of backups, e.g. `36h` or `30d`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "super::schema::age")]
     pub max_age: Option<Duration>,
     /// Minimum number of backups, regardless of their age.
     #[serde(default = "min_keep")]

@@ -52,8 +52,10 @@ use super::status::EtcdClusterStatus;
     validation = Rule::new("quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(self.status) && has(self.status.volumeSize) && quantity(string(self.spec.storage.size)).asApproximateFloat() >= double(self.status.volumeSize))")
         .message("storage.size cannot shrink: use the current size or a larger one (if the volumes could not grow, status.volumeSize is their size)"),
     // The same holds for a wrong restore source.
-    validation = Rule::new("!has(self.status) || !has(self.status.clusterID) || !has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap || (has(self.spec.bootstrap.adopt) && has(oldSelf.spec.bootstrap.adopt))")
+    validation = Rule::new("!has(self.status) || !has(self.status.clusterID) || !has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap || (has(self.spec.bootstrap.adopt) && has(oldSelf.spec.bootstrap.adopt)) || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.optional) && self.spec.bootstrap.restore.optional)")
         .message("bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the previous value, or create a new EtcdCluster"),
+    validation = Rule::new("has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) || (has(self.status) && has(self.status.clusterID) && (has(self.spec.bootstrap) ? (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.optional) && self.spec.bootstrap.restore.optional) : !has(oldSelf.spec.bootstrap.adopt)))")
+        .message("bootstrap applies only when the cluster is created and cannot be added or removed later: create a new EtcdCluster instead. Once a cluster runs, you can add an optional restore, and remove new or restore"),
     validation = Rule::new("self.metadata.name.size() <= 40")
         .message("metadata.name may have at most 40 characters: member names, Services and certificates are derived from it"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')")
@@ -61,8 +63,6 @@ use super::status::EtcdClusterStatus;
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("has(self.bootstrap) == has(oldSelf.bootstrap)")
-        .message("bootstrap applies only when the cluster is created and cannot be added or removed later: create a new EtcdCluster instead"),
     validation = Rule::new("self.engine != 'etcd' || has(self.version)")
         .message("engine etcd requires version: set the etcd version to run, e.g. version: 3.7.3"),
     validation = Rule::new("self.engine == 'etcd' || !has(self.version)")
@@ -597,11 +597,11 @@ pub struct Bootstrap {
 #[x_kube(validation = Rule::new("has(self.backupRef) != has(self.source)")
     .message("set exactly one of restore.backupRef (an EtcdBackup of this namespace) and restore.source (the location of the object)"))]
 pub struct Restore {
-    /// An `EtcdBackup` in this namespace. If its status does not contain the location of the backup, the newest
-    /// verified backup with its name, or of its schedule, is looked up in its destination.
+    /// An `EtcdBackup` in this namespace. A policy stands for the latest state of its cluster in its destination. If the status of a
+    /// single backup does not contain its location, the newest verified backup with its name is looked up in its destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<NameRef>,
-    /// Location of the backup. With a prefix, or a directory of backups, the newest verified backup is used. A snapshot
+    /// Location of the backup. With a prefix, or a directory of backups, the latest state in it is restored. A snapshot
     /// written by `etcdctl snapshot save` can be restored by its key or path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("!has(self.s3) || has(self.s3.key) || has(self.s3.prefix)")
@@ -611,8 +611,8 @@ pub struct Restore {
     #[x_kube(validation = Rule::new("!has(self.azure) || has(self.azure.key) || has(self.azure.prefix)")
         .message("restore.source.azure: set key (the object to restore) or prefix (the newest verified backup below it)"))]
     pub source: Option<Store>,
-    /// The cluster whose newest backup is restored, in hexadecimal. Required if the location holds backups of several clusters;
-    /// the status then lists them.
+    /// An id that the cluster has had, in hexadecimal. Later rollbacks and rebuilds of that cluster are followed. Required if the
+    /// location holds backups of several clusters; the status then lists them.
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16))]
     pub cluster_id: Option<String>,
@@ -621,13 +621,18 @@ pub struct Restore {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<super::continuous::RestoreTarget>,
     /// How far revisions are raised above the backup's revisions, so that clients never see a revision twice with
-    /// different content. Defaults to 1000000000, more than a cluster writes between two backups.
+    /// different content. By default they continue 1000000000 above the highest revision that the store has of the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub revision_bump: Option<i64>,
     /// Skip the check of the integrity hash at the end of the file. Copied database files have no such hash.
     #[serde(default)]
     pub skip_hash_check: bool,
+    /// Start empty if the store was read and holds nothing of this cluster. With the cluster's own policy as `backupRef`, the same
+    /// manifests create the cluster and bring it back after a loss. Has no effect together with `clusterID`, `target`, or a
+    /// `backupRef` that names a single backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub optional: bool,
 }
 
 /// When members are replaced.

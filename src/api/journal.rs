@@ -51,6 +51,9 @@ pub struct JournalRecord {
     /// The last fulfilled request for a restore in place.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored: Option<String>,
+    /// What the data was last restored from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provenance: Option<crate::planner::backup::Provenance>,
     /// The last compaction by the operator.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compacted: Option<CompactionRecord>,
@@ -364,6 +367,7 @@ impl From<&Journal> for JournalRecord {
             }),
             leader_moved: j.leader_moved.clone(),
             restored: j.restored.clone(),
+            provenance: j.provenance.clone(),
             rejected: j
                 .rejected
                 .iter()
@@ -461,6 +465,7 @@ impl From<&JournalRecord> for Journal {
             }),
             leader_moved: t.leader_moved.clone(),
             restored: t.restored.clone(),
+            provenance: t.provenance.clone(),
             rejected: t
                 .rejected
                 .iter()
@@ -687,6 +692,7 @@ mod tests {
             }),
             leader_moved: Some("a 1".into()),
             restored: Some("b 1".into()),
+            provenance: Some(Default::default()),
             rejected: vec![Rejection {
                 checksum: "c".into(),
                 why: "damaged".into(),

@@ -72,6 +72,23 @@ pub struct ObjectNames<K> {
 }
 
 impl Store {
+    /// Whether both name the same objects, whatever their credentials and keys.
+    pub fn is_same_place(&self, other: &Store) -> bool {
+        let place = |store: &Store| {
+            let s3 = store.s3.clone().map(|s3| (s3.endpoint, s3.bucket, s3.prefix, s3.key));
+            let gcs = store
+                .gcs
+                .clone()
+                .map(|gcs| (gcs.endpoint, gcs.bucket, gcs.prefix, gcs.key));
+            let azure = store
+                .azure
+                .clone()
+                .map(|azure| (azure.endpoint, azure.account, azure.container, azure.prefix, azure.key));
+            (s3, gcs, azure, store.pvc.clone(), store.directory.clone())
+        };
+        place(self) == place(other)
+    }
+
     /// Whether the credentials come from the pod's ServiceAccount instead of a Secret.
     pub fn uses_cloud_identity(&self) -> bool {
         self.s3.as_ref().is_some_and(|s3| s3.credentials_secret_ref.is_none())

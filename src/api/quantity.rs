@@ -77,6 +77,16 @@ fn unit(suffix: &str) -> Option<u64> {
 }
 
 impl Duration {
+    /// As [`Duration::get`], with an optional number of days at the start.
+    pub fn with_days(&self) -> Result<std::time::Duration, ParseError> {
+        let Some((days, rest)) = self.0.split_once('d') else {
+            return self.get();
+        };
+        let hours = days.parse::<u32>().ok().filter(|_| !days.starts_with('+'));
+        let parsed = hours.and_then(|days| Duration(format!("{}h{rest}", u64::from(days) * 24)).get().ok());
+        parsed.ok_or_else(|| ParseError::Duration(self.0.clone()))
+    }
+
     /// The duration in milliseconds resolution.
     pub fn get(&self) -> Result<std::time::Duration, ParseError> {
         if !self.0.is_empty() && self.0.chars().all(|c| c.is_ascii_digit()) {
@@ -236,6 +246,27 @@ mod tests {
             "1e3",
         ] {
             assert_eq!(bytes(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn an_age_may_start_with_days() {
+        let hours = |text: &str| Duration::from(text).with_days().map(|age| age.as_secs() / 3600);
+        for (text, expected) in [("7d", 168), ("7d12h", 180), ("0d", 0), ("1d120m", 26), ("720h", 720)] {
+            assert_eq!(hours(text), Ok(expected), "{text}");
+        }
+        for bad in [
+            "d",
+            "+7d",
+            "-7d",
+            "1.5d",
+            "7d7d",
+            "12h7d",
+            "7d12",
+            "7days",
+            "4294967295d",
+        ] {
+            assert_eq!(hours(bad), Err(ParseError::Duration(bad.to_owned())));
         }
     }
 

@@ -3,7 +3,7 @@
 use schemars::{Schema, SchemaGenerator, json_schema};
 
 use super::clients::ZERO_LIMIT_MESSAGE;
-use super::quantity::{QUANTITY_LENGTH_MAX, QUANTITY_MESSAGE, QUANTITY_PATTERN};
+use super::quantity::{DURATION_PATTERN, QUANTITY_LENGTH_MAX, QUANTITY_MESSAGE, QUANTITY_PATTERN};
 
 /// A positive size inside a list.
 ///
@@ -28,6 +28,19 @@ pub(super) fn client_limit(_: &mut SchemaGenerator) -> Schema {
             { "rule": is_size, "message": QUANTITY_MESSAGE },
             { "rule": is_positive, "message": ZERO_LIMIT_MESSAGE },
         ],
+    })
+}
+
+/// A duration that may start with days. Other durations cannot, because their rules parse them as CEL does.
+pub(super) fn age(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({
+        "type": "string",
+        "nullable": true,
+        "maxLength": 32,
+        "x-kubernetes-validations": [{
+            "rule": format!("self.matches('{DURATION_PATTERN}') || self.matches('^[0-9]+d([0-9]+(ms|s|m|h))*$')"),
+            "message": "a duration must consist of numbers with ms, s, m or h, and an age may start with days: use a value such as 36h or 7d",
+        }],
     })
 }
 

@@ -88,6 +88,9 @@ pub struct EtcdClusterStatus {
     /// The progress of an adoption or handover. Unset when it is finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<MigrationStatus>,
+    /// What the data was last restored from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<crate::planner::backup::Provenance>,
     /// Name of the newest verified backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup: Option<String>,
@@ -314,6 +317,7 @@ impl From<&Plan> for EtcdClusterStatus {
             term: size(status.term),
             revision: positive(status.revision),
             revision_high_water: positive(status.revision_high_water),
+            restored: status.restored.clone(),
             version: status.version.clone(),
             db_size: size(status.db_bytes),
             db_size_in_use: size(status.db_in_use_bytes),

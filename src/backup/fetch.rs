@@ -42,24 +42,6 @@ pub async fn read_manifest(store: &Store, artifact: &str) -> Result<Manifest, Er
     Ok(manifest)
 }
 
-/// All backups with a prefix, oldest first. Artifacts without a readable manifest are skipped.
-pub async fn list(store: &Store, prefix: &str) -> Result<Vec<Manifest>, Error> {
-    let mut found = Vec::new();
-    for key in store.list(prefix).await? {
-        let Some(artifact) = key.strip_suffix(SUFFIX) else {
-            continue;
-        };
-        match read_manifest(store, artifact).await {
-            Ok(manifest) => found.push(manifest),
-            Err(Error::Manifest { uri, reason }) => tracing::warn!(uri, reason, "skipping unreadable manifest"),
-            Err(Error::Missing { .. }) => {}
-            Err(other) => return Err(other),
-        }
-    }
-    found.sort_by(|a, b| a.taken_at.cmp(&b.taken_at).then_with(|| a.artifact.cmp(&b.artifact)));
-    Ok(found)
-}
-
 /// Deletes a backup, the manifest first: an interrupted deletion leaves no backup behind. Neither does one whose data is
 /// still locked.
 pub async fn delete(store: &Store, artifact: &str) -> Result<(), Error> {
@@ -100,7 +82,15 @@ pub async fn fetch(
     let manifest = expected_manifest(&location.store, key, expected).await?;
     match &manifest {
         Some(manifest) => fetch_described(location, manifest, into, etcdutl).await?,
-        None => download(location, key, expected.map(|expected| expected.checksum.as_str()), into).await?,
+        None => {
+            download(
+                location,
+                key,
+                (expected.map(|expected| expected.checksum.as_str()), false),
+                into,
+            )
+            .await?
+        }
     }
     Ok(manifest)
 }
@@ -123,7 +113,13 @@ pub(super) async fn fetch_described(
         }
         must_have_key(&location.keys, &encryption.key_id, &uri)?;
     }
-    download(location, &manifest.artifact, Some(&manifest.artifact_sha256), into).await?;
+    download(
+        location,
+        &manifest.artifact,
+        (Some(&manifest.artifact_sha256), manifest.encryption.is_some()),
+        into,
+    )
+    .await?;
     let compared = etcdutl
         .hash_kv(into, manifest.revision)
         .await
@@ -190,7 +186,12 @@ async fn open(store: &Store, key: &str) -> Result<store::Reader, Error> {
 }
 
 /// Writes the snapshot in an object to `into`. The stored bytes are compared with `sha256` before they are interpreted.
-async fn download(location: &StoreLocation, key: &str, sha256: Option<&str>, into: &Path) -> Result<(), Error> {
+async fn download(
+    location: &StoreLocation,
+    key: &str,
+    (sha256, is_encrypted): (Option<&str>, bool),
+    into: &Path,
+) -> Result<(), Error> {
     let stored = into.with_added_extension("download");
     for file in [&stored, into] {
         fs::remove_file(file).await.ok();
@@ -199,6 +200,12 @@ async fn download(location: &StoreLocation, key: &str, sha256: Option<&str>, int
         let mut file = create_private(&stored).await.map_err(unwritable(&stored))?;
         copy(&location.store, key, sha256, &mut file, &stored).await?;
         file.sync_all().await.map_err(unwritable(&stored))?;
+        if is_encrypted && !starts_with(&stored, seal::MAGIC).await.map_err(unwritable(&stored))? {
+            return Err(Error::Damaged {
+                uri: location.store.uri(key),
+                what: "it is not encrypted, although its manifest says so".to_owned(),
+            });
+        }
         let (from, to, keys, uri) = (
             stored.clone(),
             into.to_owned(),
@@ -215,6 +222,16 @@ async fn download(location: &StoreLocation, key: &str, sha256: Option<&str>, int
         fs::remove_file(into).await.ok();
     }
     unpacked
+}
+
+async fn starts_with(path: &Path, magic: &[u8]) -> std::io::Result<bool> {
+    let mut start = Vec::new();
+    fs::File::open(path)
+        .await?
+        .take(magic.len() as u64)
+        .read_to_end(&mut start)
+        .await?;
+    Ok(start == magic)
 }
 
 fn unwritable(path: &Path) -> impl Fn(std::io::Error) -> Error {

@@ -170,7 +170,7 @@ fn open_bucket(
         (_, Some(gcs), _) => Destination::Cloud(context.google(gcs)?),
         (_, _, Some(azure)) => Destination::Cloud(context.azure(azure)?),
         (s3, None, None) => {
-            let mut location = s3_location(&s3.clone().unwrap_or_default(), secrets)?;
+            let mut location = s3_location(&s3.clone().unwrap_or_default(), secrets, !refuse_node_addresses)?;
             location.refuse_node_addresses = refuse_node_addresses;
             Destination::S3(location)
         }
@@ -198,20 +198,24 @@ pub(super) fn text_entry(
         .map_err(|_| incomplete(format!("entry {entry_name} of Secret {secret:?} is not text")))
 }
 
-fn s3_location(s3: &parts::S3, secrets: &dyn Secrets) -> Result<Location, store::Error> {
+/// With `is_local`, the access key may come from the environment of the user.
+fn s3_location(s3: &parts::S3, secrets: &dyn Secrets, is_local: bool) -> Result<Location, store::Error> {
     let entry = |field, secret: &str, names: &[&str]| text_entry(secrets, field, secret, names);
     let field = "destination.s3.credentialsSecretRef";
     let ca = s3.ca_secret_ref.as_ref();
     let ca_pem = ca.map(|ca| entry(s3::CA_FIELD, &ca.name, &["ca.crt"])).transpose()?;
     let region = region(s3.region.clone(), std::env::var("AWS_REGION").ok());
-    let credentials = match &s3.credentials_secret_ref {
-        Some(secret) => static_credentials(
+    let variable = |name| std::env::var(name).ok().filter(|value| is_local && !value.is_empty());
+    let of_user = variable("AWS_ACCESS_KEY_ID").zip(variable("AWS_SECRET_ACCESS_KEY"));
+    let credentials = match (&s3.credentials_secret_ref, of_user) {
+        (None, Some((id, key))) => static_credentials(&id, &key, variable("AWS_SESSION_TOKEN")),
+        (Some(secret), _) => static_credentials(
             // Secrets that were made for other tools have the names of their environment variables.
             &entry(field, &secret.name, &["accessKeyID", "AWS_ACCESS_KEY_ID"])?,
             &entry(field, &secret.name, &["secretAccessKey", "AWS_SECRET_ACCESS_KEY"])?,
             entry(field, &secret.name, &["sessionToken", "AWS_SESSION_TOKEN"]).ok(),
         ),
-        None => {
+        (None, None) => {
             let identity = CloudIdentity::from_environment(|name| std::env::var(name).ok(), &region, ca_pem.clone());
             SharedCredentialsProvider::new(identity.ok_or_else(|| store::Error::Invalid {
                 field,
@@ -267,8 +271,8 @@ mod tests {
         }
         let s3: parts::S3 = serde_yaml::from_str("{bucket: abc, credentialsSecretRef: {name: s3}}").unwrap();
         let upstream = Entries(&[("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")]);
-        assert!(s3_location(&s3, &upstream).is_ok());
-        let incomplete = s3_location(&s3, &Entries(&[("AWS_ACCESS_KEY_ID", "a")])).unwrap_err();
+        assert!(s3_location(&s3, &upstream, false).is_ok());
+        let incomplete = s3_location(&s3, &Entries(&[("AWS_ACCESS_KEY_ID", "a")]), false).unwrap_err();
         assert!(
             incomplete.to_string().contains("has no entry secretAccessKey"),
             "{incomplete}"

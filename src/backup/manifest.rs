@@ -60,6 +60,9 @@ pub struct Manifest {
     /// UID of the EtcdBackup, by which a later attempt recognizes the result of an earlier one.
     #[serde(default, rename = "backupUID", skip_serializing_if = "Option::is_none")]
     pub backup_uid: Option<String>,
+    /// What the cluster was last restored from, see [`crate::planner::backup::Parent::encode`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
     /// Hexadecimal id of the member that the snapshot was taken from.
     #[serde(rename = "memberID")]
     pub member_id: String,

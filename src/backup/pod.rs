@@ -79,6 +79,9 @@ pub struct BackupArgs {
     /// UID of the EtcdCluster, for the manifest
     #[arg(long)]
     pub cluster_uid: Option<String>,
+    /// What the cluster was last restored from, for the manifest
+    #[arg(long)]
+    pub parent: Option<String>,
     /// Directory with ca.crt for https endpoints, and with tls.crt and tls.key if they require a client certificate
     #[arg(long, default_value = TLS)]
     pub tls: PathBuf,
@@ -107,10 +110,11 @@ pub struct BackupArgs {
 /// Download a stored backup as a snapshot file and verify it against its manifest.
 #[derive(Debug, Clone, Args)]
 pub struct RestoreArgs {
-    /// Location of the backup as JSON: spec.destination of an EtcdBackup, or spec.bootstrap.restore.source
+    /// Location of the backup: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path, or the JSON of an
+    /// EtcdBackup's spec.destination
     #[arg(long)]
     pub source: String,
-    /// Key of the artifact [default: the one that --source names, or the newest verified backup there]
+    /// Key of the artifact [default: the one that --source names, or the latest state there]
     #[arg(long)]
     pub key: Option<String>,
     /// Cluster id in hexadecimal, if the location holds backups of several clusters
@@ -118,7 +122,7 @@ pub struct RestoreArgs {
     pub cluster_id: Option<String>,
     /// Restore this revision, time (RFC 3339) or time ago (10m) from a continuous backup [default: the last archived revision;
     /// with --key, that snapshot]
-    #[arg(long, value_name = "WHEN", value_parser = super::continuous::parse_when)]
+    #[arg(long, value_name = "WHEN", value_parser = super::when::parse_when)]
     pub at: Option<Target>,
     /// Snapshot file to write
     #[arg(long)]
@@ -279,7 +283,8 @@ pub async fn read_history(options: &ReadArgs, etcdutl: &Etcdutl) -> anyhow::Resu
 
 /// Opens the value of `--source` for a user, who may name any directory and any address.
 pub fn open_source(source: &str, secrets: &Path, volume: &Path) -> anyhow::Result<StoreLocation> {
-    let store: StoreSpec = serde_json::from_str(source).context("--source is not a backup location")?;
+    let store = super::address::parse(source, |name| std::env::var(name).ok())
+        .map_err(|why| anyhow::anyhow!("--source is not a backup location: {why}"))?;
     let context = match store.pvc {
         Some(_) => StoreContext::Pod(volume),
         None => StoreContext::Local(Path::new("")),
@@ -305,6 +310,7 @@ fn source(options: &BackupArgs) -> Result<Source, String> {
         cluster: options.cluster.clone(),
         cluster_id: options.cluster_id.as_deref().map(parse).transpose()?,
         cluster_uid: options.cluster_uid.clone(),
+        parent: options.parent.clone(),
         endpoints: options.endpoints.clone(),
         connections,
     })

@@ -32,6 +32,8 @@ pub struct Source {
     /// Members of other clusters are not used. `None`: the first member that responds decides.
     pub cluster_id: Option<u64>,
     pub cluster_uid: Option<String>,
+    /// See [`Manifest::parent`].
+    pub parent: Option<String>,
     pub endpoints: Vec<String>,
     pub connections: Arc<Connections>,
 }
@@ -218,6 +220,7 @@ pub async fn take(
         cluster: source.cluster.clone(),
         cluster_id,
         cluster_uid: source.cluster_uid.clone(),
+        parent: source.parent.clone(),
         keys: location.artifact_keys(&source.cluster, object, &short_hash(&format!("{cluster_id:x} {uid}"))),
         uid,
         location,

@@ -1,26 +1,31 @@
-//! Finds the backup for a restore, by the status of its `EtcdBackup` or by the manifests in a store, and downloads it.
+//! Finds the backup for a restore, by the status of its `EtcdBackup` or by the [catalog](super::catalog) of a store, and downloads it.
 //!
 //! Invariants:
-//! 1. A backup is never chosen among those of several clusters. The user chooses from a list.
+//! 1. A backup is never chosen among those of several clusters. The user chooses from a list. An optional restore starts
+//!    empty only if the store was read, and holds nothing of the cluster.
 //! 2. A file with a manifest is checked against it. A file without one, such as a snapshot of `etcdctl snapshot save`,
 //!    is checked by `etcdutl snapshot restore` with the hash at its end.
 
-use super::continuous::replay;
+use super::catalog::{Catalog, milliseconds};
+use super::continuous::replay::Replay;
+use super::listing::Listing;
 use super::location::StoreLocation;
 use super::{Error, Etcdutl, Manifest, fetch};
 use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::parts::Store;
 use crate::api::{EtcdBackup, convert};
-use crate::planner::backup::{Fingerprint, Phase, Run, Search};
+use crate::environment::{Environment, SystemEnvironment};
+use crate::planner::backup::{Fingerprint, Phase, Provenance, Run, Search};
+use crate::planner::cause::abridge;
 use crate::planner::continuous::Target;
-use crate::planner::reason::rounded;
 use crate::planner::spec::BackupSource;
 use crate::planner::{ClusterId, Timestamp};
+use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// The list of clusters must fit into a status.
-const LISTED_MAX: usize = 8;
+/// A description must fit into a termination message and an annotation.
+const TEXT_BYTES_MAX: usize = 1200;
 
 /// Selects one backup in a location. Unset fields match everything. It is passed to pods as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -50,26 +55,46 @@ pub struct Selection {
     /// How far the archive is replayed on top of the backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<Target>,
+    /// The lineage matches too, although it has no backup of the cluster id or the UID yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<String>,
+    /// If the location holds nothing of the cluster, the result is an empty snapshot.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub optional: bool,
 }
 
 impl Selection {
     /// What a recovery of the cluster with this name and uid searches for.
     pub fn of_search(search: &Search, cluster: &str, uid: &str) -> Selection {
         Selection {
-            key: None,
             expected: search.expected.as_ref().map(Fingerprint::encode),
             cluster: Some(cluster.to_owned()),
             cluster_id: Some(search.cluster_id.to_string()),
             cluster_uid: Some(uid.to_owned()),
             backup: search.name.clone(),
             except: search.except.clone(),
-            target: None,
+            ..Selection::default()
         }
+    }
+
+    /// Whether it names particular snapshots, and not a lineage.
+    pub(super) fn is_pinned(&self) -> bool {
+        self.key.is_some() || self.expected.is_some() || self.backup.is_some()
+    }
+
+    /// Whether a snapshot may be used, whichever cluster it belongs to.
+    pub(super) fn permits(&self, manifest: &Manifest) -> bool {
+        (manifest.verified.is_some() || self.key.is_some()) && !self.except.contains(&manifest.artifact_sha256)
+    }
+
+    pub(super) fn has_name_of(&self, manifest: &Manifest) -> bool {
+        self.backup.as_ref().is_none_or(|name| is_named(&manifest.backup, name))
     }
 
     pub(super) fn matches(&self, manifest: &Manifest) -> bool {
         let is_own = self.cluster_uid.is_some() && self.cluster_uid == manifest.cluster_uid;
-        manifest.verified.is_some()
+        self.permits(manifest)
+            && self.key.as_ref().is_none_or(|key| *key == manifest.artifact)
             && self
                 .expected
                 .as_ref()
@@ -80,8 +105,7 @@ impl Selection {
                     .cluster_id
                     .as_ref()
                     .is_none_or(|id| ClusterId::parse(id) == ClusterId::parse(&manifest.cluster_id)))
-            && self.backup.as_ref().is_none_or(|name| is_named(&manifest.backup, name))
-            && !self.except.contains(&manifest.artifact_sha256)
+            && self.has_name_of(manifest)
     }
 }
 
@@ -122,9 +146,12 @@ pub fn locate<'a>(
             .filter(|_| expected.is_none()),
         ..Selection::default()
     };
+    // Whoever names a cluster id or a target expects data.
+    selection.optional = restore.is_some_and(|restore| restore.optional) && selection == Selection::default();
     let BackupSource::Backup(name) = source else {
         let store = restore.and_then(|restore| restore.source.clone());
         let store = store.ok_or("spec.bootstrap.restore.source is not set")?;
+        selection.cluster = restore.filter(|restore| restore.optional).map(|_| cluster.to_owned());
         return Ok(vec![Candidate {
             store,
             selection,
@@ -142,11 +169,12 @@ pub fn locate<'a>(
             convert::fingerprint(object).filter(|stored| expected.is_none_or(|expected| expected == stored))
     {
         (selection.key, selection.expected) = (object.artifact_key().map(str::to_owned), Some(stored.encode()));
-        return Ok(vec![Candidate {
-            store: object.spec.destination.clone(),
-            selection,
-            object: Some(object),
-        }]);
+        selection.optional = false;
+        let policy = object
+            .labels()
+            .get(convert::SCHEDULED_BY_LABEL)
+            .and_then(|name| named(name));
+        return Ok(vec![reach(object, policy, selection)]);
     }
     // The object of a scheduled backup may be gone.
     let mut candidates: Vec<&EtcdBackup> = match found_in.and_then(named).or(named(name)) {
@@ -159,138 +187,259 @@ pub fn locate<'a>(
             "there is no EtcdBackup {name}: create it with the destination that holds the backup, or set bootstrap.restore.source"
         ));
     }
-    selection.backup = Some(name.clone());
-    // A single backup whose status is lost stays that snapshot. Only a policy stands for its latest state.
-    if expected.is_none() && named(name).is_some_and(|object| object.spec.schedule.is_some()) {
-        selection.target.get_or_insert(Target::Latest);
+    // A single backup whose status is lost stays that snapshot. Only a policy stands for the latest state of its lineage.
+    let is_policy = named(name).is_some_and(|object| object.spec.schedule.is_some());
+    match is_policy {
+        true => selection.target = selection.target.or(Some(Target::Latest)),
+        false => (selection.backup, selection.optional) = (Some(name.clone()), false),
     }
-    let search = |object: &'a EtcdBackup| Candidate {
-        store: object.spec.destination.clone(),
-        selection: Selection {
-            cluster: object.spec.cluster_ref.as_ref().map(|of| of.name.clone()),
-            ..selection.clone()
-        },
-        object: Some(object),
+    let search = |object: &'a EtcdBackup| {
+        let cluster = object.spec.cluster_ref.as_ref().map(|of| of.name.clone());
+        Candidate {
+            store: match is_policy {
+                true => convert::child(object, name, Timestamp(0)).spec.destination,
+                false => object.spec.destination.clone(),
+            },
+            selection: Selection {
+                cluster: cluster.or(is_policy.then(|| name.clone())),
+                ..selection.clone()
+            },
+            object: Some(object),
+        }
     };
     Ok(candidates.into_iter().map(search).collect())
 }
 
+/// How to reach a completed backup. Its policy has the current credentials, and the address and the key of the archive.
+fn reach<'a>(backup: &'a EtcdBackup, policy: Option<&'a EtcdBackup>, mut selection: Selection) -> Candidate<'a> {
+    let mut store = convert::effective_backup(backup, policy).spec.destination;
+    let mut object = backup;
+    if let Some(policy) = policy.filter(|_| selection.target.is_some()) {
+        let mut current = convert::child(policy, "", Timestamp(0)).spec.destination;
+        let (archive, run) = (convert::continuous(policy), convert::run(backup));
+        // The recorder has found the backup in its destination, which may be a copy.
+        if archive
+            .zip(run)
+            .is_some_and(|(archive, run)| archive.end_from(&run).is_some())
+        {
+            selection.key.take_if(|_| !current.is_same_place(&store));
+            current.encryption_secret_ref = current.encryption_secret_ref.or(store.encryption_secret_ref);
+            (store, object) = (current, policy);
+        } else if current.is_same_place(&store) {
+            store.encryption_secret_ref = store.encryption_secret_ref.or(current.encryption_secret_ref);
+        }
+    }
+    Candidate {
+        store,
+        selection,
+        object: Some(object),
+    }
+}
+
 /// The verified backups that match, oldest first. Uses only manifests, so it works when all objects are lost.
 pub async fn search(location: &StoreLocation, selection: &Selection) -> Result<Vec<Manifest>, Error> {
-    let mut found = fetch::list(&location.store, &location.below()).await?;
-    found.retain(|manifest| selection.matches(manifest));
+    let manifests = Listing::read(location, None).await?.contents.manifests.into_values();
+    let mut found: Vec<Manifest> = manifests.filter(|manifest| selection.matches(manifest)).collect();
+    found.sort_by_key(|manifest| manifest.taken_at);
     Ok(found)
 }
 
-/// The key of the newest backup that matches, and the one before it.
-pub(super) async fn newest(
-    location: &StoreLocation,
-    selection: &Selection,
-) -> Result<(String, Option<Manifest>), Error> {
-    let mut found = search(location, selection).await?;
-    let newest = choose(&found, &location.store.uri(&location.below()), jiff::Timestamp::now())?;
-    found.pop();
-    Ok((newest, found.pop()))
+/// What a downloaded snapshot holds.
+#[derive(Debug, Default)]
+pub struct Fetched {
+    pub provenance: Provenance,
+    /// The highest revision that the store has of the lineage.
+    pub highest_revision: Option<i64>,
+    /// The restore is optional, and there was nothing to restore.
+    pub is_empty: bool,
 }
 
-/// Downloads the selected backup as a snapshot file, and describes it. A search of a whole location also replays the archive.
+impl Fetched {
+    /// Data of which no catalog knows.
+    pub fn described(source: String) -> Fetched {
+        let provenance = Provenance {
+            source: abridge(&source, TEXT_BYTES_MAX),
+            ..Provenance::default()
+        };
+        Fetched {
+            provenance,
+            ..Fetched::default()
+        }
+    }
+
+    fn placed(mut self, catalog: &Catalog<'_>, cluster_id: u64, revision: i64) -> Fetched {
+        self.highest_revision = Some(catalog.highest_revision());
+        self.provenance = Provenance {
+            lineage: Some(catalog.lineage.id()),
+            cluster_id: Some(ClusterId(cluster_id).to_string()),
+            revision,
+            warning: catalog.newer_than(cluster_id, revision),
+            ..self.provenance
+        };
+        self
+    }
+}
+
+impl std::fmt::Display for Fetched {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.provenance.source)?;
+        self.provenance
+            .warning
+            .iter()
+            .try_for_each(|warning| write!(f, "; warning: {warning}"))
+    }
+}
+
+/// Downloads the selected state as a snapshot file.
 pub async fn download(
     location: &StoreLocation,
     selection: &Selection,
     into: &Path,
     etcdutl: &Etcdutl,
-) -> Result<String, Error> {
+) -> Result<Fetched, Error> {
+    let mut selection = selection.clone();
+    selection.key = selection.key.or_else(|| location.key.clone());
     let expected = selection.expected.as_deref().and_then(Fingerprint::decode);
-    let (key, older) = match selection.key.clone().or_else(|| location.key.clone()) {
-        Some(key) => (key, None),
-        None => newest(location, selection).await?,
-    };
-    let is_named = selection.key.is_some() || location.key.is_some();
-    let is_open = !is_named && selection.backup.is_none() && expected.is_none();
-    if let Some(target) = selection.target.or(is_open.then_some(Target::Latest)) {
-        let accepts = |manifest: &Manifest| match is_named {
-            true => {
-                manifest.artifact == key
-                    && expected
-                        .as_ref()
-                        .is_none_or(|expected| *expected == manifest.fingerprint())
-            }
-            false => selection.matches(manifest),
+    if let (Some(key), None, false) = (&selection.key, selection.target, selection.optional) {
+        return download_snapshot(location, (key, expected.as_ref()), None, into, etcdutl).await;
+    }
+    let listing = Listing::read(location, selection.key.as_deref()).await?;
+    let contents = &listing.contents;
+    if selection.optional {
+        // A location that is the directory of one cluster means that cluster, whatever its name.
+        let is_directly_below = |key: &String| {
+            key.strip_prefix(&location.below())
+                .is_some_and(|name| !name.contains('/'))
         };
-        if let Some(description) = replay::restore(location, (&key, &accepts), target, into, etcdutl).await? {
-            return Ok(description);
+        selection
+            .cluster
+            .take_if(|_| selection.key.is_some() || contents.manifests.keys().any(is_directly_below));
+        let exists = match &selection.key {
+            Some(key) => contents.keys.contains(key),
+            None => contents.holds_anything(selection.cluster.as_deref()),
+        };
+        if !exists {
+            return write_empty(into, location).await;
         }
     }
-    let uri = location.store.uri(&key);
-    match (
-        fetch::fetch(location, &key, expected.as_ref(), into, etcdutl).await,
-        older,
-    ) {
-        (Ok(None), _) => Ok(uri),
-        (Ok(Some(manifest)), _) => Ok(format!(
-            "{uri}, according to its manifest: backup {} of cluster {} (id {}), revision {}, taken {}",
-            manifest.backup, manifest.cluster, manifest.cluster_id, manifest.revision, manifest.taken_at
-        )),
-        (Err(error), Some(older)) if error.defect().is_some() => Err(Error::Search(format!(
-            "the newest backup cannot be restored. The next older one lacks all writes after revision {} ({}); to restore it, name {} as \
-             the key or path. Cause: {error}",
-            older.revision, older.taken_at, older.artifact
-        ))),
-        (Err(error), _) => Err(error),
+    let is_exact = matches!(selection.target, Some(Target::Revision(_) | Target::Time(_)));
+    let is_stored = contents.manifests.values().any(|manifest| selection.matches(manifest));
+    // A file without a manifest has no archive.
+    let is_whole = match selection.target {
+        Some(Target::Latest | Target::AtLeast(0)) => !is_stored,
+        target => target.is_none(),
+    };
+    if let Some(key) = selection.key.as_ref().filter(|_| is_whole) {
+        return download_snapshot(location, (key, expected.as_ref()), Some(listing), into, etcdutl).await;
     }
+    // Any snapshot of that cluster id leads to the same state.
+    if let Some(id) = expected
+        .as_ref()
+        .and_then(|expected| expected.cluster_id)
+        .filter(|_| is_exact && !is_stored)
+    {
+        selection = Selection {
+            cluster: selection.cluster,
+            cluster_id: Some(id.to_string()),
+            target: selection.target,
+            ..Selection::default()
+        };
+    }
+    let (target, is_pinned) = (selection.target, selection.is_pinned());
+    let mut replay = Replay::new(listing, selection, etcdutl);
+    let needs_archive = !matches!(target, None | Some(Target::Latest | Target::AtLeast(0)));
+    if !needs_archive && (replay.catalog()?.timelines.is_empty() || (is_pinned && target.is_none())) {
+        let key = match is_pinned {
+            true => {
+                replay
+                    .catalog()?
+                    .bases
+                    .pop()
+                    .ok_or_else(|| replay.listing.refuse("there is no usable backup"))?
+                    .name
+            }
+            false => replay.resolve(target.unwrap_or(Target::Latest)).await?.base.name,
+        };
+        let older = replay
+            .catalog()?
+            .bases
+            .into_iter()
+            .take_while(|base| base.name != key)
+            .last();
+        let fetched = download_snapshot(location, (&key, expected.as_ref()), Some(replay.listing), into, etcdutl).await;
+        return fetched.map_err(|error| match older.filter(|_| error.defect().is_some()) {
+            Some(older) => Error::Search(format!(
+                "the newest backup cannot be restored. The next older one lacks all writes after revision {} ({}); to restore it, name {} as \
+                 the key or path. Cause: {error}",
+                older.revision,
+                Timestamp(older.taken).exact(),
+                older.name
+            )),
+            None => error,
+        });
+    }
+    let point = replay.restore(target.unwrap_or(Target::Latest), into).await?;
+    let source = format!("revision {} from {}", point.revision, replay.describe(&point));
+    Ok(Fetched::described(source).placed(&replay.catalog()?, point.base.cluster_id, point.revision))
 }
 
-/// The key of the newest backup, if all belong to one cluster.
-fn choose(found: &[Manifest], below: &str, now: jiff::Timestamp) -> Result<String, Error> {
-    // The newest backup of each cluster. A recovery changes the id, but not the uid.
-    let mut clusters: Vec<&Manifest> = Vec::new();
-    for (index, manifest) in found.iter().enumerate().rev() {
-        let is_same = |other: &Manifest| {
-            other.cluster == manifest.cluster
-                && match (&other.cluster_uid, &manifest.cluster_uid) {
-                    (Some(a), Some(b)) => a == b,
-                    _ => other.cluster_id == manifest.cluster_id,
-                }
-        };
-        if !found[index + 1..].iter().any(is_same) {
-            clusters.push(manifest);
-        }
-    }
-    let describe = |manifest: &&Manifest| {
-        let age = now.duration_since(manifest.taken_at).try_into().unwrap_or_default();
-        let (keys, size) = (
-            manifest.live_keys.unwrap_or(manifest.keys),
-            manifest.artifact_bytes.div_ceil(1024),
-        );
-        format!(
-            "clusterID {} ({}): newest backup {}, {} old, {keys} keys, {size} KiB",
-            manifest.cluster_id,
-            manifest.cluster,
-            manifest.artifact,
-            rounded(age)
-        )
+/// Downloads one snapshot. That needs no permission to list the store.
+async fn download_snapshot(
+    location: &StoreLocation,
+    (key, expected): (&str, Option<&Fingerprint>),
+    listing: Option<Listing>,
+    into: &Path,
+    etcdutl: &Etcdutl,
+) -> Result<Fetched, Error> {
+    let uri = location.store.uri(key);
+    let Some(manifest) = fetch::fetch(location, key, expected, into, etcdutl).await? else {
+        return Ok(Fetched::described(uri));
     };
-    match clusters.as_slice() {
-        [] => Err(Error::Search(format!(
-            "no matching verified backup was found in {below}"
-        ))),
-        [only] => Ok(only.artifact.clone()),
-        several => Err(Error::Search(format!(
-            "{below} contains backups of several clusters ({}). Choose one with restore.clusterID, or name its key or path: {}",
-            several.len(),
-            several
-                .iter()
-                .take(LISTED_MAX)
-                .map(describe)
-                .collect::<Vec<_>>()
-                .join("; ")
-        ))),
-    }
+    // Only a manifest connects a file to a lineage, so the surroundings of other files are not listed.
+    let listing = match listing {
+        None => Listing::read(location, Some(key)).await.ok(),
+        known => known,
+    };
+    let mut contents = listing.map(|listing| listing.contents).unwrap_or_default();
+    let unreadable = contents.unreadable.keys().next_back();
+    let unreadable = unreadable.map(|key| format!("; the manifest of {key} cannot be read"));
+    let fetched = Fetched::described(format!(
+        "{uri}, according to its manifest: backup {} of cluster {} (id {}), revision {}, taken {}{}",
+        manifest.backup,
+        manifest.cluster,
+        manifest.cluster_id,
+        manifest.revision,
+        manifest.taken_at,
+        unreadable.unwrap_or_default()
+    ));
+    let id = ClusterId::parse(&manifest.cluster_id).map_or(0, |id| id.0);
+    let revision = manifest.revision.max(manifest.compact_revision).max(1);
+    contents.manifests.insert(key.to_owned(), manifest);
+    let selection = Selection {
+        key: Some(key.to_owned()),
+        ..Selection::default()
+    };
+    Ok(
+        match Catalog::select(&contents, &selection, SystemEnvironment.timestamp()) {
+            Ok(catalog) => fetched.placed(&catalog, id, revision),
+            Err(_) => fetched,
+        },
+    )
+}
+
+async fn write_empty(into: &Path, location: &StoreLocation) -> Result<Fetched, Error> {
+    tokio::fs::remove_file(into).await.ok();
+    archive::database::write_empty(into).map_err(|error| Error::Tool(format!("writing an empty snapshot: {error}")))?;
+    let uri = location.store.uri(&location.below());
+    Ok(Fetched {
+        is_empty: true,
+        ..Fetched::described(format!("no backup of this cluster in {uri}, so it starts empty"))
+    })
 }
 
 /// A backup of which only the manifest exists.
 pub fn run_from_manifest(manifest: &Manifest) -> Run {
-    let taken = Timestamp(u64::try_from(manifest.taken_at.as_millisecond()).unwrap_or(0));
+    let taken = Timestamp(milliseconds(manifest.taken_at));
     Run {
         name: manifest.backup.clone(),
         scheduled: taken,
@@ -306,50 +455,83 @@ pub fn run_from_manifest(manifest: &Manifest) -> Run {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backup::catalog::{Contents, Resolution};
 
-    fn manifest(key: &str, id: &str, uid: Option<&str>, keys: u64) -> Manifest {
-        serde_json::from_value(serde_json::json!({
-            "format": 1, "backup": key, "cluster": "db", "clusterID": id, "clusterUID": uid, "memberID": "1", "etcdVersion": "3.7.3",
-            "revision": 1, "raftTerm": 1, "keys": keys, "hash": 1, "compactRevision": -1, "snapshotBytes": 1, "snapshotSha256": "",
-            "artifact": key, "artifactBytes": 2048, "artifactSha256": key, "compression": "none",
-            "takenAt": "2026-01-01T00:00:00Z", "verified": "2026-01-01T00:00:00Z",
-        }))
-        .unwrap()
+    /// Snapshots of the cluster `db`, taken one minute apart. Each has its key, cluster id, UID and number of keys.
+    fn store(snapshots: &[(&str, &str, Option<&str>, u64)]) -> Contents {
+        let mut contents = Contents::default();
+        for (minute, (key, id, uid, keys)) in snapshots.iter().enumerate() {
+            let manifest = serde_json::json!({
+                "format": 1, "backup": key, "cluster": "db", "clusterID": id, "clusterUID": uid, "memberID": "1", "etcdVersion": "3.7.3",
+                "revision": 1, "raftTerm": 1, "keys": keys, "hash": 1, "compactRevision": -1, "snapshotBytes": 1, "snapshotSha256": "",
+                "artifact": key, "artifactBytes": 2048, "artifactSha256": key, "compression": "none",
+                "takenAt": format!("2026-01-01T00:{minute:02}:00Z"), "verified": "2026-01-01T01:00:00Z",
+            });
+            contents.keys.insert((*key).to_owned());
+            contents
+                .manifests
+                .insert((*key).to_owned(), serde_json::from_value(manifest).unwrap());
+        }
+        contents
     }
 
-    fn chosen(found: &[Manifest]) -> Result<String, String> {
-        choose(found, "s3://b/", "2026-01-01T03:00:00Z".parse().unwrap()).map_err(|error| error.to_string())
+    /// The key of the snapshot with the latest state.
+    fn latest(contents: &Contents, cluster_id: Option<&str>) -> Result<String, String> {
+        let now = Timestamp(milliseconds("2026-01-01T03:01:00Z".parse().unwrap()));
+        let selection = Selection {
+            cluster_id: cluster_id.map(str::to_owned),
+            ..Selection::default()
+        };
+        match Catalog::select(contents, &selection, now)?.resolve(Target::Latest, now) {
+            Resolution::Point(point) => Ok(point.base.name),
+            other => Err(format!("{other:?}")),
+        }
     }
 
     #[test]
-    fn an_empty_namesake_does_not_hide_the_real_backups() {
-        let found = [
-            manifest("real", "a1", Some("u1"), 700),
-            manifest("empty", "b2", Some("u2"), 0),
-        ];
-        let list = chosen(&found).unwrap_err();
-        assert!(
-            list.contains("clusterID a1 (db): newest backup real, 3 h old, 700 keys, 2 KiB"),
-            "{list}"
-        );
-        assert!(
-            list.contains("clusterID b2 (db): newest backup empty, 3 h old, 0 keys"),
-            "{list}"
-        );
-        let selection = Selection {
-            cluster_id: Some("a1".into()),
-            ..Selection::default()
-        };
-        assert_eq!(found.map(|manifest| selection.matches(&manifest)), [true, false]);
+    fn empty_cluster_with_same_name_does_not_shadow_backups() {
+        let contents = store(&[("real", "a1", Some("u1"), 700), ("empty", "b2", Some("u2"), 0)]);
+        let list = latest(&contents, None).unwrap_err();
+        for choice in [
+            "clusterID a1 (db): newest backup real, 3 h old, 700 keys, 2 KiB",
+            "clusterID b2 (db): newest backup empty, 3 h old, 0 keys",
+        ] {
+            assert!(list.contains(choice), "{list}");
+        }
+        assert_eq!(latest(&contents, Some("a1")).as_deref(), Ok("real"));
     }
 
     #[test]
     fn a_cluster_stays_the_same_through_an_upgrade_and_a_recovery() {
-        let found = [
-            manifest("old", "a1", None, 1),
-            manifest("upgraded", "a1", Some("u"), 1),
-            manifest("recovered", "b2", Some("u"), 1),
-        ];
-        assert_eq!(chosen(&found).as_deref(), Ok("recovered"));
+        let contents = store(&[
+            ("old", "a1", None, 1),
+            ("upgraded", "a1", Some("u"), 1),
+            ("recovered", "b2", Some("u"), 1),
+        ]);
+        for cluster_id in [None, Some("a1"), Some("b2")] {
+            assert_eq!(latest(&contents, cluster_id).as_deref(), Ok("recovered"));
+        }
+    }
+
+    #[test]
+    fn a_restore_is_optional_only_if_it_names_no_particular_data() {
+        let object = |name, fields: &str| {
+            let spec = format!("{{clusterRef: {{name: db}}, destination: {{directory: {{path: b}}}}, {fields}}}");
+            EtcdBackup::new(name, serde_yaml::from_str(&spec).unwrap())
+        };
+        let (policy, single) = (object("policy", "schedule: '0 3 * * *'"), object("single", ""));
+        for (name, fields, expected) in [
+            ("policy", "optional: true", true),
+            ("policy", "", false),
+            ("policy", "optional: true, clusterID: a1", false),
+            ("policy", "optional: true, target: {revision: 7}", false),
+            ("single", "optional: true", false),
+        ] {
+            let spec = format!("bootstrap: {{restore: {{backupRef: {{name: {name}}}, {fields}}}}}");
+            let spec: EtcdClusterSpec = serde_yaml::from_str(&spec).unwrap();
+            let source = BackupSource::Backup(name.to_owned());
+            let found = locate(&source, (None, None), ("db", &spec), &[&policy, &single], None).unwrap();
+            assert_eq!(found[0].selection.optional, expected, "{name}: {fields}");
+        }
     }
 }

@@ -35,6 +35,8 @@ pub struct BackupJob {
     pub cluster: String,
     pub cluster_id: u64,
     pub cluster_uid: Option<String>,
+    /// See [`Manifest::parent`].
+    pub parent: Option<String>,
     pub location: StoreLocation,
     /// See [`StoreLocation::artifact_keys`].
     pub keys: Vec<String>,
@@ -168,6 +170,7 @@ impl BackupJob {
             cluster_id: format!("{:x}", self.cluster_id),
             cluster_uid: self.cluster_uid.clone(),
             backup_uid: Some(self.uid.clone()),
+            parent: self.parent.clone(),
             member_id: format!("{:x}", stated.member_id),
             etcd_version: stated.version.clone(),
             revision: status.revision,

@@ -32,8 +32,8 @@ use crate::backup::continuous::report::{Known, Report};
 use crate::backup::location::KEY_FIELD;
 use crate::backup::mounts;
 use crate::clock::{self, Instant};
-use crate::planner::Timestamp;
-use crate::planner::backup::Request;
+use crate::planner::backup::{Provenance, Request};
+use crate::planner::{ClusterId, Timestamp};
 use crate::reconciler::backups::lifecycle::{self, FINALIZER, Next};
 use crate::reconciler::backups::{
     self, Admission, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, REQUEUE_WAITING, RESYNC,
@@ -361,9 +361,8 @@ impl<'a> KubernetesBackups<'a> {
         let job = if attempt.purpose.reads_cluster() {
             pod::for_attempt(object, attempt, &self.origin(object)?)
         } else {
-            let policy = policy_of(object).and_then(|name| self.context.backups.get(&Key::new(self.namespace, &name)));
-            let policy = policy.map(|policy| attempt.purpose.view(&policy));
-            let object = jobs::effective_backup(&attempt.purpose.view(object), policy.as_ref());
+            let policy = self.policy(object).map(|policy| attempt.purpose.view(&policy));
+            let object = convert::effective_backup(&attempt.purpose.view(object), policy.as_ref());
             let origin = Origin {
                 pull_secrets: self.pull_secrets(&object),
                 ..Origin::default()
@@ -507,6 +506,16 @@ impl BackupRuntime for KubernetesBackups<'_> {
 
     fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp> {
         convert::lineage_start(self.context.clusters.get(&cluster_of(policy)?)?.as_ref())
+    }
+
+    fn provenance(&self, policy: &EtcdBackup) -> Option<(ClusterId, Provenance)> {
+        let cluster = self.context.clusters.get(&cluster_of(policy)?)?;
+        let status = cluster.status.as_ref()?;
+        Some((ClusterId::parse(status.cluster_id.as_ref()?)?, status.restored.clone()?))
+    }
+
+    fn policy(&self, backup: &EtcdBackup) -> Option<Arc<EtcdBackup>> {
+        self.context.backups.get(&Key::new(self.namespace, &policy_of(backup)?))
     }
 
     async fn key_version(&self, object: &EtcdBackup) -> Result<String, Error> {
@@ -665,6 +674,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
         // The id and the size of the cluster change while a recorder runs.
         let origin = self.origin(policy).map(|origin| Origin {
             cluster_id: None,
+            parent: None,
             db_bytes: None,
             ..origin
         });

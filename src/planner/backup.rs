@@ -111,6 +111,84 @@ impl std::fmt::Display for Fingerprint {
     }
 }
 
+/// What the data of a cluster was last restored from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Provenance {
+    /// The snapshot, and the part of the archive.
+    pub source: String,
+    /// Identifies the data through all its restores. Unset if no backup says where it came from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<String>,
+    /// The id that the cluster had in the backup, in hexadecimal.
+    #[serde(rename = "clusterID", skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+    /// The revision that was restored.
+    pub revision: i64,
+    /// The revision at which the cluster continued.
+    pub start_revision: i64,
+    /// Set if the store had newer data than was restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+impl Provenance {
+    pub fn parent(&self) -> Option<Parent> {
+        Some(Parent {
+            lineage: self.lineage.clone()?,
+            cluster_id: self
+                .cluster_id
+                .as_deref()
+                .and_then(ClusterId::parse)
+                .map_or(0, |id| id.0),
+            revision: self.revision,
+            start: self.start_revision,
+        })
+    }
+
+    /// This after an `earlier` restore of the same cluster. Salvaged data, for example, stays in its lineage.
+    pub fn after(&self, earlier: Option<&Provenance>) -> Provenance {
+        Provenance {
+            lineage: self.lineage.clone().or_else(|| earlier?.lineage.clone()),
+            ..self.clone()
+        }
+    }
+}
+
+/// The branch point of restored data, as snapshots and timelines record it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Parent {
+    pub lineage: String,
+    /// 0 if it is unknown.
+    pub cluster_id: u64,
+    pub revision: i64,
+    /// See [`Provenance::start_revision`].
+    pub start: i64,
+}
+
+impl Parent {
+    /// The form in manifests, object names and arguments.
+    pub fn encode(&self) -> String {
+        format!(
+            "{}_{:x}_{}_{}",
+            self.lineage, self.cluster_id, self.revision, self.start
+        )
+    }
+
+    pub fn decode(text: &str) -> Option<Parent> {
+        let [lineage, cluster_id, revision, start] = text.split('_').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let is_plain = lineage.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        Some(Parent {
+            lineage: is_plain.then(|| lineage.to_owned())?,
+            cluster_id: u64::from_str_radix(cluster_id, 16).ok()?,
+            revision: revision.parse().ok()?,
+            start: start.parse().ok()?,
+        })
+    }
+}
+
 /// Tells the backups of a cluster from those of an earlier one with the same name.
 #[derive(Clone, Copy, Debug)]
 pub struct Lineage {
@@ -347,6 +425,13 @@ pub fn child_name(policy: &str, tick: Timestamp) -> String {
     let (year, month, day) = civil_date(minutes / 1440);
     let (hour, minute) = (minutes / 60 % 24, minutes % 60);
     format!("{policy}-{year:04}{month:02}{day:02}{hour:02}{minute:02}")
+}
+
+/// Whether a backup has the name of a policy's backup, see [`child_name`]. Anything may follow the time.
+pub fn is_created_by(backup: &str, policy: &str) -> bool {
+    let rest = backup.strip_prefix(policy).and_then(|rest| rest.strip_prefix('-'));
+    let tick = rest.and_then(|rest| rest.get(..12));
+    tick.is_some_and(|tick| tick.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 /// The civil date of a day number since 1970-01-01. Eras have 400 years or 146097 days; years start in March, so that

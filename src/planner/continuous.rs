@@ -108,6 +108,16 @@ impl Window {
 }
 
 impl Continuous {
+    /// The newest window with a time or a revision, or the last one if the target is beyond it: the status is seconds behind.
+    pub fn window_for(&self, target: Target) -> Option<&Window> {
+        let is_ahead = |window: &&Window| match target {
+            Target::Time(time) => time > window.to,
+            _ => matches!(target, Target::Revision(revision) if revision > window.last),
+        };
+        let containing = self.windows.iter().rfind(|window| window.contains(target));
+        containing.or(self.windows.last().filter(is_ahead))
+    }
+
     /// The last window that a replay on top of this backup reaches.
     pub fn end_from(&self, run: &Run) -> Option<&Window> {
         let contains = |window: &&Window| {
@@ -141,9 +151,19 @@ impl Continuous {
     }
 }
 
-/// A snapshot outside the schedule, unless one is in progress or too many were taken recently.
-pub fn extra_snapshot(policy: &Policy, runs: &[Run], now: Timestamp) -> Option<Request> {
-    let recent = runs.iter().filter(|run| now.since(run.scheduled) < PAUSE_MAX);
+/// A snapshot outside the schedule, unless one is in progress or too many were taken recently. Those from before the restore that made
+/// the cluster id `restored` do not count.
+pub fn extra_snapshot(policy: &Policy, runs: &[Run], restored: Option<ClusterId>, now: Timestamp) -> Option<Request> {
+    let counts = |run: &&Run| {
+        run.stored
+            .cluster_id
+            .zip(restored)
+            .is_none_or(|(stored, current)| stored == current)
+    };
+    let recent = runs
+        .iter()
+        .filter(counts)
+        .filter(|run| now.since(run.scheduled) < PAUSE_MAX);
     let pause = PAUSE * 2_u32.pow(recent.clone().count().min(9) as u32);
     let must_wait = recent
         .into_iter()

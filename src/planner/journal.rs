@@ -5,7 +5,7 @@
 //!   volumes and are rebuilt from them.
 //! - Once set, `cluster_id` changes only through a recovery that the journal records.
 
-use super::backup::Fingerprint;
+use super::backup::{Fingerprint, Provenance};
 use super::continuous::Target;
 use super::reason::Reason;
 use super::spec::BackupSource;
@@ -34,6 +34,8 @@ pub struct Journal {
     pub rejected: Vec<Rejection>,
     /// The last `quorate.dev/restore` request that was fulfilled.
     pub restored: Option<String>,
+    /// What the data was last restored from.
+    pub provenance: Option<Provenance>,
     /// Revision and time of the last compaction by the operator.
     pub compacted: Option<(i64, Timestamp)>,
     /// The revision up to which history is compacted next, and when it was the latest one. Only for clusters that the

@@ -363,6 +363,12 @@ impl RestoreRequest {
         word.map(|text| Target::decode(text).ok_or(text)).transpose()
     }
 
+    /// The time in the word `until=TIME`, if it has passed. A value that is not a time has always passed.
+    pub fn expired(&self, now: super::Timestamp) -> Option<&str> {
+        let text = self.0.split(' ').skip(1).find_map(|word| word.strip_prefix("until="))?;
+        (!matches!(Target::decode(text), Some(Target::Time(until)) if now <= until)).then_some(text)
+    }
+
     pub fn skips_backup(&self) -> bool {
         self.0.split(' ').skip(1).any(|word| word == Self::NO_BACKUP)
     }
@@ -630,6 +636,27 @@ impl ClusterSpec {
             backups: Vec::new(),
 
             mode: Mode::Managed,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_request_expires_after_its_time() {
+        let expired = |text: &str, now| {
+            RestoreRequest(text.to_owned())
+                .expired(super::super::Timestamp(now))
+                .is_some()
+        };
+        let request = "nightly token until=1970-01-01T00:01:00Z at=7";
+        assert!(!expired(request, 60_000));
+        assert!(expired(request, 60_001));
+        assert!(!expired("nightly token at=7", u64::MAX));
+        for invalid in ["until=", "until=tomorrow", "until=12", "until=latest"] {
+            assert!(expired(&format!("nightly token {invalid}"), 0), "{invalid}");
         }
     }
 }

@@ -154,6 +154,8 @@ pub struct Volume {
     /// Hash of the recovery that started to change the data. Recorded before the change, cleared when a member responds
     /// on this data.
     pub recovering: Option<String>,
+    /// Set if its data was restored.
+    pub provenance: Option<super::backup::Provenance>,
 }
 
 /// How the volume got its data; recorded on the volume.
@@ -398,6 +400,25 @@ pub struct RetiredVolume {
     pub at: Timestamp,
 }
 
+impl ClusterState {
+    /// What the data of the cluster with this id was last restored from. The volume of the restored member may be gone.
+    pub fn provenance(&self, cluster_id: ClusterId) -> Option<super::backup::Provenance> {
+        let serves = |member: &&Member| {
+            member
+                .report
+                .as_ref()
+                .is_some_and(|report| report.cluster_id == cluster_id)
+        };
+        let restored = self
+            .members
+            .iter()
+            .filter(serves)
+            .find_map(|member| member.volume.provenance.as_ref());
+        let known = self.journal.provenance.as_ref();
+        restored.map(|restored| restored.after(known)).or(known.cloned())
+    }
+}
+
 impl Member {
     /// A member with a new, empty volume and no process.
     pub fn new(name: &str, peer_url: &str, volume_uid: &str, origin: Origin, now: Timestamp) -> Member {
@@ -417,6 +438,7 @@ impl Member {
                 deleted: false,
                 recovered: None,
                 recovering: None,
+                provenance: None,
             },
             process: Process::Absent,
             node: Node::default(),

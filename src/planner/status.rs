@@ -34,6 +34,7 @@ pub struct Status {
     pub revision: i64,
     /// Highest revision ever observed.
     pub revision_high_water: i64,
+    pub restored: Option<super::backup::Provenance>,
     /// Lowest version that a member runs.
     pub version: Option<String>,
     /// Size of the largest database file.
@@ -140,6 +141,7 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
         term: reports().map(|a| a.term).max().unwrap_or(0),
         revision: reports().map(|a| a.revision).max().unwrap_or(0),
         revision_high_water: journal.revision_high_water,
+        restored: journal.provenance.clone(),
         version: reports().map(|a| a.version.clone()).min(),
         db_bytes: fullest.map_or(0, |a| a.db_bytes),
         db_in_use_bytes: reports().map(|a| a.db_in_use_bytes).max().unwrap_or(0),

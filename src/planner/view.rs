@@ -210,6 +210,7 @@ impl<'a> ClusterView<'a> {
         journal.quorum_lost_since = None;
         if let Some(report) = self.confirmed {
             journal.cluster_id = Some(report.cluster_id);
+            journal.provenance = self.state.provenance(report.cluster_id);
         }
         journal.members = self.known_members();
         if let Some(leader) = self.leader {

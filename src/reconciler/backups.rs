@@ -20,8 +20,8 @@ use crate::api::schedule::rfc3339;
 use crate::api::{EtcdBackup, convert, decode};
 use crate::backup::continuous::report::{Known, Report};
 use crate::backup::run::Outcome;
-use crate::planner::Timestamp;
-use crate::planner::backup::Request;
+use crate::planner::backup::{Provenance, Request};
+use crate::planner::{ClusterId, Timestamp};
 use lifecycle::Next;
 use std::sync::Arc;
 use std::time::Duration;
@@ -146,6 +146,12 @@ pub trait BackupRuntime: Send + Sync {
     /// When the cluster of a policy was created, if the operator runs its members.
     fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp>;
 
+    /// The current id of a policy's cluster, and what it was last restored from.
+    fn provenance(&self, policy: &EtcdBackup) -> Option<(ClusterId, Provenance)>;
+
+    /// The policy that has created a backup.
+    fn policy(&self, backup: &EtcdBackup) -> Option<Arc<EtcdBackup>>;
+
     /// Changes whenever the Secret with the encryption key does, and reveals nothing of it. Empty without encryption.
     fn key_version(&self, object: &EtcdBackup) -> impl Future<Output = Result<String, Error>> + Send;
 
@@ -243,9 +249,11 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
 }
 
 async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Attempt) -> Result<Duration, Error> {
-    match (obstacle(runtime, object, attempt.purpose).await?, attempt.purpose) {
+    let policy = runtime.policy(object).filter(|_| !attempt.purpose.reads_cluster());
+    let current = convert::effective_backup(object, policy.as_deref());
+    match (obstacle(runtime, &current, attempt.purpose).await?, attempt.purpose) {
         (None, purpose) => {
-            if let Admission::Rejected(why) = runtime.start_job(&purpose.view(object), attempt).await? {
+            if let Admission::Rejected(why) = runtime.start_job(&purpose.view(&current), attempt).await? {
                 report_blocked(runtime, object, purpose, &why).await?;
                 return Ok(if purpose == Purpose::Take {
                     REQUEUE_WAITING

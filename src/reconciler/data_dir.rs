@@ -6,6 +6,7 @@
 //!      data.after      the new data directory while it is being made; data.after.mark names its recovery once it is complete
 //!      data.before     the previous data directory while it is being replaced
 //!      recovered       the recovery that made `data`
+//!      restored.json   what `data` was restored from
 //! ```
 //! Invariants:
 //! 1. Every operation can be interrupted and repeated: a directory is complete before it is renamed into place.
@@ -16,9 +17,10 @@
 use super::REVISION_MARGIN;
 use super::etcd::error_contains;
 use super::volume::{LogRecord, SalvageRecord};
+use crate::backup::source::Fetched;
 use crate::etcd_client::Connections;
 use crate::files;
-use crate::planner::backup::Fingerprint;
+use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
 use crate::process::{self, Program, Programs};
 use serde::Deserialize;
@@ -29,6 +31,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A recovered member serves alone within this time, however much of its log it has to apply.
 const SERVES_ALONE: Duration = Duration::from_secs(300);
+const PROVENANCE: &str = "restored.json";
 /// Time to close its files.
 const STOP_GRACE: Duration = Duration::from_secs(30);
 
@@ -211,22 +214,37 @@ impl DataDir {
         Ok(files::remove(&before)?)
     }
 
-    /// Creates `data` from a snapshot file, and removes the file. Returns the snapshot's revision.
+    /// Creates `data` from a snapshot file, and removes the file. Returns `None` for an empty start.
     pub async fn restore(
         &self,
         member: &NewMember,
-        snapshot: &Path,
+        (snapshot, fetched): (&Path, Fetched),
         floor: RevisionFloor,
         skip_hash_check: bool,
-    ) -> Result<i64, Error> {
+    ) -> Result<Option<Provenance>, Error> {
         let after = self.file("data.after");
         files::remove(&after)?;
+        let floor = RevisionFloor {
+            above: floor.above.max(fetched.highest_revision),
+            bump: if fetched.is_empty { Some(0) } else { floor.bump },
+        };
         let revision = self
             .create_data(snapshot, &after, member, floor, skip_hash_check)
             .await?;
+        let provenance = (!fetched.is_empty).then(|| Provenance {
+            revision: fetched.provenance.revision.max(revision),
+            start_revision: revision.saturating_add(floor.bump_from(revision)),
+            ..fetched.provenance
+        });
+        files::write_json(&self.file(PROVENANCE), &provenance)?;
         files::rename(&after, &self.data())?;
         files::remove(snapshot)?;
-        Ok(revision)
+        Ok(provenance)
+    }
+
+    /// The result of the restore that made `data`.
+    pub fn provenance(&self) -> Result<Option<Provenance>, Error> {
+        Ok(files::read_json(&self.file(PROVENANCE))?.flatten())
     }
 
     /// Runs the member alone until it has committed its log, then stops it.

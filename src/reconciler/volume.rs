@@ -6,7 +6,7 @@
 //! 2. Facts about the content (`copied`, `log`, `refused`, `salvage`, `lost`) are cleared before the content can change.
 //! 3. The JSON form is released: fields are added with a default and never renamed.
 
-use crate::planner::backup::Fingerprint;
+use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
 use crate::planner::state::Salvage;
 use crate::planner::state::{Data, LogEnd, Origin, Volume};
@@ -56,6 +56,9 @@ pub struct VolumeState {
     /// When it was taken out of use, in milliseconds since the epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retired: Option<u64>,
+    /// Set if its data was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub provenance: Option<Provenance>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde's signature
@@ -80,6 +83,7 @@ impl VolumeState {
             refused: None,
             salvage: None,
             retired: None,
+            provenance: None,
         }
     }
 
@@ -124,6 +128,7 @@ impl VolumeState {
             started: self.started,
             recovered: self.recovered.clone(),
             recovering: self.recovering.clone(),
+            provenance: self.provenance.clone(),
             bound_to_node: false,
             size_bytes: 0,
             requested_bytes: 0,

@@ -141,18 +141,24 @@ impl Runtime for LocalRuntime {
     async fn record_observation(&mut self, state: &mut ClusterState) -> Result<(), Error> {
         let voters = state.members.iter().filter(|member| member.healthy());
         let voters = voters.filter(|member| member.report.as_ref().is_some_and(|report| !report.learner));
+        let cluster_id = voters
+            .clone()
+            .find_map(|member| Some(member.report.as_ref()?.cluster_id));
+        let provenance = cluster_id.and_then(|id| state.provenance(id));
         let source = Source {
             cluster: self.observer.desired.name.clone(),
-            cluster_id: voters
-                .clone()
-                .find_map(|member| Some(member.report.as_ref()?.cluster_id.0)),
+            cluster_id: cluster_id.map(|id| id.0),
+            parent: provenance.as_ref().and_then(|known| Some(known.parent()?.encode())),
             cluster_uid: self.observer.desired.created.map(|_| self.observer.record.uid.clone()),
             endpoints: voters
                 .filter_map(|member| self.observer.endpoints.get(&member.name).cloned())
                 .collect(),
             connections: Arc::clone(&self.observer.connections),
         };
-        backups::lock(&self.sources).insert(source.cluster.clone(), (source, self.observer.desired.created));
+        backups::lock(&self.sources).insert(
+            source.cluster.clone(),
+            (source, self.observer.desired.created, provenance),
+        );
         for (name, record) in std::mem::take(&mut self.observer.exits) {
             self.put_process_record(&name, &record)?;
         }

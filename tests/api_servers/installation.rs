@@ -19,6 +19,7 @@ fn check(server: &ApiServer) {
     server.install_crds(&quorate::api::crds::yaml());
     check_samples(server);
     check_invalid_manifests(server);
+    check_bootstrap_edits(server);
     server.kubectl(&["create", "namespace", "quorate-system"]);
     dry_run(server, &server.kubectl(&["kustomize", "config/default"])).unwrap();
     for chart in ["quorate", "etcd"] {
@@ -50,6 +51,39 @@ fn check_samples(server: &ApiServer) {
         } else {
             result.expect(&name);
         }
+    }
+}
+
+/// These rules depend on `status.clusterID`, which no manifest can set.
+fn check_bootstrap_edits(server: &ApiServer) {
+    const NEW: &str = "bootstrap: {new: {}}";
+    const RESTORE: &str = "bootstrap: {restore: {backupRef: {name: a}}}";
+    const OPTIONAL: &str = "bootstrap: {restore: {backupRef: {name: b}, optional: true}}";
+    let manifest = |fields: &str| {
+        format!(
+            "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {{name: edited}}\nspec: {{paused: true, {fields}}}\n"
+        )
+    };
+    for (old, new, is_accepted) in [
+        ("", OPTIONAL, true),
+        (RESTORE, OPTIONAL, true),
+        (RESTORE, "", true),
+        (NEW, "", true),
+        ("", RESTORE, false),
+        (OPTIONAL, RESTORE, false),
+        (NEW, OPTIONAL, false),
+    ] {
+        server.apply(&manifest(old)).expect(old);
+        let status = r#"--patch={"status": {"clusterID": "a1"}}"#;
+        server.kubectl(&["patch", "etcd/edited", "--subresource=status", "--type=merge", status]);
+        match dry_run(server, &manifest(new)) {
+            Ok(_) => assert!(is_accepted, "from {old:?} to {new:?} is accepted"),
+            Err(error) => assert!(
+                !is_accepted && error.contains("new EtcdCluster"),
+                "from {old:?} to {new:?}: {error}"
+            ),
+        }
+        server.kubectl(&["delete", "etcd/edited"]);
     }
 }
 

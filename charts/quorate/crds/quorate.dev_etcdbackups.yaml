@@ -1378,12 +1378,12 @@ spec:
                     minimum: 1.0
                     type: integer
                   maxAge:
-                    description: Maximum age of backups, e.g. `720h`.
+                    description: Maximum age of backups, e.g. `36h` or `30d`.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
-                      rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
+                    - message: 'a duration must consist of numbers with ms, s, m or h, and an age may start with days: use a value such as 36h or 7d'
+                      rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') || self.matches('^[0-9]+d([0-9]+(ms|s|m|h))*$')
                   minKeep:
                     default: 1
                     description: 'Minimum number of backups, regardless of their age. Default: 1.'

@@ -254,7 +254,7 @@ spec:
                     description: Restore a backup.
                     properties:
                       backupRef:
-                        description: An `EtcdBackup` in this namespace. If its status does not contain the location of the backup, the newest verified backup with its name, or of its schedule, is looked up in its destination.
+                        description: An `EtcdBackup` in this namespace. A policy stands for the latest state of its cluster in its destination. If the status of a single backup does not contain its location, the newest verified backup with its name is looked up in its destination.
                         properties:
                           name:
                             description: Name of the object.
@@ -265,11 +265,14 @@ spec:
                         - name
                         type: object
                       clusterID:
-                        description: The cluster whose newest backup is restored, in hexadecimal. Required if the location holds backups of several clusters; the status then lists them.
+                        description: An id that the cluster has had, in hexadecimal. Later rollbacks and rebuilds of that cluster are followed. Required if the location holds backups of several clusters; the status then lists them.
                         maxLength: 16
                         type: string
+                      optional:
+                        description: Start empty if the store was read and holds nothing of this cluster. With the cluster's own policy as `backupRef`, the same manifests create the cluster and bring it back after a loss. Has no effect together with `clusterID`, `target`, or a `backupRef` that names a single backup.
+                        type: boolean
                       revisionBump:
-                        description: How far revisions are raised above the backup's revisions, so that clients never see a revision twice with different content. Defaults to 1000000000, more than a cluster writes between two backups.
+                        description: How far revisions are raised above the backup's revisions, so that clients never see a revision twice with different content. By default they continue 1000000000 above the highest revision that the store has of the cluster.
                         format: int64
                         minimum: 0.0
                         type: integer
@@ -278,7 +281,7 @@ spec:
                         description: 'Skip the check of the integrity hash at the end of the file. Copied database files have no such hash. Default: false.'
                         type: boolean
                       source:
-                        description: Location of the backup. With a prefix, or a directory of backups, the newest verified backup is used. A snapshot written by `etcdctl snapshot save` can be restored by its key or path.
+                        description: Location of the backup. With a prefix, or a directory of backups, the latest state in it is restored. A snapshot written by `etcdctl snapshot save` can be restored by its key or path.
                         properties:
                           azure:
                             description: Azure Blob Storage container.
@@ -2627,8 +2630,6 @@ spec:
                   rule: self.matches('^[0-9]{1,4}[.][0-9]{1,4}[.][0-9]{1,4}(-[0-9A-Za-z.]+)?$')
             type: object
             x-kubernetes-validations:
-            - message: 'bootstrap applies only when the cluster is created and cannot be added or removed later: create a new EtcdCluster instead'
-              rule: has(self.bootstrap) == has(oldSelf.bootstrap)
             - message: 'engine etcd requires version: set the etcd version to run, e.g. version: 3.7.3'
               rule: self.engine != 'etcd' || has(self.version)
             - message: 'version is valid only for engine etcd: members of engine quorate run the operator''s server image, or the one that image names'
@@ -2999,6 +3000,33 @@ spec:
                     required:
                     - engine
                     type: object
+                  provenance:
+                    description: What the data was last restored from.
+                    properties:
+                      clusterID:
+                        description: The id that the cluster had in the backup, in hexadecimal.
+                        type: string
+                      lineage:
+                        description: Identifies the data through all its restores. Unset if no backup says where it came from.
+                        type: string
+                      revision:
+                        default: 0
+                        description: 'The revision that was restored. Default: 0.'
+                        format: int64
+                        type: integer
+                      source:
+                        default: ''
+                        description: The snapshot, and the part of the archive.
+                        type: string
+                      startRevision:
+                        default: 0
+                        description: 'The revision at which the cluster continued. Default: 0.'
+                        format: int64
+                        type: integer
+                      warning:
+                        description: Set if the store had newer data than was restored.
+                        type: string
+                    type: object
                   quorumLostSince:
                     description: Time since which quorum has been lost.
                     format: int64
@@ -3346,6 +3374,33 @@ spec:
                 maximum: 2147483647.0
                 minimum: -2147483648.0
                 type: integer
+              restored:
+                description: What the data was last restored from.
+                properties:
+                  clusterID:
+                    description: The id that the cluster had in the backup, in hexadecimal.
+                    type: string
+                  lineage:
+                    description: Identifies the data through all its restores. Unset if no backup says where it came from.
+                    type: string
+                  revision:
+                    default: 0
+                    description: 'The revision that was restored. Default: 0.'
+                    format: int64
+                    type: integer
+                  source:
+                    default: ''
+                    description: The snapshot, and the part of the archive.
+                    type: string
+                  startRevision:
+                    default: 0
+                    description: 'The revision at which the cluster continued. Default: 0.'
+                    format: int64
+                    type: integer
+                  warning:
+                    description: Set if the store had newer data than was restored.
+                    type: string
+                type: object
               revision:
                 description: Revision of the key space.
                 format: int64
@@ -3379,7 +3434,9 @@ spec:
         - message: 'storage.size cannot shrink: use the current size or a larger one (if the volumes could not grow, status.volumeSize is their size)'
           rule: quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(self.status) && has(self.status.volumeSize) && quantity(string(self.spec.storage.size)).asApproximateFloat() >= double(self.status.volumeSize))
         - message: 'bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the previous value, or create a new EtcdCluster'
-          rule: '!has(self.status) || !has(self.status.clusterID) || !has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap || (has(self.spec.bootstrap.adopt) && has(oldSelf.spec.bootstrap.adopt))'
+          rule: '!has(self.status) || !has(self.status.clusterID) || !has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap || (has(self.spec.bootstrap.adopt) && has(oldSelf.spec.bootstrap.adopt)) || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.optional) && self.spec.bootstrap.restore.optional)'
+        - message: 'bootstrap applies only when the cluster is created and cannot be added or removed later: create a new EtcdCluster instead. Once a cluster runs, you can add an optional restore, and remove new or restore'
+          rule: 'has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) || (has(self.status) && has(self.status.clusterID) && (has(self.spec.bootstrap) ? (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.optional) && self.spec.bootstrap.restore.optional) : !has(oldSelf.spec.bootstrap.adopt)))'
         - message: 'metadata.name may have at most 40 characters: member names, Services and certificates are derived from it'
           rule: self.metadata.name.size() <= 40
         - message: 'metadata.name must start with a letter and contain only a-z, 0-9 and -: it becomes the name of a Service'

@@ -180,12 +180,41 @@ impl SnapshotWriter {
         }
         write.commit()?;
         drop(self.db);
-        let mut file = std::fs::File::options().read(true).write(true).open(&self.path)?;
-        let mut hash = Sha256::new();
-        std::io::copy(&mut std::io::BufReader::with_capacity(1 << 20, &file), &mut hash)?;
-        file.write_all(&hash.finalize())?;
-        Ok(file.sync_all()?)
+        append_hash(&self.path)
     }
+}
+
+fn append_hash(path: &Path) -> Result<(), Error> {
+    let mut file = std::fs::File::options().read(true).write(true).open(path)?;
+    let mut hash = Sha256::new();
+    std::io::copy(&mut std::io::BufReader::with_capacity(1 << 20, &file), &mut hash)?;
+    file.write_all(&hash.finalize())?;
+    Ok(file.sync_all()?)
+}
+
+/// Writes the snapshot of a cluster without keys, leases and users. `path` must be missing or empty.
+pub fn write_empty(path: &Path) -> Result<(), Error> {
+    let options = Options {
+        growth_bytes: 0,
+        ..Options::default()
+    };
+    let db = Db::open(RealDisk, path, options)?;
+    let mut write = db.write()?;
+    let others = [
+        "alarm",
+        "auth",
+        "authRoles",
+        "authUsers",
+        "cluster",
+        "members",
+        "members_removed",
+    ];
+    for name in [KEYS, LEASES, META].into_iter().chain(others.map(str::as_bytes)) {
+        write.create_bucket(name)?;
+    }
+    write.commit()?;
+    drop(db);
+    append_hash(path)
 }
 
 impl Sink for SnapshotWriter {

@@ -110,8 +110,8 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
             "spec.retention.minKeep",
             "may not exceed retention.keepLast",
         );
-        if let Some(age) = &retention.max_age {
-            check.duration("spec.retention.maxAge", age);
+        if let Some(Err(error)) = retention.max_age.as_ref().map(|age| age.with_days()) {
+            check.reject("spec.retention.maxAge", error.to_string());
         }
     }
     check.errors
@@ -141,7 +141,7 @@ pub fn policy(object: &EtcdBackup, now: Timestamp) -> Option<backup::Policy> {
         continuous: super::continuous(object),
         retention: backup::Retention {
             keep_last: u32::try_from(retention.keep_last).unwrap_or(1).max(1),
-            max_age: retention.max_age.and_then(|age| age.get().ok()),
+            max_age: retention.max_age.and_then(|age| age.with_days().ok()),
             min_keep: u32::try_from(retention.min_keep).unwrap_or(1).max(1),
         },
     })
@@ -224,6 +224,30 @@ pub fn child(policy: &EtcdBackup, name: &str, scheduled: Timestamp) -> EtcdBacku
         .annotations_mut()
         .insert(SCHEDULED_AT_ANNOTATION.into(), scheduled.0.to_string());
     child
+}
+
+/// The backup that a request asks for. Only one with the name of a tick belongs to the policy, and expires with its others.
+pub fn requested(settings: &EtcdBackup, request: &backup::Request) -> EtcdBackup {
+    let mut backup = child(settings, &request.name, request.scheduled);
+    if !backup::is_created_by(&request.name, &settings.name_any()) {
+        backup.labels_mut().remove(SCHEDULED_BY_LABEL);
+    }
+    backup
+}
+
+/// A backup with the current credentials and pod settings of its policy, as long as both store in the same place. The spec of a backup
+/// is immutable, but its Secret, ServiceAccount or node pool may be gone by the time it is checked, restored or deleted.
+pub fn effective_backup(backup: &EtcdBackup, policy: Option<&EtcdBackup>) -> EtcdBackup {
+    let mut backup = backup.clone();
+    let current = policy.map(|policy| child(policy, "", Timestamp(0)).spec);
+    if let Some(current) = current.filter(|current| current.destination.is_same_place(&backup.spec.destination)) {
+        let key = backup.spec.destination.encryption_secret_ref.take();
+        backup.spec.destination = current.destination;
+        backup.spec.destination.encryption_secret_ref = key;
+        (backup.spec.pod_template, backup.spec.resources) = (current.pod_template, current.resources);
+        backup.spec.image_pull_secrets = current.image_pull_secrets;
+    }
+    backup
 }
 
 fn created(object: &EtcdBackup) -> Option<Timestamp> {

@@ -11,13 +11,20 @@ pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, created: bool)
     let mut check = Checker::default();
     let restores = |spec: &EtcdClusterSpec| spec.bootstrap.as_ref().is_some_and(|b| b.restore.is_some());
     let adopts = |spec: &EtcdClusterSpec| spec.bootstrap.as_ref().is_some_and(|b| b.adopt.is_some());
+    // An optional restore concerns the next cluster that is created from this manifest.
+    let restore = new.bootstrap.as_ref().and_then(|b| b.restore.as_ref());
+    let is_harmless = created
+        && match (&old.bootstrap, &new.bootstrap) {
+            (_, None) => !adopts(old),
+            (old, Some(_)) => restore.is_some_and(|r| r.optional) && old.as_ref().is_none_or(|b| b.restore.is_some()),
+        };
     check.require(
-        !created || old.bootstrap == new.bootstrap || (adopts(old) && adopts(new)),
+        !created || is_harmless || old.bootstrap == new.bootstrap || (adopts(old) && adopts(new)),
         "spec.bootstrap",
         "bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the previous value, or create a new EtcdCluster",
     );
     check.require(
-        old.bootstrap.is_some() == new.bootstrap.is_some() && restores(old) == restores(new) && adopts(old) == adopts(new),
+        is_harmless || (old.bootstrap.is_some() == new.bootstrap.is_some() && restores(old) == restores(new) && adopts(old) == adopts(new)),
         "spec.bootstrap",
         "bootstrap cannot change between an empty key space, a backup and a running cluster: create a new EtcdCluster instead",
     );
@@ -103,3 +110,29 @@ pub(in crate::api) fn version_change_rule() -> String {
 }
 
 pub(in crate::api) const VERSION_CHANGE_MESSAGE: &str = "etcd changes by one minor version at a time, and not to one before 3.5 (any patch version is allowed; engine quorate counts as 3.7): set an intermediate version first, or restore a backup into a new EtcdCluster";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_running_cluster_may_add_an_optional_restore_and_remove_a_restore() {
+        const NEW: &str = "bootstrap: {new: {}}";
+        const RESTORE: &str = "bootstrap: {restore: {backupRef: {name: a}}}";
+        const OPTIONAL: &str = "bootstrap: {restore: {backupRef: {name: b}, optional: true}}";
+        let spec = |fields: &str| serde_yaml::from_str::<EtcdClusterSpec>(&format!("{{{fields}}}")).unwrap();
+        // Whether the change is accepted before and after the cluster has an id.
+        for (old, new, expected) in [
+            ("", OPTIONAL, [false, true]),
+            (RESTORE, OPTIONAL, [true, true]),
+            (RESTORE, "", [false, true]),
+            (NEW, "", [false, true]),
+            ("", RESTORE, [false, false]),
+            (OPTIONAL, RESTORE, [true, false]),
+            (NEW, OPTIONAL, [false, false]),
+        ] {
+            let accepted = [false, true].map(|created| check_change(&spec(old), &spec(new), created).is_empty());
+            assert_eq!(accepted, expected, "from {old:?} to {new:?}");
+        }
+    }
+}

@@ -19,7 +19,7 @@ pub fn continuous(policy: &EtcdBackup) -> Option<Continuous> {
         .and_then(|retention| retention.max_age.as_ref());
     let status = policy.archive();
     Some(Continuous {
-        retention: max_age.and_then(|age| age.get().ok()).unwrap_or(RETENTION),
+        retention: max_age.and_then(|age| age.with_days().ok()).unwrap_or(RETENTION),
         windows: status
             .iter()
             .flat_map(|status| &status.windows)

@@ -1,14 +1,16 @@
 //! The background work of a recorder: it lists the store, reads segments back, merges and deletes them, and proves each chain with
 //! the next snapshot.
 //!
-//! Invariants:
-//! - The parts of a merge are deleted only after the result was read back.
-//! - The timelines of an earlier cluster with the same name are never deleted.
+//! Invariant: the parts of a merge are deleted only after the result was read back.
 
 use super::recorder::Recording;
-use super::replay::{Point, Replay};
-use super::{Catalog, blocking, failure, now, read_segment, spool_failure, spool_segment, upload};
-use crate::backup::{Error, Manifest, store};
+use super::replay::Replay;
+use super::{blocking, failure, now, read_segment, spool_failure, spool_segment, upload};
+use crate::backup::catalog::{Point, parent_key};
+use crate::backup::listing::Listing;
+use crate::backup::source::Selection;
+use crate::backup::{Error, store};
+use crate::planner::backup::Parent;
 use archive::recorder::HEARTBEAT;
 use archive::timeline::Proof;
 use archive::{Base, Segment, Timeline, replay, segment};
@@ -53,22 +55,22 @@ async fn list(recording: &Recording) -> Result<(), Error> {
     let location = (recording.job.open)()?;
     let (before, known) = recording.state().start_listing();
     let prefix = format!("{}{}/", location.below(), recording.job.cluster);
-    let mut catalog = Catalog::new(location, prefix);
-    catalog.manifests = before;
-    catalog.refresh().await?;
-    recording.state().finish_listing(catalog, known);
+    let mut listing = Listing::new(location, prefix);
+    listing.contents.manifests = before;
+    listing.refresh().await?;
+    recording.state().finish_listing(listing, known);
     Ok(())
 }
 
 /// The timelines of this policy, newest first.
-fn own_timelines(recording: &Recording) -> Option<(Catalog, Vec<Timeline>)> {
-    let catalog = recording.state().catalog.clone()?;
-    let directory = recording.directory(&catalog);
-    let timelines = catalog.timelines().into_iter().rev();
+fn own_timelines(recording: &Recording) -> Option<(Listing, Vec<Timeline>)> {
+    let listing = recording.state().listing.clone()?;
+    let directory = recording.directory(&listing);
+    let timelines = listing.contents.timelines().into_iter().rev();
     let own = timelines
         .filter(|timeline| timeline.directory.starts_with(&directory))
         .collect();
-    Some((catalog, own))
+    Some((listing, own))
 }
 
 /// One round follows each listing. It is separate from the listing, so that a long one does not delay the report.
@@ -87,17 +89,45 @@ async fn maintain_regularly(recording: &Recording) {
     }
 }
 
+/// Stores an empty object, whose name is the fact.
+async fn upload_mark(recording: &Recording, listing: &Listing, key: String) -> Result<(), Error> {
+    let spool = &recording.job.spool;
+    let empty = tempfile::NamedTempFile::new_in(spool).map_err(spool_failure(spool))?;
+    upload(&listing.location, &key, empty.path()).await?;
+    recording.state().add_key(key);
+    Ok(())
+}
+
+/// Records the parent of the current timeline, which may not have a snapshot yet.
+async fn record_parent(recording: &Recording, listing: &Listing, timelines: &[Timeline]) -> Result<(), Error> {
+    let known = recording.state().known.parent.clone();
+    let due = known.and_then(|(id, parent)| {
+        let timeline = timelines
+            .iter()
+            .find(|timeline| format!("{:x}", timeline.id.cluster_id) == id.trim_start_matches('0'))?;
+        let is_missing = listing.contents.parent(timeline).is_none();
+        Parent::decode(&parent)
+            .filter(|_| is_missing)
+            .map(|parent| parent_key(&timeline.directory, &parent))
+    });
+    match due {
+        Some(key) => upload_mark(recording, listing, key).await,
+        None => Ok(()),
+    }
+}
+
 async fn maintain(recording: &Recording) -> Result<(), Error> {
-    let Some((catalog, timelines)) = own_timelines(recording) else {
+    let Some((listing, timelines)) = own_timelines(recording) else {
         return Ok(());
     };
+    record_parent(recording, &listing, &timelines).await?;
     let (mut merged, mut verified) = (0, 0);
     for timeline in &timelines {
         let mut read = Vec::new();
         for (result, parts) in timeline.merges(now()) {
             merged += result.bytes;
             if merged <= ROUND_BYTES {
-                merge(recording, &catalog, timeline, result, &parts).await?;
+                merge(recording, &listing, timeline, result, &parts).await?;
                 read.extend(parts);
             }
         }
@@ -112,7 +142,7 @@ async fn maintain(recording: &Recording) -> Result<(), Error> {
             if last.is_none_or(|last| now().abs_diff(last) >= VERIFY_INTERVAL) {
                 verified += segment.bytes;
                 if verified <= ROUND_BYTES.max(segment.bytes) {
-                    verify(recording, &catalog, timeline, segment).await?;
+                    verify(recording, &listing, timeline, segment).await?;
                 }
             }
         }
@@ -124,13 +154,13 @@ async fn maintain(recording: &Recording) -> Result<(), Error> {
 /// Reads a segment and records the result. Returns its file, unless it is unusable.
 async fn verify(
     recording: &Recording,
-    catalog: &Catalog,
+    listing: &Listing,
     timeline: &Timeline,
     segment: &Segment,
 ) -> Result<Option<Vec<u8>>, Error> {
     let key = timeline.key(segment);
     let read = async {
-        let file = read_segment(&catalog.location, &key, segment).await?;
+        let file = read_segment(&listing.location, &key, segment).await?;
         let (id, segment) = (timeline.id, segment.clone());
         let decoded = blocking(move || {
             let mut activity = Activity::new(segment.to);
@@ -138,7 +168,7 @@ async fn verify(
             activity.shrink();
             Ok((file, activity))
         });
-        decoded.await.map_err(failure(catalog.location.store.uri(&key)))
+        decoded.await.map_err(failure(listing.location.store.uri(&key)))
     };
     match read.await {
         Ok((file, activity)) => {
@@ -158,35 +188,38 @@ async fn verify(
 
 async fn merge(
     recording: &Recording,
-    catalog: &Catalog,
+    listing: &Listing,
     timeline: &Timeline,
     result: Segment,
     parts: &[Segment],
 ) -> Result<(), Error> {
     let mut files = Vec::new();
     for part in parts {
-        let Some(file) = verify(recording, catalog, timeline, part).await? else {
+        let Some(file) = verify(recording, listing, timeline, part).await? else {
             return Ok(());
         };
         files.push((part.clone(), file));
     }
-    let (id, location, spool) = (timeline.id, catalog.location.clone(), recording.job.spool.clone());
+    let (id, location, spool) = (timeline.id, listing.location.clone(), recording.job.spool.clone());
     let uri = location.store.uri(&timeline.directory);
     let (segment, file) = blocking(move || {
         let file = replay::merge(id, &result, &files).map_err(failure(uri))?;
         spool_segment(&location, &spool, result, file)
     })
     .await?;
-    upload(&catalog.location, &timeline.key(&segment), &file).await?;
+    upload(&listing.location, &timeline.key(&segment), &file).await?;
     recording.state().add_key(timeline.key(&segment));
-    verify(recording, catalog, timeline, &segment).await.map(drop)
+    verify(recording, listing, timeline, &segment).await.map(drop)
 }
 
 async fn delete_garbage(recording: &Recording) -> Result<(), Error> {
-    let Some((catalog, timelines)) = own_timelines(recording) else {
+    let Some((listing, timelines)) = own_timelines(recording) else {
         return Ok(());
     };
-    let (bases, horizon) = (recording.state().bases(), now().saturating_sub(recording.retention()));
+    let (bases, horizon) = (
+        recording.state().bases(recording.policy()),
+        now().saturating_sub(recording.retention()),
+    );
     let cluster = recording.state().cluster.clone();
     for timeline in &timelines {
         // Only a verification that has just happened justifies a deletion.
@@ -195,20 +228,17 @@ async fn delete_garbage(recording: &Recording) -> Result<(), Error> {
             verified.is_some_and(|at| now().abs_diff(at) < PAUSE_IDLE)
         };
         let mut garbage = timeline.redundant(is_verified);
-        let is_foreign = |manifest: &Manifest| {
-            let is_own = cluster.as_ref().is_some_and(|(id, uid)| match uid {
-                Some(_) => *uid == manifest.cluster_uid,
-                None => *id == timeline.id.cluster_id,
-            });
-            super::base(manifest).cluster_id == timeline.id.cluster_id && !is_own
-        };
         // While nothing is recorded, the archive may be all that is left of the cluster.
         let is_recording = recording.state().stored.is_some_and(|(_, (_, time))| time > horizon);
-        if is_recording && !catalog.manifests.values().any(is_foreign) {
-            garbage.extend(timeline.expired(&bases, horizon));
+        if let Some((id, uid)) = cluster.as_ref().filter(|_| is_recording) {
+            garbage.extend(
+                listing
+                    .contents
+                    .expired(timeline, &bases, (*id, uid.as_deref()), horizon),
+            );
         }
         for key in garbage {
-            match catalog.location.store.delete(&key).await {
+            match listing.location.store.delete(&key).await {
                 // The store hides a locked object, and its lifecycle rule removes it later.
                 Ok(()) | Err(store::Error::Locked { .. }) => recording.state().remove_key(&key),
                 Err(error) => return Err(error.into()),
@@ -237,10 +267,13 @@ async fn prove_regularly(recording: &Recording) {
 
 /// Replays the chain before the newest snapshot of a timeline, and compares the hashes.
 async fn prove_next(recording: &Recording) -> Result<(), Error> {
-    let Some((catalog, timelines)) = own_timelines(recording) else {
+    let Some((listing, timelines)) = own_timelines(recording) else {
         return Ok(());
     };
-    let bases = recording.state().bases();
+    // Any snapshot can serve as a witness.
+    let unusable = recording.state().known.unusable.clone();
+    let contents = &listing.contents;
+    let bases = contents.bases(|manifest| contents.can_open(manifest) && !unusable.contains(&manifest.backup));
     let due = timelines
         .iter()
         .filter(|timeline| timeline.disproof().is_none())
@@ -250,7 +283,7 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
             let before: &Base = own.iter().rfind(|base| base.revision < newest.revision)?;
             let is_open = timeline.proofs.iter().all(|proof| proof.to != newest.revision);
             // etcd's hash of an empty key space depends on the progress of its compaction.
-            let manifest = catalog
+            let manifest = contents
                 .manifests
                 .get(&newest.name)
                 .filter(|manifest| manifest.live_keys != Some(0))?;
@@ -262,11 +295,7 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
     };
     let spool = &recording.job.spool;
     let directory = tempfile::tempdir_in(spool).map_err(spool_failure(spool))?;
-    let mut replay = Replay {
-        catalog: catalog.clone(),
-        accepts: &|_| true,
-        etcdutl: &recording.job.etcdutl,
-    };
+    let mut replay = Replay::new(listing.clone(), Selection::default(), &recording.job.etcdutl);
     let point = Point {
         timeline: Some(timeline.directory.clone()),
         revision: newest.revision,
@@ -277,8 +306,8 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
         None => None,
     };
     let Some(hash) = hash else {
-        if let Some(catalog) = &mut recording.state().catalog {
-            catalog.defects.extend(replay.catalog.defects);
+        if let Some(listing) = &mut recording.state().listing {
+            listing.contents.defects.extend(replay.listing.contents.defects);
         }
         recording.wake.notify_one();
         return Err(Error::Search("part of the segment chain is unusable".to_owned()));
@@ -288,20 +317,18 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
         to: newest.revision,
         holds: hash == manifest.hash,
     };
-    let (key, empty) = (
-        format!("{}{}", timeline.directory, proof.name()),
-        directory.path().join("proof"),
-    );
-    std::fs::write(&empty, "").map_err(spool_failure(&empty))?;
-    upload(&catalog.location, &key, &empty).await?;
-    tracing::info!(
-        "replay from revision {} to {}: hash {hash}, but the snapshot has {}",
-        proof.from,
-        proof.to,
-        manifest.hash
-    );
-    let mut state = recording.state();
-    state.add_key(key);
-    state.disproved.extend((!proof.holds).then_some(timeline.id));
+    upload_mark(recording, &listing, format!("{}{}", timeline.directory, proof.name())).await?;
+    let (from, to) = (proof.from, proof.to);
+    match proof.holds {
+        true => tracing::info!("the replay from revision {from} to {to} has the hash of the snapshot"),
+        false => tracing::warn!(
+            "the replay from revision {from} to {to} has hash {hash}, but the snapshot has {}",
+            manifest.hash
+        ),
+    }
+    recording
+        .state()
+        .disproved
+        .extend((!proof.holds).then_some(timeline.id));
     Ok(())
 }

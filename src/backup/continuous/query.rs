@@ -1,10 +1,12 @@
 //! Reads the history of some keys from a store: from the archive where there is one, otherwise from snapshots.
 
-use super::replay::{Point, Replay};
+use super::replay::Replay;
 use super::{blocking, failure, spool_failure};
+use crate::backup::catalog::{Catalog, Point};
+use crate::backup::listing::Listing;
 use crate::backup::location::StoreLocation;
-use crate::backup::source::{self, Selection};
-use crate::backup::{Error, Etcdutl, Manifest, fetch};
+use crate::backup::source::Selection;
+use crate::backup::{Error, Etcdutl, fetch};
 use crate::planner::Timestamp;
 use crate::planner::continuous::Target;
 use archive::Base;
@@ -57,13 +59,11 @@ pub async fn run(
         )
         .await;
     }
-    let (newest, _) = source::newest(location, &query.selection).await?;
-    let accepts = |manifest: &Manifest| query.selection.matches(manifest);
-    let mut replay = Replay::beside(location, &newest, &accepts, etcdutl).await?;
-    'plan: for _ in 0..=replay.catalog.keys.len() {
+    let mut replay = Replay::new(Listing::read(location, None).await?, query.selection.clone(), etcdutl);
+    'plan: for _ in 0..=replay.listing.contents.keys.len() {
         let points = match query.span {
             Span::At(target) => vec![at(&mut replay, target).await?],
-            Span::Since(time) => since(&replay, time),
+            Span::Since(time) => since(&replay.catalog()?, time),
         };
         let mut writer = writer().map_err(failed())?;
         for point in points {
@@ -82,7 +82,7 @@ pub async fn run(
                 None => continue 'plan,
             };
         }
-        for cause in replay.catalog.defects.values() {
+        for cause in replay.listing.contents.defects.values() {
             tracing::warn!("skipped: {cause}");
         }
         return writer.finish().map_err(failed());
@@ -130,10 +130,10 @@ async fn at(replay: &mut Replay<'_>, target: Target) -> Result<Point, Error> {
         Err(refusal @ Error::Search(_)) => refusal,
         resolved => return resolved,
     };
-    let bases = replay.bases();
+    let Catalog { bases, timelines, .. } = replay.catalog()?;
     if let Target::Revision(revision) = target {
         let has_history = |base: &&Base| {
-            let manifest = replay.catalog.manifests.get(&base.name);
+            let manifest = replay.listing.contents.manifests.get(&base.name);
             manifest.is_some_and(|manifest| (manifest.compact_revision..=base.revision).contains(&revision))
         };
         if let Some(base) = bases.iter().find(has_history) {
@@ -144,7 +144,7 @@ async fn at(replay: &mut Replay<'_>, target: Target) -> Result<Point, Error> {
         }
     }
     let mut states: Vec<(u64, Point)> = bases.iter().map(|base| (base.taken, Point::snapshot(base))).collect();
-    for timeline in replay.catalog.timelines() {
+    for timeline in timelines {
         let windows = timeline.windows(&bases).into_iter();
         states.extend(windows.filter_map(|window| Some((window.to, Point::replayed(&timeline, &bases, window.last)?))));
     }
@@ -165,12 +165,12 @@ async fn at(replay: &mut Replay<'_>, target: Target) -> Result<Point, Error> {
 }
 
 /// Each chain that reaches the time, from its last snapshot before it, and the snapshots outside of chains.
-fn since(replay: &Replay<'_>, time: u64) -> Vec<Point> {
-    let bases = replay.bases();
+fn since(catalog: &Catalog<'_>, time: u64) -> Vec<Point> {
+    let bases = &catalog.bases;
     let mut points: Vec<Point> = Vec::new();
     let mut replayed: Vec<&Base> = Vec::new();
-    for timeline in replay.catalog.timelines() {
-        let own = timeline.bases(&bases);
+    for timeline in &catalog.timelines {
+        let own = timeline.bases(bases);
         for chain in own.chunk_by(|earlier, later| timeline.reach(earlier.revision) >= later.revision) {
             let start = chain.iter().rfind(|base| base.taken <= time).unwrap_or(&chain[0]);
             let (timeline, revision) = (Some(timeline.directory.clone()), timeline.reach(start.revision));

@@ -5,8 +5,9 @@
 //! - It needs no lock. Every segment is true by itself, so two recorders can write to one timeline.
 
 use super::report::{Known, State};
-use super::{Catalog, maintenance, now, read_segment, spool_failure, spool_segment, upload};
+use super::{maintenance, now, read_segment, spool_failure, spool_segment, upload};
 use crate::api::{EtcdBackup, convert};
+use crate::backup::listing::Listing;
 use crate::backup::location::StoreLocation;
 use crate::backup::run::Source;
 use crate::backup::{Error, Etcdutl, store};
@@ -92,13 +93,13 @@ impl Recording {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn policy(&self) -> &str {
+        self.job.policy.metadata.name.as_deref().unwrap_or_default()
+    }
+
     /// The start of the keys of this policy's timelines.
-    pub(super) fn directory(&self, catalog: &Catalog) -> String {
-        format!(
-            "{}{}{SUFFIX}/",
-            catalog.prefix,
-            self.job.policy.metadata.name.as_deref().unwrap_or_default()
-        )
+    pub(super) fn directory(&self, listing: &Listing) -> String {
+        format!("{}{}{SUFFIX}/", listing.prefix, self.policy())
     }
 
     pub(super) fn retention(&self) -> u64 {
@@ -156,7 +157,7 @@ impl Recording {
             let key = loop {
                 let target = self
                     .state()
-                    .catalog
+                    .listing
                     .as_ref()
                     .map(|known| (known.location.clone(), self.directory(known)));
                 if let Some((location, directory)) = target {
@@ -190,7 +191,11 @@ impl Watcher<'_> {
     async fn run(&mut self) {
         for attempt in 0_usize.. {
             let Err(interruption) = self.watch(attempt).await;
-            let spooled = self.spool(Recorder::flush_changes);
+            // The cluster may not come back, so the time for which it was idle is stored too. After a break, that time is in doubt.
+            let spooled = self.spool(match interruption {
+                Interruption::Break(_) => Recorder::flush_changes,
+                _ => Recorder::flush,
+            });
             let text = interruption.to_string();
             // Without its spooled segments a recorder would leave a hole, so it starts again from the store.
             let is_lost = spooled.is_err()
@@ -228,7 +233,7 @@ impl Watcher<'_> {
             let location = self
                 .recording
                 .state()
-                .catalog
+                .listing
                 .as_ref()
                 .map(|known| known.location.clone());
             let location = location.ok_or_else(|| Error::Tool("the store is not open".to_owned()))?;
@@ -248,7 +253,7 @@ impl Watcher<'_> {
 
     fn must_have_room(&self) -> Result<(), Interruption> {
         let state = self.recording.state();
-        match (&state.catalog, state.spooled_bytes < SPOOL_BYTES_MAX) {
+        match (&state.listing, state.spooled_bytes < SPOOL_BYTES_MAX) {
             (None, _) => Err(Interruption::Other("the store has not been listed yet".to_owned())),
             (_, false) => Err(Interruption::Other(
                 "1 GiB of segments is waiting for the store".to_owned(),
@@ -260,10 +265,10 @@ impl Watcher<'_> {
     /// Continues the newest timeline of this cluster in the store, or starts one.
     async fn open_timeline(&self, cluster_id: u64, probe: Probe) -> Result<Recorder, Error> {
         loop {
-            let Some(catalog) = self.recording.state().catalog.clone() else {
+            let Some(listing) = self.recording.state().listing.clone() else {
                 return Ok(Recorder::start(cluster_id, probe));
             };
-            let (directory, timelines) = (self.recording.directory(&catalog), catalog.timelines());
+            let (directory, timelines) = (self.recording.directory(&listing), listing.contents.timelines());
             let newest = timelines
                 .iter()
                 .rfind(|known| known.directory.starts_with(&directory) && known.id.cluster_id == cluster_id);
@@ -276,18 +281,18 @@ impl Watcher<'_> {
                 return Ok(Recorder::start(cluster_id, probe));
             };
             let key = timeline.key(tip);
-            let header = read_segment(&catalog.location, &key, tip).await.and_then(|file| {
+            let header = read_segment(&listing.location, &key, tip).await.and_then(|file| {
                 Ok(segment::open(&file, timeline.id, tip)
-                    .map_err(super::failure(catalog.location.store.uri(&key)))?
+                    .map_err(super::failure(listing.location.store.uri(&key)))?
                     .0)
             });
             let mut state = self.recording.state();
-            match (header, &mut state.catalog) {
+            match (header, &mut state.listing) {
                 (Ok(header), _) => {
                     state.stored = Some((timeline.id, (tip.last, tip.to)));
                     return Ok(Recorder::resume(timeline.id, tip, header.anchor_last));
                 }
-                (Err(error), Some(catalog)) => catalog.note_defect(&key, error)?,
+                (Err(error), Some(listing)) => listing.note_defect(&key, error)?,
                 (Err(error), None) => return Err(error),
             }
         }

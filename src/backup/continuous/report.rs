@@ -2,9 +2,10 @@
 //!
 //! Invariant: windows come from the names in the store, never from what the recorder has only received.
 
+use super::now;
 use super::recorder::Recording;
-use super::{Catalog, now};
 use crate::api::continuous::{ArchiveActivity, ArchiveDeletion, ArchiveGap, ArchiveStatus};
+use crate::backup::listing::Listing;
 use crate::backup::{Error, Manifest};
 use crate::planner::Timestamp;
 use crate::planner::cause::abridge;
@@ -30,6 +31,9 @@ pub struct Known {
     pub version: String,
     /// Names of the backups that a check has found unusable.
     pub unusable: Vec<String>,
+    /// The cluster's id, and its [`Manifest::parent`].
+    #[serde(default)]
+    pub parent: Option<(String, String)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -48,7 +52,7 @@ type Position = (TimelineId, (i64, u64));
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    pub catalog: Option<Catalog>,
+    pub listing: Option<Listing>,
     pub listings: u64,
     /// Keys that were added or removed while the store is being listed.
     changed: Vec<(String, bool)>,
@@ -84,7 +88,7 @@ fn note(problem: &mut Option<String>, text: String) {
 
 impl State {
     pub fn note_watch_failure(&mut self, text: String) {
-        if self.catalog.is_some() {
+        if self.listing.is_some() {
             note(&mut self.watch_problem, text);
         }
     }
@@ -110,22 +114,22 @@ impl State {
 
     pub fn note_defect(&mut self, key: &str, error: Error) -> Result<(), Error> {
         tracing::warn!("{error}");
-        match &mut self.catalog {
-            Some(catalog) => catalog.note_defect(key, error),
+        match &mut self.listing {
+            Some(listing) => listing.note_defect(key, error),
             None => Err(error),
         }
     }
 
     pub fn add_key(&mut self, key: String) {
-        if let Some(catalog) = &mut self.catalog {
-            catalog.keys.insert(key.clone());
+        if let Some(listing) = &mut self.listing {
+            listing.contents.keys.insert(key.clone());
         }
         self.changed.push((key, true));
     }
 
     pub fn remove_key(&mut self, key: &str) {
-        if let Some(catalog) = &mut self.catalog {
-            catalog.keys.remove(key);
+        if let Some(listing) = &mut self.listing {
+            listing.contents.keys.remove(key);
         }
         self.changed.push((key.to_owned(), false));
     }
@@ -134,43 +138,40 @@ impl State {
     pub fn start_listing(&mut self) -> (BTreeMap<String, Manifest>, Known) {
         self.changed.clear();
         self.has_work = false;
-        let manifests = self.catalog.as_ref().map(|catalog| catalog.manifests.clone());
+        let manifests = self.listing.as_ref().map(|listing| listing.contents.manifests.clone());
         (manifests.unwrap_or_default(), self.known.clone())
     }
 
-    pub fn finish_listing(&mut self, mut catalog: Catalog, known: Known) {
+    pub fn finish_listing(&mut self, mut listing: Listing, known: Known) {
         for (key, exists) in self.changed.drain(..) {
             match exists {
-                true => catalog.keys.insert(key),
-                false => catalog.keys.remove(&key),
+                true => listing.contents.keys.insert(key),
+                false => listing.contents.keys.remove(&key),
             };
         }
-        catalog.defects = self.catalog.take().map(|before| before.defects).unwrap_or_default();
-        catalog.defects.retain(|key, _| catalog.keys.contains(key));
-        self.verified.retain(|key, _| catalog.keys.contains(key));
-        self.activity.retain(|key, _| catalog.keys.contains(key));
-        let timelines = catalog.timelines().into_iter();
+        listing.contents.defects = self
+            .listing
+            .take()
+            .map(|before| before.contents.defects)
+            .unwrap_or_default();
+        listing
+            .contents
+            .defects
+            .retain(|key, _| listing.contents.keys.contains(key));
+        self.verified.retain(|key, _| listing.contents.keys.contains(key));
+        self.activity.retain(|key, _| listing.contents.keys.contains(key));
+        let timelines = listing.contents.timelines().into_iter();
         self.disproved = timelines
             .filter(|timeline| timeline.disproof().is_some())
             .map(|timeline| timeline.id)
             .collect();
-        (self.catalog, self.listed_for, self.listings) = (Some(catalog), Some(known), self.listings + 1);
+        (self.listing, self.listed_for, self.listings) = (Some(listing), Some(known), self.listings + 1);
     }
 
-    /// The snapshots that a restore could start from.
-    pub fn bases(&self) -> Vec<Base> {
-        let Some(catalog) = &self.catalog else {
-            return Vec::new();
-        };
-        catalog.bases(|manifest| {
-            let has_key = |id: &str| catalog.location.keys.iter().any(|key| key.id() == id);
-            manifest.verified.is_some()
-                && !self.known.unusable.contains(&manifest.backup)
-                && manifest
-                    .encryption
-                    .as_ref()
-                    .is_none_or(|encryption| has_key(&encryption.key_id))
-        })
+    /// The snapshots that the policy can rely on.
+    pub fn bases(&self, policy: &str) -> Vec<Base> {
+        let bases = |listing: &Listing| listing.contents.bases_of(policy, &self.known.unusable);
+        self.listing.as_ref().map(bases).unwrap_or_default()
     }
 
     /// The last stored revision, with the last time at which it is known to have been the latest.
@@ -192,20 +193,7 @@ impl State {
     fn missing_base(&self, timelines: &[Timeline], bases: &[Base]) -> Option<&'static str> {
         let (id, (revision, _)) = self.stored?;
         let timeline = timelines.iter().find(|timeline| timeline.id == id)?;
-        let is_ahead =
-            |base: &&Base| base.cluster_id == id.cluster_id && base.taken >= id.start && base.revision > revision;
-        let leads_there = |base: &&Base| timeline.reach(base.revision) >= revision;
-        let newest = bases
-            .iter()
-            .rfind(is_ahead)
-            .or(timeline.bases(bases).into_iter().rfind(leads_there));
-        match newest {
-            None if timeline.bases(bases).is_empty() => Some("the timeline has no snapshot yet"),
-            None => Some("a segment after the newest snapshot is damaged or missing"),
-            Some(base) => {
-                (timeline.auth_changed(revision) > Some(base.started)).then_some("users or roles have changed")
-            }
-        }
+        self.listing.as_ref()?.contents.missing_base(timeline, bases, revision)
     }
 
     fn gaps(&self, timelines: &[Timeline], windows: &[Window]) -> Vec<ArchiveGap> {
@@ -263,17 +251,8 @@ impl State {
         found
     }
 
-    fn status(&self, catalog: &Catalog, timelines: &[Timeline], bases: &[Base]) -> ArchiveStatus {
-        let mut windows: Vec<Window> = Vec::new();
-        for timeline in timelines {
-            windows.extend(
-                timeline
-                    .windows(bases)
-                    .iter()
-                    .map(|window| catalog.window(timeline, window)),
-            );
-        }
-        windows.sort_by_key(|window| (window.from, window.first));
+    fn status(&self, listing: &Listing, timelines: &[Timeline], bases: &[Base]) -> ArchiveStatus {
+        let mut windows = listing.contents.windows(timelines, bases);
         let recorded = self.recorded();
         if let Some((id, (revision, time))) = recorded
             && let Some(open) = windows
@@ -358,13 +337,17 @@ impl Recording {
         let store = state.upload_problem.as_ref().or(state.listing_problem.as_ref());
         let store = store.map(|why| problem("StoreUnreachable", why));
         let starting = || problem("Starting", "the recorder has not stored a segment yet");
-        let Some(catalog) = &state.catalog else {
+        let Some(listing) = &state.listing else {
             return Report {
                 problem: store.or_else(|| Some(starting())),
                 ..Report::default()
             };
         };
-        let (directory, mut timelines, bases) = (self.directory(catalog), catalog.timelines(), state.bases());
+        let (directory, mut timelines, bases) = (
+            self.directory(listing),
+            listing.contents.timelines(),
+            state.bases(self.policy()),
+        );
         timelines.retain(|timeline| timeline.directory.starts_with(&directory));
         let missing_base = state.missing_base(&timelines, &bases);
         let lag_max = LAG_MAX + TOLERANCE + self.interval().as_secs() * 1000;
@@ -379,7 +362,7 @@ impl Recording {
         };
         let is_reachable = store.is_none() && state.watch_problem.is_none();
         Report {
-            archive: Some(state.status(catalog, &timelines, &bases)),
+            archive: Some(state.status(listing, &timelines, &bases)),
             needs_snapshot: is_reachable && missing_base.is_some() && state.listed_for.as_ref() == Some(&state.known),
             problem: store
                 .or_else(|| state.watch_problem.as_ref().map(|why| problem("NotRecording", why)))

@@ -66,10 +66,13 @@ pub struct Options {
     pub into: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Plan {
     backup: String,
+    /// Set if `backup` is a policy, because no object describes the snapshot.
+    #[serde(skip)]
+    cluster_id: Option<ClusterId>,
     /// How far the archive is replayed on top of the backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     target: Option<When>,
@@ -136,16 +139,35 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         .iter()
         .find(|object| object.name_any() == name)
         .with_context(|| format!("--backup {name}: {} has no such EtcdBackup", known.name))?;
-    let (backup, unchecked) = check(&*platform, &known, backup).await;
+    let archive = convert::continuous(backup).zip(point);
+    let window = archive.as_ref().and_then(|(archive, point)| archive.window_for(*point));
+    let (backup, unchecked) = match window {
+        Some(_) => (backup.clone(), None),
+        None => {
+            // An in-place restore is refused without the check, whose pod may have to wait for a node or an image.
+            let limit = Duration::from_secs(if options.in_place { options.wait.timeout } else { 0 });
+            check(&*platform, &known, backup, limit.max(CHECK_TIMEOUT)).await
+        }
+    };
     let others = runs.iter().filter(|run| run.name != name);
     let alternatives: Vec<String> = others.take(LISTED_MAX).map(|run| describe(run, lineage)).collect();
-    let mut plan = plan(
-        &known,
-        &backup,
-        current_revision(&*platform, &known).await,
-        lineage,
-        alternatives,
-    )?;
+    let current = current_revision(&*platform, &known).await;
+    let mut plan = match window {
+        Some(window) => Plan {
+            backup: name.clone(),
+            artifact: format!("timeline {} of the archive", window.timeline),
+            cluster_id: window.cluster_id,
+            revision: window.first,
+            revision_known: current.max(known.status.revision_high_water),
+            revision_is_current: current.is_some(),
+            alternatives,
+            ..Plan::default()
+        },
+        None => plan(&known, &backup, current, lineage, alternatives)?,
+    };
+    if let Some(why) = unchecked.as_ref().filter(|_| options.in_place) {
+        bail!("nothing was changed: {why}. Correct the cause, and run the command again");
+    }
     plan.warnings.extend(unchecked);
     if let Some(point) = point {
         plan.target = Some(point);
@@ -208,22 +230,33 @@ fn newest(runs: &[Run], lineage: Lineage, cluster: &str) -> anyhow::Result<Strin
 }
 
 /// Lets the operator check that the backup can still be restored. Returns the object afterwards, and a warning if that is unknown.
-async fn check(platform: &dyn Platform, cluster: &KnownCluster, backup: &EtcdBackup) -> (EtcdBackup, Option<String>) {
+async fn check(
+    platform: &dyn Platform,
+    cluster: &KnownCluster,
+    backup: &EtcdBackup,
+    limit: Duration,
+) -> (EtcdBackup, Option<String>) {
     let (name, request) = (backup.name_any(), jiff::Timestamp::now().as_millisecond().to_string());
     let checked = async {
         platform.require_operator()?;
         backup.artifact().context("the backup has not completed")?;
         platform.annotate_backup(cluster, &name, CHECK, &request).await?;
         eprintln!("{name}: checking the stored backup");
+        let start = tokio::time::Instant::now();
         loop {
             tokio::time::sleep(Duration::from_millis(300)).await;
             let mut all = platform.backups(cluster).await?.into_iter();
-            if let Some(object) = all.find(|object| object.name_any() == name && is_checked(object, &request)) {
+            let object = all.find(|object| object.name_any() == name);
+            let object = object.context("its EtcdBackup was deleted")?;
+            if is_checked(&object, &request) {
                 return anyhow::Ok(object);
+            }
+            if let Some(problem) = object.pod_problem().filter(|_| start.elapsed() >= CHECK_TIMEOUT) {
+                bail!("{problem}");
             }
         }
     };
-    match tokio::time::timeout(CHECK_TIMEOUT, checked)
+    match tokio::time::timeout(limit, checked)
         .await
         .unwrap_or_else(|_| bail!("the operator did not respond"))
     {
@@ -290,6 +323,7 @@ fn plan(
     }
     Ok(Plan {
         target: None,
+        cluster_id: None,
         artifact: artifact.uri,
         size_bytes: artifact.size_bytes,
         revision: artifact.revision,
@@ -335,6 +369,9 @@ fn summary(plan: &Plan) -> Vec<String> {
         },
         "revisions are bumped and history is marked as compacted, so watchers list again".to_owned(),
     ];
+    if plan.cluster_id.is_some() {
+        lines.splice(..3, [format!("{}: {}", plan.backup, plan.artifact)]);
+    }
     lines.extend(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines
 }

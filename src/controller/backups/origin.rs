@@ -25,6 +25,7 @@ impl KubernetesBackups<'_> {
                 endpoints: endpoints.clone(),
                 cluster_id: None,
                 cluster_uid: None,
+                parent: None,
                 tls_secret: object
                     .spec
                     .client_tls_secret_ref
@@ -93,6 +94,7 @@ impl KubernetesBackups<'_> {
                 endpoints: external.iter().filter_map(|member| member.client_url.clone()).collect(),
                 cluster_id: status.cluster_id.clone(),
                 cluster_uid,
+                parent: None,
                 tls_secret: source.as_ref().map(|secret| secret.name.clone()),
             });
         }
@@ -116,6 +118,7 @@ impl KubernetesBackups<'_> {
             cluster: name,
             endpoints,
             cluster_id: status.cluster_id,
+            parent: status.restored.and_then(|restored| Some(restored.parent()?.encode())),
             cluster_uid,
             login,
             // The certificate of root: with etcd's auth enabled, only root may read all keys.

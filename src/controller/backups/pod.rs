@@ -43,6 +43,8 @@ pub struct Origin {
     /// Expected cluster id.
     pub cluster_id: Option<String>,
     pub cluster_uid: Option<String>,
+    /// See [`crate::backup::Manifest::parent`].
+    pub parent: Option<String>,
     /// Secret with the client certificate.
     pub tls_secret: Option<String>,
     pub login: Option<LoginSource>,
@@ -180,7 +182,10 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
             match purpose {
                 // A restore changes the id, and the recorder then starts a new timeline.
                 Purpose::Record => arguments.push("--record".into()),
-                _ => arguments.extend(origin.cluster_id.iter().map(|id| format!("--cluster-id={id}"))),
+                _ => {
+                    arguments.extend(origin.cluster_id.iter().map(|id| format!("--cluster-id={id}")));
+                    arguments.extend(origin.parent.iter().map(|parent| format!("--parent={parent}")));
+                }
             }
         }
     }
@@ -207,6 +212,7 @@ mod tests {
     fn the_pod_is_restricted_and_has_a_deadline() {
         let origin = Origin {
             cluster_uid: None,
+            parent: None,
             cluster: "db".into(),
             endpoints: vec!["https://a:2379".into(), "https://b:2379".into()],
             cluster_id: Some("cafe".into()),

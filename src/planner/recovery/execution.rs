@@ -121,6 +121,11 @@ fn resume_replacement(
     if decision.basis != basis(view, &decision.hash) && !restored.is_some_and(may_serve) {
         return withdraw(journal, decision, SPEC_CHANGED);
     }
+    let request = view.spec.restore.as_ref().filter(|_| decision.request.is_some());
+    // Once the data is restored, members may have been stopped for it.
+    if restored.is_none() && request.is_some_and(|request| request.expired(view.now).is_some()) {
+        return withdraw(journal, decision, "the request has expired");
+    }
     let Some(restored) = restored else {
         let create = CreateMode::Restored {
             backup: new.source.clone(),

@@ -7,7 +7,8 @@
 use super::proposal::{self, Proposal};
 use super::replacement::{self, Choice};
 use crate::planner::Next;
-use crate::planner::backup::{Phase, Request};
+use crate::planner::backup::{Fingerprint, Phase, Policy, Request, Run};
+use crate::planner::continuous::Target;
 use crate::planner::journal::Journal;
 use crate::planner::reason::Reason;
 use crate::planner::resources::short_hash;
@@ -19,6 +20,28 @@ enum Stage {
     Unapproved(Proposal),
     BackingUp(Request),
     Ready(Proposal),
+}
+
+/// Stands for the timeline of a policy that has the target. No object describes its snapshots if the cluster was rebuilt since.
+fn archive_of(view: &ClusterView<'_>, policy: &str, target: Target) -> Option<Run> {
+    let archive = view
+        .spec
+        .backups
+        .iter()
+        .find(|known| known.name == policy)?
+        .continuous
+        .as_ref()?;
+    let window = archive.window_for(target)?;
+    Some(Run {
+        name: policy.to_owned(),
+        policy: Some(policy.to_owned()),
+        stored: Fingerprint {
+            cluster_id: window.cluster_id,
+            revision: 0,
+            checksum: format!("timeline-{}", window.timeline),
+        },
+        ..Run::default()
+    })
 }
 
 fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
@@ -34,13 +57,25 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     if spec.has_external_members(journal) {
         return refused("the operator does not run all members of this cluster".to_owned());
     }
-    let Choice { run, skipped } = replacement::choose(view, journal, Some(request.backup()));
-    let Some(run) = run else {
-        return refused(skipped.join(". "));
-    };
+    if let Some(until) = request.expired(view.now) {
+        return refused(format!(
+            "the request has expired (until={until}): make a new one, or remove it"
+        ));
+    }
     let target = match request.target() {
         Ok(target) => target,
         Err(text) => return refused(format!("at={text} is neither a revision nor a time in RFC 3339")),
+    };
+    let archive = target.and_then(|target| archive_of(view, request.backup(), target));
+    let Choice { run, skipped } = match &archive {
+        Some(run) => Choice {
+            run: Some(run),
+            skipped: Vec::new(),
+        },
+        None => replacement::choose(view, journal, Some(request.backup())),
+    };
+    let Some(run) = run else {
+        return refused(skipped.join(". "));
     };
     if let Some(why) = replacement::rejection(view, journal, &run.stored, target, Some(run)) {
         return refused(why.to_owned());
@@ -61,8 +96,15 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
         Ok(from) => from,
         Err(reason) => return Some(Stage::Refused(reason)),
     };
+    // The settings of the old backup may lack the current encryption key.
+    let is_its_policy = |policy: &&Policy| Some(&policy.name) == run.policy.as_ref();
+    let policy = spec
+        .backups
+        .iter()
+        .find(is_its_policy)
+        .or(spec.backups.iter().find(|policy| !policy.suspended));
     let present = Request {
-        policy: run.name.clone(),
+        policy: policy.map_or(&run.name, |policy| &policy.name).clone(),
         name: format!("{}-before-{hash:.8}", spec.name),
         scheduled: view.now,
     };

@@ -179,7 +179,9 @@ pub(super) fn describe(
     (run, target): (&Run, Option<Target>),
     skipped: &[String],
 ) -> (String, String) {
-    let mut plan = format!("restore backup {} ({} keys)", run.name, run.keys);
+    let mut plan = format!("restore backup {}", run.name);
+    let is_snapshot = run.phase == Phase::Completed;
+    plan.extend(is_snapshot.then(|| format!(" ({} keys)", run.keys)));
     plan.extend(target.map(|target| format!(" and replay the archive up to {target}")));
     let (revision, high, taken) = (
         run.stored.revision,
@@ -188,7 +190,7 @@ pub(super) fn describe(
     );
     let known = |revision: i64| high.saturating_sub(revision).max(0);
     let loss = match target {
-        _ if !view.lineage().owns(run) => {
+        _ if is_snapshot && !view.lineage().owns(run) => {
             format!("all data of this cluster: the backup was taken from an earlier cluster with this name, at {taken}")
         }
         None => format!(

@@ -16,6 +16,7 @@ use crate::api::etcd_backup::{BackupPhase, POD_BLOCKED};
 use crate::api::schedule::rfc3339;
 use crate::api::{EtcdBackup, convert, decode};
 use crate::planner::backup::{self, Phase, Run, ScheduleState};
+use crate::planner::continuous::extra_snapshot;
 use crate::planner::resources::short_hash;
 use crate::reconciler::runtime::{Error, Event};
 use std::sync::Arc;
@@ -65,9 +66,16 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         true => (None, None),
         false => recorder::reconcile(runtime, object, (&policy, &runs), &mut status).await?,
     };
+    // Until the store has a backup from after a rollback, its newest one is the discarded state. A recorder asks for one itself.
+    let after_rollback = || {
+        let (id, restored) = runtime.provenance(object)?;
+        let is_due = restored.warning.is_some() && !policy.suspended && policy.continuous.is_none();
+        let is_stored = runs.iter().any(|run| run.stored.cluster_id == Some(id));
+        extra_snapshot(&policy, &runs, Some(id), now).filter(|_| is_due && !is_stored)
+    };
     // This comes last: a quota that rejects the backup must not stop retention or the recorder.
-    if let Some(request) = due.create.as_ref().filter(|_| !is_deleting) {
-        runtime.create(object, request).await?;
+    if let Some(request) = due.create.clone().or_else(after_rollback).filter(|_| !is_deleting) {
+        runtime.create(object, &request).await?;
     }
     let newest = runs.iter().max_by_key(|run| run.scheduled);
     let completed = runs.iter().filter(|run| run.phase == Phase::Completed);

@@ -6,10 +6,10 @@
 
 use super::lifecycle::set_condition;
 use super::{Admission, Attempt, BackupRuntime, JobState, Purpose};
-use crate::api::EtcdBackup;
 use crate::api::continuous::{ARCHIVING, ArchiveStatus};
 use crate::api::etcd_backup::{CHECK, EtcdBackupStatus, POD_BLOCKED};
 use crate::api::schedule::parse_rfc3339;
+use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, Report};
 use crate::planner::backup::{Phase, Policy, Run};
 use crate::planner::continuous::extra_snapshot;
@@ -83,7 +83,8 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         Response::Blocked(why) => ("Unknown", (POD_BLOCKED.to_owned(), why)),
         Response::Missing(why) => ("Unknown", ("NoReport".to_owned(), why)),
         Response::Report(report) => {
-            if let Some(request) = extra_snapshot(policy, runs, now).filter(|_| report.needs_snapshot) {
+            let restored = runtime.provenance(object).map(|(id, _)| id);
+            if let Some(request) = extra_snapshot(policy, runs, restored, now).filter(|_| report.needs_snapshot) {
                 runtime.create(object, &request).await?;
             }
             status.archive = report.archive.or(status.archive.take());
@@ -155,9 +156,20 @@ async fn query(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) 
                     .filter(move |run| run.phase == phase)
                     .map(|run| run.name.clone())
             };
+            // A copy of the backup in a new destination may be intact.
+            let children = runtime.children(object);
+            let destination = convert::child(object, "", runtime.now()).spec.destination;
+            let is_here = |name: &String| {
+                let mut named = children
+                    .iter()
+                    .filter(|child| child.metadata.name.as_ref() == Some(name));
+                named.any(|child| child.spec.destination.is_same_place(&destination))
+            };
+            let provenance = runtime.provenance(object);
             let known = Known {
+                parent: provenance.and_then(|(id, restored)| Some((id.to_string(), restored.parent()?.encode()))),
                 version: short_hash(&names(Phase::Completed).collect::<Vec<_>>().join(",")),
-                unusable: names(Phase::Unusable).collect(),
+                unusable: names(Phase::Unusable).filter(is_here).collect(),
             };
             let report = runtime.report(object, known).await;
             return Ok(report.map(Box::new).map_or_else(Response::Missing, Response::Report));

@@ -28,8 +28,9 @@ pub async fn create(
     if policy.metadata.deletion_timestamp.is_some() && !is_held {
         return Ok(());
     }
-    let mut child = convert::child(policy, &request.name, request.scheduled);
-    if policy.spec.backup_owner_reference == Some(BackupOwnerReference::Policy) && !is_last {
+    let mut child = convert::requested(policy, request);
+    let is_scheduled = child.labels().contains_key(SCHEDULED_BY_LABEL);
+    if policy.spec.backup_owner_reference == Some(BackupOwnerReference::Policy) && is_scheduled && !is_last {
         child.metadata.owner_references = policy.controller_owner_ref(&()).map(|owner| vec![owner]);
     }
     let mut name = request.name.clone();

@@ -3,7 +3,7 @@
 //! Invariant: a job on a volume is placed like a member, because the first pod that mounts a claim determines where it is bound.
 
 use super::data_command::DAMAGED;
-use super::jobs::{self, JobPod, Mount, StoreAccess};
+use super::jobs::{JobPod, Mount, StoreAccess};
 use super::names::{MEMBER, Names, ROLE, WORK};
 use super::render::{MOUNT, Render};
 use crate::api::parts::{PodTemplate, Store};
@@ -121,11 +121,11 @@ pub(super) fn read_access(store: Store, backup: Option<&EtcdBackup>) -> StoreAcc
     }
 }
 
-/// See [`jobs::effective_backup`]. The policy is looked up in `known`.
+/// See [`convert::effective_backup`]. The policy is looked up in `known`.
 pub(super) fn with_policy_settings(backup: &EtcdBackup, known: &[Arc<EtcdBackup>]) -> EtcdBackup {
     let name = backup.labels().get(convert::SCHEDULED_BY_LABEL);
     let policy = known.iter().find(|known| known.metadata.name.as_ref() == name);
-    jobs::effective_backup(backup, policy.map(Arc::as_ref))
+    convert::effective_backup(backup, policy.map(Arc::as_ref))
 }
 
 /// Mounts the volume of a damaged member read-only. If that member's pod keeps trying to start on a node, the job must run there.
@@ -235,7 +235,7 @@ podTemplate:
     #[test]
     fn a_backup_follows_the_pod_settings_of_its_policy_only_for_the_same_store() {
         let follows = |spec| {
-            jobs::effective_backup(&backup(spec), Some(&backup(IDENTITY)))
+            convert::effective_backup(&backup(spec), Some(&backup(IDENTITY)))
                 .spec
                 .pod_template
                 .is_some()

@@ -3,9 +3,9 @@
 use crate::api::parts::Store;
 use crate::backup::location::{StoreContext, StoreLocation};
 use crate::backup::pod;
-use crate::backup::source::{self, Selection};
+use crate::backup::source::{self, Fetched, Selection};
 use crate::files;
-use crate::planner::backup::Fingerprint;
+use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
 use crate::process::Programs;
 use crate::reconciler::data_dir::{self, DataDir, NewMember, PrivatePorts, RevisionFloor};
@@ -25,9 +25,17 @@ pub const DAMAGED: &str = "/run/quorate/damaged";
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Restored {
+    /// Nothing is known about the origin of the data.
     Done(String),
+    From(Provenance),
     /// Why a retry with the same data is of no use.
     Unusable(String),
+}
+
+impl Restored {
+    fn of(provenance: Option<Provenance>) -> Restored {
+        provenance.map_or_else(|| Restored::Done("the data is in place".to_owned()), Restored::From)
+    }
 }
 
 /// Work on the volume of a stopped member.
@@ -159,7 +167,7 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
             salvage,
         } => {
             if dir.data().exists() {
-                return json(&Restored::Done("already restored".to_owned()));
+                return json(&Restored::of(dir.provenance()?));
             }
             let snapshot = root.join("snapshot.db");
             let fetched = match (salvage, location) {
@@ -169,11 +177,11 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
                     damaged
                         .salvage(&snapshot, expected.as_ref())
                         .await
-                        .map(|_| "the damaged data".to_owned())
+                        .map(|_| Fetched::described("the damaged data".to_owned()))
                         .map_err(Error::from)
                 }
             };
-            let artifact = match fetched {
+            let fetched = match fetched {
                 Err(error) if error.is_defect() => return json(&Restored::Unusable(abridge(&error.to_string(), 3000))),
                 other => other?,
             };
@@ -182,8 +190,10 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
                 bump: *revision_bump,
             };
             let member = NewMember::new(name, peer_url, token);
-            let revision = dir.restore(&member, &snapshot, floor, *skip_hash_check).await?;
-            json(&Restored::Done(format!("restored revision {revision} of {artifact}")))
+            json(&Restored::of(
+                dir.restore(&member, (&snapshot, fetched), floor, *skip_hash_check)
+                    .await?,
+            ))
         }
         DataCommand::Search { location, selection } => json(
             &source::search(&open(location)?, &parse("--selection", selection)?)
@@ -215,7 +225,7 @@ fn open(location: &str) -> Result<StoreLocation, Error> {
 }
 
 /// Downloads the backup into a file, and describes it.
-async fn fetch(location: &str, selection: &str, into: &Path, programs: &Programs) -> Result<String, Error> {
+async fn fetch(location: &str, selection: &str, into: &Path, programs: &Programs) -> Result<Fetched, Error> {
     let selection: Selection = parse("--selection", selection)?;
     Ok(source::download(&open(location)?, &selection, into, &programs.etcdutl.as_etcdutl()).await?)
 }

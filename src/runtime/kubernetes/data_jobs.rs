@@ -11,6 +11,7 @@ use super::names::MEMBER;
 use super::{Failure, KubernetesObserver, KubernetesRuntime, pods, stale_pods};
 use crate::backup::{mounts, source};
 use crate::clock;
+use crate::planner::backup::Provenance;
 use crate::planner::spec::BackupSource;
 use crate::planner::step::CreateMode;
 use crate::reconciler::runtime::{Error, Observer, found_in};
@@ -85,7 +86,7 @@ impl KubernetesRuntime {
     }
 
     /// Creates a new member's data from a backup or from a damaged member.
-    pub(super) async fn restore_data(&self, member: &str, create: &CreateMode) -> Result<(), Error> {
+    pub(super) async fn restore_data(&self, member: &str, create: &CreateMode) -> Result<Option<Provenance>, Error> {
         let CreateMode::Restored {
             backup,
             expected,
@@ -97,7 +98,7 @@ impl KubernetesRuntime {
             ..
         } = create
         else {
-            return Ok(());
+            return Ok(None);
         };
         let render = &self.observer.render;
         let mut arguments = vec![
@@ -138,8 +139,9 @@ impl KubernetesRuntime {
         }
         match serde_json::from_str(&self.run_job(&job, POLL_TIME).await?) {
             Ok(Restored::Unusable(why)) => Err(Error::Unusable(why)),
+            Ok(Restored::From(provenance)) => Ok(Some(provenance)),
             // Pods of earlier releases report text.
-            Ok(Restored::Done(_)) | Err(_) => Ok(()),
+            Ok(Restored::Done(_)) | Err(_) => Ok(None),
         }
     }
 

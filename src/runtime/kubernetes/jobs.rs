@@ -10,7 +10,7 @@
 mod manifest;
 mod progress;
 
-pub use manifest::{JobPod, Mount, StoreAccess, effective_backup, scratch_bytes};
+pub use manifest::{JobPod, Mount, StoreAccess, scratch_bytes};
 pub use progress::{JobFailure, Progress, is_outdated, progress};
 
 use super::names::MEMBER;

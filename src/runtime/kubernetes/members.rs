@@ -51,7 +51,7 @@ impl KubernetesRuntime {
             state,
         };
         if let CreateMode::Restored { .. } = create {
-            self.restore_data(member, create).await?;
+            volume.state.provenance = self.restore_data(member, create).await?;
             (volume.state.started, volume.state.wrote) = (true, true);
             self.write_state(member, &volume.uid, volume.state.clone()).await?;
         }

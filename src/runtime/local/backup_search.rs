@@ -3,7 +3,7 @@
 use super::backups::objects;
 use super::{Layout, LocalObserver};
 use crate::api::EtcdBackup;
-use crate::backup::source::{self, Selection, run_from_manifest};
+use crate::backup::source::{self, Fetched, Selection, run_from_manifest};
 use crate::planner::backup::{Fingerprint, Search};
 use crate::planner::continuous::Target;
 use crate::planner::spec::BackupSource;
@@ -23,7 +23,7 @@ impl LocalObserver {
         backup: &BackupSource,
         (expected, target): (Option<&Fingerprint>, Option<Target>),
         into: &Path,
-    ) -> Result<String, Error> {
+    ) -> Result<Fetched, Error> {
         let objects = self.backup_objects()?;
         let objects: Vec<&EtcdBackup> = objects.iter().collect();
         let spec = self
@@ -47,7 +47,7 @@ impl LocalObserver {
                 .await
             };
             match fetched.await {
-                Ok(description) => return Ok(description),
+                Ok(fetched) => return Ok(fetched),
                 // A store that cannot be read may hold the backup.
                 Err(error) => {
                     failure = failure

@@ -19,9 +19,9 @@ use crate::backup::seal::Key;
 use crate::backup::{store, trial};
 use crate::etcd_client::Connections;
 use crate::files;
-use crate::planner::Timestamp;
-use crate::planner::backup::Request;
+use crate::planner::backup::{Provenance, Request};
 use crate::planner::resources::short_hash;
+use crate::planner::{ClusterId, Timestamp};
 use crate::process::Programs;
 use crate::reconciler::backups::{
     self, Admission, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, lifecycle,
@@ -43,8 +43,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// No cluster can have this name.
 const STANDALONE: &str = ".standalone";
 
-/// How to reach the healthy voters of each cluster, as of its last observation, and when it was created.
-pub(super) type Sources = Arc<Mutex<BTreeMap<String, (Source, Option<Timestamp>)>>>;
+/// How to reach the healthy voters of each cluster, as of its last observation, when it was created, and what it was restored from.
+pub(super) type Sources = Arc<Mutex<BTreeMap<String, (Source, Option<Timestamp>, Option<Provenance>)>>>;
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -112,7 +112,7 @@ pub fn edit(layout: &Layout, name: &str, change: impl FnOnce(&mut EtcdBackup)) -
 /// Creates a backup with the settings of another object of the same cluster.
 pub(super) fn create_requested(layout: &Layout, request: &Request) -> Result<(), files::Error> {
     if let Some(policy) = files::read_json(&file(layout, &request.policy))? {
-        create(layout, convert::child(&policy, &request.name, request.scheduled))?;
+        create(layout, convert::requested(&policy, request))?;
     }
     Ok(())
 }
@@ -267,12 +267,13 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
             cluster: policy.unwrap_or_else(|| object.name_any()),
             cluster_id: None,
             cluster_uid: None,
+            parent: None,
             endpoints: object.spec.endpoints.clone().unwrap_or_default(),
             connections,
         });
     };
     match lock(sources).get(cluster) {
-        Some((source, _)) if !source.endpoints.is_empty() => Ok(source.clone()),
+        Some((source, ..)) if !source.endpoints.is_empty() => Ok(source.clone()),
         None if !manifests.clusters.contains_key(cluster) => Err(Obstacle::NoCluster(format!(
             "spec.clusterRef: the manifest has no EtcdCluster {cluster:?}: correct the name, or add the cluster"
         ))),
@@ -298,6 +299,17 @@ impl BackupRuntime for LocalBackups {
 
     fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp> {
         lock(&self.sources).get(&policy.spec.cluster_ref.as_ref()?.name)?.1
+    }
+
+    fn provenance(&self, policy: &EtcdBackup) -> Option<(ClusterId, Provenance)> {
+        let sources = lock(&self.sources);
+        let (source, _, provenance) = sources.get(&policy.spec.cluster_ref.as_ref()?.name)?;
+        Some((ClusterId(source.cluster_id?), provenance.clone()?))
+    }
+
+    fn policy(&self, backup: &EtcdBackup) -> Option<Arc<EtcdBackup>> {
+        let name = backup.labels().get(convert::SCHEDULED_BY_LABEL)?;
+        files::read_json(&file(&self.home(backup), name)).ok()?.map(Arc::new)
     }
 
     async fn key_version(&self, object: &EtcdBackup) -> Result<String, Error> {

@@ -7,6 +7,7 @@
 use super::presence::{self, Presence};
 use super::records::{ProcessRecord, RetiredRecord, VolumeRecord};
 use super::{LocalRuntime, arguments, now, ports::Ports, random_uid};
+use crate::backup::source::Fetched;
 use crate::clock;
 use crate::files;
 use crate::planner::backup::Fingerprint;
@@ -82,7 +83,8 @@ impl LocalRuntime {
             if fetched.is_err() {
                 files::remove(&stage)?;
             }
-            self.emit(&Event::normal("BackupFound", format!("found {}", fetched?)))
+            let fetched = fetched?;
+            self.emit(&Event::normal("BackupFound", format!("found {fetched}")))
                 .await;
             let dir = DataDir {
                 root: stage.clone(),
@@ -93,7 +95,9 @@ impl LocalRuntime {
                 bump: *revision_bump,
             };
             let restored = NewMember::new(member, &arguments::peer_url(&self.observer.desired, &ports), token);
-            dir.restore(&restored, &snapshot, floor, *skip_hash_check).await?;
+            volume.state.provenance = dir
+                .restore(&restored, (&snapshot, fetched), floor, *skip_hash_check)
+                .await?;
             (volume.state.started, volume.state.wrote) = (true, true);
         }
         files::write_json(&stage.join("volume.json"), &volume)?;
@@ -108,12 +112,15 @@ impl LocalRuntime {
         source: &BackupSource,
         (expected, target): (Option<&Fingerprint>, Option<Target>),
         into: &Path,
-    ) -> Result<String, Error> {
+    ) -> Result<Fetched, Error> {
         let BackupSource::Salvage(member) = source else {
             return self.observer.download(source, (expected, target), into).await;
         };
         match self.data_dir(member).salvage(into, expected).await {
-            Ok(record) => Ok(format!("revision {} in the damaged data of {member}", record.revision)),
+            Ok(record) => Ok(Fetched::described(format!(
+                "revision {} in the damaged data of {member}",
+                record.revision
+            ))),
             Err(error @ data_dir::Error::Changed(_)) => Err(Error::Unusable(error.to_string())),
             Err(error) => Err(error.into()),
         }

@@ -27,8 +27,9 @@ pub struct SourceOptions {
     /// Read this snapshot file or directory of backups. No cluster is needed
     #[arg(long, value_name = "PATH", conflicts_with = "source")]
     file: Option<PathBuf>,
-    /// Read this location from this machine, given as the JSON of an EtcdBackup's spec.destination. No cluster is needed
-    #[arg(long, value_name = "JSON")]
+    /// Read this location from this machine: a URL such as s3://BUCKET/PREFIX, or the JSON of an EtcdBackup's spec.destination. No
+    /// cluster is needed
+    #[arg(long, value_name = "LOCATION")]
     source: Option<String>,
     /// Directory with the Secrets that --source names, as DIR/SECRET/ENTRY
     #[arg(long, value_name = "DIR", default_value = ".")]
@@ -153,6 +154,11 @@ impl Sources {
         self.selection.cluster = Some(known.name.clone());
         if self.selection.cluster_id.is_none() {
             (self.selection.cluster_id, self.selection.cluster_uid) = (known.status.cluster_id.clone(), uid);
+            self.selection.lineage = known
+                .status
+                .restored
+                .as_ref()
+                .and_then(|restored| restored.lineage.clone());
         }
         Ok(())
     }

@@ -7,12 +7,17 @@ use crate::api::convert::{RECOVER_ANNOTATION, RESTORE_ANNOTATION};
 use crate::cli::plugin::follow::{WaitOptions, follow, settled};
 use crate::cli::plugin::request::{annotate, token};
 use crate::cli::plugin::{Format, table};
+use crate::environment::{Environment, SystemEnvironment};
 use crate::planner::resources::short_hash;
 use crate::planner::spec::RestoreRequest;
 use crate::platform::{KnownCluster, Platform};
 use anyhow::{Context, bail};
 use serde::Serialize;
 use std::io::IsTerminal;
+use std::time::Duration;
+
+/// A rollback that cannot run for this long must not surprise its user later. A longer `--timeout` extends it.
+const VALIDITY: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Serialize)]
 struct Outcome {
@@ -62,11 +67,15 @@ pub(super) async fn run(
         .target
         .map(|target| format!("at={} ", target.encode()))
         .unwrap_or_default();
+    let until = SystemEnvironment
+        .timestamp()
+        .plus(VALIDITY.max(Duration::from_secs(options.wait.timeout)));
     let request = format!(
-        "{} {} {:.4} {at}{skip}",
+        "{} {} {:.4} until={} {at}{skip}",
         plan.backup,
         token(),
-        short_hash(&jiff::Timestamp::now().to_string())
+        short_hash(&jiff::Timestamp::now().to_string()),
+        until.exact()
     );
     annotate(platform, known, RESTORE_ANNOTATION, request.trim_end()).await?;
     let (hash, approved) = match confirm(platform, known, options, plan).await {

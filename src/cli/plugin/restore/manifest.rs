@@ -43,6 +43,9 @@ pub(super) fn add(
         }
     };
     spec["bootstrap"] = json!({ "restore": { "backupRef": { "name": plan.backup } } });
+    if let Some(id) = plan.cluster_id {
+        spec["bootstrap"]["restore"]["clusterID"] = id.to_string().into();
+    }
     match plan.target {
         Some(Target::Time(time)) => spec["bootstrap"]["restore"]["target"] = json!({ "time": time.exact() }),
         Some(Target::Revision(revision)) => spec["bootstrap"]["restore"]["target"] = json!({ "revision": revision }),

@@ -6,7 +6,7 @@ use crate::planner::backup::Run;
 use crate::planner::continuous::{self, Target, Window};
 use anyhow::{Context, bail};
 
-/// The name of the backup, and the target.
+/// The name of the backup, or of the policy if no object describes the snapshot of the window, and the target.
 pub(super) fn find(objects: &[EtcdBackup], runs: &[Run], target: Target) -> anyhow::Result<(String, Target)> {
     let (mut windows, mut open): (Vec<Window>, Option<Window>) = (Vec::new(), None);
     for (policy, archive) in objects
@@ -40,13 +40,14 @@ pub(super) fn find(objects: &[EtcdBackup], runs: &[Run], target: Target) -> anyh
         .rfind(|window| window.contains(target))
         .or(open.as_ref().filter(is_ahead));
     let window = window.with_context(|| format!("--at: {}", continuous::refusal(&windows, target)))?;
-    let base = continuous::base_for(window, target, runs).with_context(|| {
-        format!(
-            "the EtcdBackup {} of that window is gone: restore into a new cluster, with the policy as backupRef",
-            window.base
-        )
-    })?;
-    Ok((base.name.clone(), target))
+    let is_its_policy =
+        |policy: &&EtcdBackup| convert::continuous(policy).is_some_and(|archive| archive.windows.contains(window));
+    let policy = || objects.iter().find(is_its_policy)?.metadata.name.clone();
+    let base = continuous::base_for(window, target, runs).map(|base| base.name.clone());
+    Ok((
+        base.or_else(policy).context("the policy of that window is gone")?,
+        target,
+    ))
 }
 
 /// The last revision that the archive adds to a backup.

@@ -4,8 +4,8 @@
 //! 1. It meets the `restricted` Pod Security Standard unless a template changes that, and has no token for the API server.
 //! 2. A pod that opens a store has the ServiceAccount, labels, annotations and variables of the pods that write to that store.
 
+use crate::api::convert;
 use crate::api::parts::{NameRef, PodTemplate, Store};
-use crate::api::{EtcdBackup, convert};
 use crate::backup::mounts;
 use crate::planner::resources::short_hash;
 use crate::runtime::kubernetes::eviction::SAFE_TO_EVICT;
@@ -55,21 +55,6 @@ pub struct StoreAccess {
 /// The space for two copies of a database that is still growing, and for the container's log.
 pub fn scratch_bytes(db_bytes: i64) -> u64 {
     (db_bytes.unsigned_abs() / 4).saturating_mul(9).saturating_add(64 << 20)
-}
-
-/// A backup with the current pod settings of its policy, as long as both have the same destination. The spec of a backup is
-/// immutable, but its ServiceAccount or node pool may be gone by the time it is checked, restored or deleted.
-pub fn effective_backup(backup: &EtcdBackup, policy: Option<&EtcdBackup>) -> EtcdBackup {
-    let mut backup = backup.clone();
-    if let Some(policy) = policy.filter(|policy| policy.spec.destination == backup.spec.destination) {
-        backup.spec.pod_template.clone_from(&policy.spec.pod_template);
-        backup.spec.resources.clone_from(&policy.spec.resources);
-        backup
-            .spec
-            .image_pull_secrets
-            .clone_from(&policy.spec.image_pull_secrets);
-    }
-    backup
 }
 
 impl JobPod {

@@ -1,0 +1,81 @@
+//! Parses the location of backups on the command line.
+
+use crate::api::parts::Store;
+use serde_json::json;
+
+const FORMS: &str = "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path, or the JSON of spec.destination";
+/// A URL with such an end names one snapshot, and not a prefix.
+const FILE_ENDS: [&str; 5] = [".db", ".zst", ".sealed", ".gz", ".zip"];
+
+/// Parses a URL, a path, or the JSON of a destination. A URL has no Secrets, so the credentials come from the environment, as
+/// does the endpoint of S3.
+pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Store, String> {
+    if text.trim_start().starts_with('{') {
+        return serde_json::from_str(text).map_err(|error| error.to_string());
+    }
+    let (scheme, rest) = text.split_once("://").unwrap_or(("file", text));
+    let (first, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let (field, mut store, path) = match (scheme, path.split_once('/').unwrap_or((path, ""))) {
+        ("file", _) if !rest.is_empty() => ("directory", json!({ "path": rest }), None),
+        ("s3", _) if !first.is_empty() => ("s3", json!({ "bucket": first }), Some(path)),
+        ("gs", _) if !first.is_empty() => ("gcs", json!({ "bucket": first }), Some(path)),
+        ("az", (container, path)) if !first.is_empty() && !container.is_empty() => {
+            ("azure", json!({ "account": first, "container": container }), Some(path))
+        }
+        _ => return Err(FORMS.to_owned()),
+    };
+    let endpoint = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]
+        .into_iter()
+        .find_map(variable);
+    if let Some(endpoint) = endpoint.filter(|_| field == "s3") {
+        (store["forcePathStyle"], store["allowHTTP"]) = (true.into(), endpoint.starts_with("http://").into());
+        store["endpoint"] = endpoint.into();
+    }
+    if let Some(path) = path {
+        let is_file = FILE_ENDS.iter().any(|end| path.ends_with(end));
+        store[if is_file { "key" } else { "prefix" }] = path.into();
+    }
+    serde_json::from_value(json!({ field: store })).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_is_the_same_as_its_json() {
+        for (url, written) in [
+            ("s3://b/x/y", r#"{"s3": {"bucket": "b", "prefix": "x/y"}}"#),
+            ("s3://b/x/y.db.zst", r#"{"s3": {"bucket": "b", "key": "x/y.db.zst"}}"#),
+            ("gs://b", r#"{"gcs": {"bucket": "b", "prefix": ""}}"#),
+            (
+                "az://a/c/x",
+                r#"{"azure": {"account": "a", "container": "c", "prefix": "x"}}"#,
+            ),
+            ("file:///var/b", r#"{"directory": {"path": "/var/b"}}"#),
+            ("backups", r#"{"directory": {"path": "backups"}}"#),
+        ] {
+            assert_eq!(parse(url, |_| None).unwrap(), parse(written, |_| None).unwrap());
+        }
+    }
+
+    #[test]
+    fn the_endpoint_variable_applies_only_to_s3_urls() {
+        let with = |text: &str, endpoint: &str| parse(text, |_| Some(endpoint.to_owned())).unwrap();
+        for (endpoint, allow_http) in [("http://s3:9000", true), ("https://s3", false)] {
+            let s3 = with("s3://b", endpoint).s3.unwrap();
+            assert_eq!(s3.endpoint.as_deref(), Some(endpoint));
+            assert_eq!((s3.allow_http, s3.force_path_style), (allow_http, true));
+        }
+        for text in ["gs://b", r#"{"s3": {"bucket": "b"}}"#] {
+            assert_eq!(Ok(with(text, "http://s3:9000")), parse(text, |_| None));
+        }
+    }
+
+    #[test]
+    fn an_invalid_location_is_refused_with_the_valid_forms() {
+        for text in ["", "s3://", "az://a", "https://example.org/b"] {
+            assert_eq!(parse(text, |_| None), Err(FORMS.to_owned()));
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The snapshots that a policy can rely on, and the parts of its archive that may be deleted.
+//!
+//! Invariants:
+//! - A window rests only on snapshots of its own policy. Others can expire at any time.
+//! - The timelines of an earlier cluster with the same name are never deleted.
+
+use super::{Contents, base, parent_key};
+use crate::backup::Manifest;
+use crate::planner::backup::is_created_by;
+use archive::{Base, Timeline};
+
+impl Contents {
+    /// The snapshots that the retention of a policy keeps for its archive, except for the `unusable` ones.
+    pub fn bases_of(&self, policy: &str, unusable: &[String]) -> Vec<Base> {
+        self.bases(|manifest| {
+            self.can_open(manifest) && is_created_by(&manifest.backup, policy) && !unusable.contains(&manifest.backup)
+        })
+    }
+
+    /// Why the recorder of a timeline needs a new snapshot. `revision` is the last one that it has stored.
+    pub fn missing_base(&self, timeline: &Timeline, bases: &[Base], revision: i64) -> Option<&'static str> {
+        let id = timeline.id;
+        let is_ahead =
+            |base: &&Base| base.cluster_id == id.cluster_id && base.taken >= id.start && base.revision > revision;
+        let leads_there = |base: &&Base| timeline.reach(base.revision) >= revision;
+        let own = timeline.bases(bases);
+        let Some(newest) = bases.iter().rfind(is_ahead).or(own.iter().copied().rfind(leads_there)) else {
+            return Some(match own.is_empty() {
+                true => "the timeline has no snapshot yet",
+                false => "a segment after the newest snapshot is damaged or missing",
+            });
+        };
+        let encryption = self
+            .manifests
+            .get(&newest.name)
+            .and_then(|manifest| manifest.encryption.as_ref());
+        if encryption.is_none() && !self.key_ids.is_empty() {
+            return Some("encryption was turned on");
+        }
+        (timeline.auth_changed(revision) > Some(newest.started)).then_some("users or roles have changed")
+    }
+
+    /// Keys of a timeline that no restore of a time after `horizon` needs. `cluster` is the id and the UID of the recorded cluster.
+    pub fn expired(
+        &self,
+        timeline: &Timeline,
+        bases: &[Base],
+        cluster: (u64, Option<&str>),
+        horizon: u64,
+    ) -> Vec<String> {
+        let is_foreign = |manifest: &Manifest| {
+            let is_own = match cluster {
+                (_, Some(uid)) => manifest.cluster_uid.as_deref() == Some(uid),
+                (id, None) => id == timeline.id.cluster_id,
+            };
+            base(manifest).cluster_id == timeline.id.cluster_id && !is_own
+        };
+        if self.manifests.values().any(is_foreign) {
+            return Vec::new();
+        }
+        let mut keys = timeline.expired(bases, horizon);
+        let is_last = keys.len() + 1 == self.keys_below(&timeline.directory).count();
+        // The timeline that is being recorded has segments after the horizon.
+        let parent = self.parent(timeline).filter(|_| is_last && timeline.id.start < horizon);
+        keys.extend(parent.map(|parent| parent_key(&timeline.directory, &parent)));
+        keys
+    }
+}

@@ -1,0 +1,101 @@
+//! Reads what a store contains, for the [catalog](super::catalog).
+//!
+//! Invariant: a store that cannot be read is an error, and never an empty store.
+
+use super::catalog::Contents;
+use super::location::StoreLocation;
+use super::manifest::SUFFIX;
+use super::{Error, fetch};
+use futures_util::StreamExt;
+
+/// Manifests that are read at the same time.
+const CONCURRENCY: usize = 16;
+
+/// The objects below one prefix, as of the last refresh.
+#[derive(Clone, Debug)]
+pub struct Listing {
+    pub location: StoreLocation,
+    pub prefix: String,
+    pub contents: Contents,
+}
+
+impl Listing {
+    /// It is empty until it is refreshed.
+    pub fn new(location: StoreLocation, prefix: String) -> Listing {
+        let contents = Contents {
+            key_ids: location.keys.iter().map(|key| key.id().to_owned()).collect(),
+            ..Contents::default()
+        };
+        Listing {
+            location,
+            prefix,
+            contents,
+        }
+    }
+
+    /// Lists the directory of the snapshot `key`, in which the other backups of its cluster are, or else the whole location.
+    pub async fn read(location: &StoreLocation, key: Option<&str>) -> Result<Listing, Error> {
+        let directory = key.map(|key| key.rfind('/').map_or("", |at| &key[..=at]).to_owned());
+        let mut listing = Listing::new(location.clone(), directory.unwrap_or_else(|| location.below()));
+        listing.refresh().await?;
+        Ok(listing)
+    }
+
+    /// Lists the store. Manifests never change, so only new ones are read.
+    pub async fn refresh(&mut self) -> Result<(), Error> {
+        let (store, contents) = (&self.location.store, &mut self.contents);
+        contents.keys = store.list(&self.prefix).await?.into_iter().collect();
+        let keys = &contents.keys;
+        contents
+            .manifests
+            .retain(|artifact, _| keys.contains(&format!("{artifact}{SUFFIX}")));
+        contents.defects.retain(|key, _| keys.contains(key));
+        contents.unreadable.clear();
+        let mut reads = Vec::new();
+        for artifact in keys.iter().filter_map(|key| key.strip_suffix(SUFFIX)) {
+            if !contents.manifests.contains_key(artifact) {
+                let artifact = artifact.to_owned();
+                reads.push(async move { (fetch::read_manifest(store, &artifact).await, artifact) });
+            }
+        }
+        let results: Vec<_> = futures_util::stream::iter(reads)
+            .buffer_unordered(CONCURRENCY)
+            .collect()
+            .await;
+        let mut failure = None;
+        for (result, artifact) in results {
+            match result {
+                Ok(manifest) => drop(contents.manifests.insert(artifact, manifest)),
+                // It was deleted after the listing.
+                Err(Error::Missing { .. }) => {}
+                Err(error) => {
+                    contents.unreadable.insert(artifact, error.to_string());
+                    failure = error.defect().is_none().then_some(error).or(failure);
+                }
+            }
+        }
+        match failure {
+            Some(error) if contents.manifests.is_empty() => Err(error),
+            // A store that fails to list as well is down, which says nothing about single objects.
+            Some(_) => Ok(store.list(&self.prefix).await.map(drop)?),
+            None => Ok(()),
+        }
+    }
+
+    /// Remembers that an object is unusable. Returns any other error.
+    pub fn note_defect(&mut self, key: &str, error: Error) -> Result<(), Error> {
+        if error.defect().is_none() {
+            return Err(error);
+        }
+        self.contents.defects.insert(key.to_owned(), error.to_string());
+        Ok(())
+    }
+
+    /// A refusal of the catalog, with the objects that may have caused it.
+    pub fn refuse(&self, why: &str) -> Error {
+        let causes = self.contents.defects.values().chain(self.contents.unreadable.values());
+        let causes = causes.filter(|cause| !why.contains(*cause)).take(3);
+        let causes: String = causes.map(|cause| format!(". {cause}")).collect();
+        Error::Search(format!("{}: {why}{causes}", self.location.store.uri(&self.prefix)))
+    }
+}
