@@ -309,7 +309,7 @@ impl DataDir {
 
 impl RevisionFloor {
     /// What to add to a key space at `revision`.
-    fn bump_from(self, revision: i64) -> i64 {
+    pub fn bump_from(self, revision: i64) -> i64 {
         match self.bump {
             Some(bump) => i64::try_from(bump).unwrap_or(i64::MAX),
             None => self.above.unwrap_or(0).saturating_sub(revision).max(0) + REVISION_MARGIN,
