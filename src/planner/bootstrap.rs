@@ -118,7 +118,7 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
         };
     }
     let earlier = &view.state.predecessor;
-    let expected = view.spec.bootstrap == Bootstrap::New && earlier.restored && !earlier.volumes.is_empty();
+    let expected = view.spec.bootstrap == Bootstrap::New && earlier.restored && !earlier.volumes.names.is_empty();
     if expected || !earlier.running.is_empty() {
         return Next::Blocked {
             reason: Reason::PredecessorRestored {

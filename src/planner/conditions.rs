@@ -363,7 +363,7 @@ fn volumes_left(view: &ClusterView<'_>) -> Option<Draft> {
             UseVolumes(volumes)
         )
     };
-    (!volumes.is_empty()).then(|| Draft::new(VOLUMES_LEFT, true, "EarlierCluster", message()))
+    (!volumes.names.is_empty()).then(|| Draft::new(VOLUMES_LEFT, true, "EarlierCluster", message()))
 }
 
 /// Only if a member has crashed in the last day. It is healthy again, so nothing else would show it.

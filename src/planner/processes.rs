@@ -58,14 +58,15 @@ pub(super) fn hibernate(view: &ClusterView<'_>) -> Option<Next> {
     (view.spec.replicas == 0).then(|| stop_next(view, Reason::Hibernating).unwrap_or(Next::Settled))
 }
 
-/// Stops one process; the leader last, so that no election is needed in between.
+/// Stops one process. The leader comes last, so that no election is needed in between; without a leader, the member with the newest
+/// data does. A successor is offered the volume of the last one.
 fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> {
     let leads = |m: &Member| view.leader.is_some() && m.id() == view.leader;
     // A process on an unreachable node cannot be confirmed stopped: it must not delay the others.
     let unreachable = |m: &Member| matches!(m.process, Process::Unknown { .. });
     let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
-    let running = || own().filter(|m| m.may_run() && !unreachable(m));
-    let member = running().find(|m| !leads(m)).or_else(|| running().next())?;
+    let running = own().filter(|m| m.may_run() && !unreachable(m));
+    let member = running.min_by_key(|m| (leads(m), m.report.as_ref().map(|report| report.revision)))?;
     Some(Next::Take {
         step: Step::StopMember {
             member: view.member_ref(member),

@@ -7,23 +7,29 @@ use std::time::Duration;
 
 use super::cause::{damage, short};
 use super::spec::MinorVersion;
-use super::state::{AlarmKind, Rejected};
+use super::state::{AlarmKind, LeftVolumes, Rejected};
 use super::{ClusterId, MemberId};
 
 /// How to continue with the data of volumes that this cluster does not use.
-pub(super) struct UseVolumes<'a>(pub &'a [String]);
+pub(super) struct UseVolumes<'a>(pub &'a LeftVolumes);
 
 impl fmt::Display for UseVolumes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(first) = self.0.first() else {
+        let Some(first) = self.0.names.first() else {
             return f.write_str("It starts empty");
         };
         write!(
             f,
             "It starts empty, or with the data of one of the volumes {} if its spec contains bootstrap: {{restore: {{source: \
              {{pvc: {{claimName: {first}, subPath: data/member/snap/db}}}}, skipHashCheck: true}}}}",
-            self.0.join(", ")
-        )
+            self.0.names.join(", ")
+        )?;
+        match self.0.is_first_newest {
+            true => write!(f, ". {first} has the newest data"),
+            false => f.write_str(
+                ". It is unknown which has the newest data: compare their revisions with etcdutl snapshot status",
+            ),
+        }
     }
 }
 
@@ -47,8 +53,7 @@ pub enum Reason {
         cluster: String,
         /// Its members that run.
         running: Vec<String>,
-        /// Volumes with its data.
-        volumes: Vec<String>,
+        volumes: LeftVolumes,
     },
     /// The member has been started but does not respond yet.
     Starting {

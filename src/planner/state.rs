@@ -72,11 +72,19 @@ pub enum PeerProblem {
     Unchecked(String),
 }
 
+/// Volumes with the data of earlier clusters.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct LeftVolumes {
+    /// The one that was last known to be in use comes first.
+    pub names: Vec<String>,
+    /// No other volume can have newer data than the first.
+    pub is_first_newest: bool,
+}
+
 /// What is left of an earlier cluster with the same name. This cluster uses nothing of it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Predecessor {
-    /// Volumes with its data.
-    pub volumes: Vec<String>,
+    pub volumes: LeftVolumes,
     /// Members that run although their cluster is gone: a backup tool has restored them.
     pub running: Vec<String>,
     /// A backup tool has restored its record, so its users expect its data.

@@ -33,10 +33,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
             runtime.create_member(name, create).await
         }
         Step::StartMember { member, start } => start_member(runtime, member, start).await,
-        Step::StopMember { member } => {
-            volume(runtime, member)?;
-            runtime.stop_member(&member.name).await
-        }
+        Step::StopMember { member } => stop_member(runtime, member).await,
         Step::RestartMember {
             member,
             template: planned,
@@ -237,6 +234,19 @@ async fn start_member<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, sta
     state.started = true;
     state.invalidate_content();
     runtime.start_member(&member.name, start, state).await
+}
+
+async fn stop_member<R: MemberRuntime>(runtime: &mut R, member: &MemberRef) -> Result<(), Error> {
+    let MemberVolume { mut state, .. } = volume(runtime, member)?;
+    let desired = runtime.observer().desired();
+    if desired.deleting.is_some() || desired.replicas == 0 {
+        state.stopped = Some(runtime.observer().now().0);
+        // The volume may be gone already, which must not delay the deletion.
+        if let Err(error) = runtime.save_volume(&member.name, state).await {
+            tracing::warn!(member = member.name, %error, "cannot record when the member was stopped");
+        }
+    }
+    runtime.stop_member(&member.name).await
 }
 
 async fn add_learner<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, peer_url: &str) -> Result<(), Error> {

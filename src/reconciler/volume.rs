@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! 1. `started` is stored before the first process can write to the volume.
-//! 2. Facts about the content (`copied`, `log`, `refused`, `salvage`, `lost`) are cleared before the content can change.
+//! 2. Facts about the content (`copied`, `log`, `refused`, `salvage`, `lost`, `stopped`) are cleared before the content can change.
 //! 3. The JSON form is released: fields are added with a default and never renamed.
 
 use crate::planner::backup::{Fingerprint, Provenance};
@@ -56,6 +56,9 @@ pub struct VolumeState {
     /// When it was taken out of use, in milliseconds since the epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retired: Option<u64>,
+    /// When its member was stopped together with all others, in milliseconds since the epoch. The last one has the newest data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<u64>,
     /// Set if its data was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provenance: Option<Provenance>,
@@ -83,6 +86,7 @@ impl VolumeState {
             refused: None,
             salvage: None,
             retired: None,
+            stopped: None,
             provenance: None,
         }
     }
@@ -98,7 +102,7 @@ impl VolumeState {
     /// Clears the facts about content that is about to change.
     pub fn invalidate_content(&mut self) {
         (self.copied, self.log, self.refused, self.lost) = (None, None, None, false);
-        self.salvage = None;
+        (self.salvage, self.stopped) = (None, None);
     }
 
     /// Stores the identity of the member that answered on this volume, unless it is known.

@@ -86,7 +86,7 @@ an earlier installation left its data in the volumes {{ join ", " . }}, and this
 {{- end }}
 {{- end }}
 
-{{- /* The claims with data of a deleted cluster of this name as a JSON list, newest first. It is empty while the cluster exists. */ -}}
+{{- /* The claims with data of a deleted cluster of this name as a JSON list, the last in use first. It is empty while the cluster exists. */ -}}
 {{- define "quorate.etcd.retainedVolumes" -}}
 {{- $name := include "quorate.etcd.name" . }}
 {{- $byAge := dict }}
@@ -95,7 +95,8 @@ an earlier installation left its data in the volumes {{ join ", " . }}, and this
     {{- $state := dig "annotations" "quorate.dev/volume" "{}" .metadata | fromJson }}
     {{- $hasData := and $state.wrote (not (or $state.lost $state.retired .metadata.deletionTimestamp)) }}
     {{- if and $hasData (eq (dig "labels" "quorate.dev/cluster" "" .metadata) $name) }}
-      {{- $_ := set $byAge (print .metadata.creationTimestamp .metadata.name) .metadata.name }}
+      {{- $created := toDate "2006-01-02T15:04:05Z07:00" .metadata.creationTimestamp | unixEpoch | mul 1000 }}
+      {{- $_ := set $byAge (printf "%020d%s" (max $created (int64 $state.stopped)) .metadata.name) .metadata.name }}
     {{- end }}
   {{- end }}
 {{- end }}

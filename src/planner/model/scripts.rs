@@ -140,7 +140,9 @@ impl Script {
                 let earlier = &mut self.world.predecessor;
                 let names = || rest[1..].iter().map(|name| (*name).to_owned()).collect();
                 match rest.first().copied() {
-                    Some("volumes") => earlier.volumes = names(),
+                    Some("volumes") => {
+                        (earlier.volumes.names, earlier.volumes.is_first_newest) = (names(), rest.len() == 2)
+                    }
                     Some("running") => earlier.running = names(),
                     Some("restored") => earlier.restored = rest[1..] == ["on"],
                     other => return Err(format!("predecessor {other:?}")),

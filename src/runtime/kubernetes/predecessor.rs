@@ -5,24 +5,38 @@
 use super::names::{CLUSTER_UID, MEMBER};
 use super::record::state_of;
 use super::{Failure, KubernetesObserver, pods};
-use crate::planner::state::Predecessor;
+use crate::planner::state::{LeftVolumes, Predecessor};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::{Resource, ResourceExt};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 fn has_no_owner(object: &impl Resource) -> bool {
     object.meta().owner_references.as_ref().is_none_or(Vec::is_empty)
 }
 
-/// Names of the volumes with data of another cluster, except for those that were taken out of use.
-fn volumes_of_others(claims: &BTreeMap<String, PersistentVolumeClaim>, cluster_uid: &str) -> Vec<String> {
+/// The volumes with data of another cluster, except for those that were taken out of use.
+fn volumes_of_others(claims: &BTreeMap<String, PersistentVolumeClaim>, cluster_uid: &str) -> LeftVolumes {
     let is_other = |claim: &&PersistentVolumeClaim| {
         let uid = claim.annotations().get(CLUSTER_UID);
         claim.metadata.deletion_timestamp.is_none()
             && uid.is_some_and(|uid| uid != cluster_uid)
             && state_of(claim).is_some_and(|state| state.wrote && !state.lost && state.retired.is_none())
     };
-    claims.values().filter(is_other).map(ResourceExt::name_any).collect()
+    let stopped = |claim: &PersistentVolumeClaim| state_of(claim)?.stopped;
+    let mut found: Vec<_> = claims.values().filter(is_other).collect();
+    found.sort_by_cached_key(|claim| Reverse(stopped(claim).unwrap_or_else(|| pods::creation_time(*claim).0)));
+    // A member that the operator did not stop may have outlived the others.
+    let newest_cluster = found.first().and_then(|claim| claim.annotations().get(CLUSTER_UID));
+    let of_newest_cluster = || {
+        found
+            .iter()
+            .filter(|claim| claim.annotations().get(CLUSTER_UID) == newest_cluster)
+    };
+    LeftVolumes {
+        is_first_newest: of_newest_cluster().count() == 1 || of_newest_cluster().all(|claim| stopped(claim).is_some()),
+        names: found.iter().map(|claim| claim.name_any()).collect(),
+    }
 }
 
 impl KubernetesObserver {
@@ -39,7 +53,7 @@ impl KubernetesObserver {
         let journal = self.record.as_ref().map(|record| &record.journal);
         let is_new = journal.is_some_and(|journal| journal.bootstrap.is_none() && journal.cluster_id.is_none());
         let mut restored = false;
-        if is_new && !volumes.is_empty() {
+        if is_new && !volumes.names.is_empty() {
             let maps = self.api::<ConfigMap>();
             let maps = maps.list_metadata(&self.render.names.list_params()).await?;
             restored = maps.iter().any(has_no_owner);
@@ -56,25 +70,36 @@ impl KubernetesObserver {
 mod tests {
     use super::*;
 
+    fn claim(name: &str, uid: &str, state: &str) -> (String, PersistentVolumeClaim) {
+        let state = format!(r#"{{"origin":{{"kind":"joiner"}},"started":true{state}}}"#);
+        let text = format!(
+            "metadata: {{name: {name}, annotations: {{quorate.dev/cluster-uid: {uid}, quorate.dev/volume: '{state}'}}}}"
+        );
+        (name.to_owned(), serde_yaml::from_str(&text).unwrap())
+    }
+
     #[test]
     fn finds_volumes_with_data_of_another_cluster() {
-        let claim = |name: &str, uid: &str, state: &str| -> (String, PersistentVolumeClaim) {
-            let text = format!(
-                "metadata: {{name: {name}, annotations: {{quorate.dev/cluster-uid: {uid}, quorate.dev/volume: '{state}'}}}}"
-            );
-            (name.to_owned(), serde_yaml::from_str(&text).unwrap())
-        };
-        let wrote = r#"{"origin":{"kind":"joiner"},"started":true,"wrote":true}"#;
         let claims = BTreeMap::from([
-            claim("empty", "old", r#"{"origin":{"kind":"joiner"}}"#),
-            claim("left", "old", wrote),
-            claim("own", "new", wrote),
-            claim(
-                "retired",
-                "old",
-                r#"{"origin":{"kind":"joiner"},"started":true,"wrote":true,"retired":1}"#,
-            ),
+            claim("empty", "old", ""),
+            claim("left", "old", r#","wrote":true"#),
+            claim("own", "new", r#","wrote":true"#),
+            claim("retired", "old", r#","wrote":true,"retired":1"#),
         ]);
-        assert_eq!(volumes_of_others(&claims, "new"), ["left"]);
+        let found = volumes_of_others(&claims, "new");
+        assert!(found.names == ["left"] && found.is_first_newest, "{found:?}");
+    }
+
+    #[test]
+    fn offers_the_volume_that_was_stopped_last() {
+        let mut claims = BTreeMap::from([
+            claim("a", "old", r#","wrote":true,"stopped":10"#),
+            claim("b", "old", r#","wrote":true,"stopped":30"#),
+            claim("c", "older", r#","wrote":true"#),
+        ]);
+        let found = volumes_of_others(&claims, "new");
+        assert!(found.names == ["b", "a", "c"] && found.is_first_newest, "{found:?}");
+        claims.extend([claim("d", "old", r#","wrote":true"#)]);
+        assert!(!volumes_of_others(&claims, "new").is_first_newest);
     }
 }
