@@ -193,6 +193,13 @@ spec:
         summary: 'EtcdBackup {{ $labels.namespace }}/{{ $labels.name }} cannot be restored'
         description: 'Its status shows the cause and the remedy.'
         runbook: docs/runbooks/backup-failing.md
+    - alert: QuorateBackupsLeft
+      expr: max by (namespace, name, type) (quorate_cluster_condition{type="BackupsLeft"} == 1)
+      labels: {severity: warning}
+      annotations:
+        summary: 'EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} lacks the data of an earlier cluster whose backups are in its store'
+        description: 'It may have started empty after a loss. kubectl quorate explain describes those backups.'
+        runbook: docs/runbooks/restore.md
     - alert: QuorateScheduleFails
       expr: max by (namespace, name) (quorate_backup_scheduled_timestamp_seconds > quorate_backup_verified_timestamp_seconds)
       for: 2h

@@ -196,6 +196,7 @@ tests:
   - {series: 'quorate_cluster_condition{namespace="n", name="db", type="AlarmsClear"}', values: '0x60'}
   - {series: 'quorate_cluster_condition{namespace="n", name="db", type="RecoveryRequired"}', values: '0x30 1x30'}
   - {series: 'quorate_cluster_condition{namespace="n", name="db", type="DiskFull"}', values: '0x10 1x50'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="BackupsLeft"}', values: '_x10 1x50'}
   - {series: 'quorate_cluster_blocked{namespace="n", name="db", reason="NoSpaceStillFull"}', values: '1x60'}
   - {series: 'quorate_cluster_certificate_expiry_timestamp_seconds{namespace="n", name="db"}', values: '606600x60'}
   alert_rule_test:
@@ -233,6 +234,15 @@ tests:
         summary: 'EtcdCluster n/db has an alarm: NOSPACE or CORRUPT'
         description: 'With NOSPACE, writes are rejected. The event SpaceUsed shows what fills the database.'
         runbook: docs/runbooks/nospace.md
+  - {eval_time: 5m, alertname: QuorateBackupsLeft}
+  - eval_time: 15m
+    alertname: QuorateBackupsLeft
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: n, name: db, type: BackupsLeft}
+      exp_annotations:
+        summary: 'EtcdCluster n/db lacks the data of an earlier cluster whose backups are in its store'
+        description: 'It may have started empty after a loss. kubectl quorate explain describes those backups.'
+        runbook: docs/runbooks/restore.md
   - {eval_time: 10m, alertname: QuorateDiskFull}
   - eval_time: 15m
     alertname: QuorateDiskFull

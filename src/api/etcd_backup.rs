@@ -157,6 +157,8 @@ pub const PRUNE: &str = "quorate.dev/prune";
 pub const CHECK: &str = "quorate.dev/check";
 /// The entry of `status.artifact.store` with the time of the last check.
 pub const CHECKED_AT: &str = "checkedAt";
+/// The entry of `status.artifact.store` that describes the backups of an earlier cluster in the same place.
+pub const PREDECESSOR: &str = "predecessor";
 
 /// The condition reason while a pod is rejected, does not start, or is on a node that is not ready.
 pub const POD_BLOCKED: &str = "PodBlocked";

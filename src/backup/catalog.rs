@@ -3,6 +3,7 @@
 //! ```text
 //! lineage     which backups belong together, and which branch is current
 //! points      the snapshot and the segments that lead to a target
+//! predecessor the backups of an earlier cluster that a new one does not descend from
 //! retention   the snapshots that a policy can rely on, and the segments that have expired
 //! ```
 //! Invariants:
@@ -12,9 +13,11 @@
 
 pub mod lineage;
 mod points;
+mod predecessor;
 mod retention;
 
 pub use points::{Point, Resolution};
+pub use predecessor::predecessor;
 
 use super::Manifest;
 use super::source::Selection;

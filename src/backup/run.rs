@@ -4,7 +4,8 @@
 //! - A failure names the field and the remedy, and whether a retry may help.
 //! - The snapshot is taken from the member that `spec.source` prefers, or from the next one if that member fails.
 
-use super::{fetch, store};
+use super::listing::Listing;
+use super::{catalog, fetch, store};
 use crate::api::etcd_backup::BackupPhase;
 use crate::etcd_client::Connections;
 use serde::{Deserialize, Serialize};
@@ -144,6 +145,8 @@ impl From<Error> for Outcome {
 
 /// Time limit for the check or the deletion of a stored backup.
 const STORE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time limit for the search for a predecessor, which delays the completion of a backup.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn in_time(work: impl Future<Output = Result<(), Error>>) -> Outcome {
     match tokio::time::timeout(STORE_TIMEOUT, work).await {
@@ -254,6 +257,11 @@ pub async fn take(
                     &manifest,
                     job.location.store.uri(&manifest.artifact),
                 );
+                if let Some(artifact) = &mut outcome.status.artifact
+                    && let Some(found) = find_predecessor(&job.location, &manifest).await
+                {
+                    artifact.store.insert(spec::PREDECESSOR.to_owned(), found);
+                }
                 break;
             }
             // Try the next member only if this one caused the error.
@@ -263,6 +271,21 @@ pub async fn take(
     }
     outcome.status.started_at = started_at;
     outcome
+}
+
+/// Searches the directory of a new backup. The backup is complete, so a failure is only logged: the credentials need not allow listing.
+async fn find_predecessor(location: &StoreLocation, backup: &Manifest) -> Option<String> {
+    if location.key.is_some() || backup.cluster_uid.is_none() {
+        return None;
+    }
+    let listing = tokio::time::timeout(SEARCH_TIMEOUT, Listing::read(location, Some(&backup.artifact))).await;
+    match listing.unwrap_or(Err(Error::Timeout(SEARCH_TIMEOUT))) {
+        Ok(listing) => catalog::predecessor(&listing.contents, backup),
+        Err(error) => {
+            tracing::warn!(%error, "cannot search the store for backups of an earlier cluster");
+            None
+        }
+    }
 }
 
 fn mark_completed(status: &mut EtcdBackupStatus, manifest: &Manifest, uri: String) {

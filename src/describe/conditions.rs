@@ -3,7 +3,7 @@
 use crate::api::status::{Condition, EtcdClusterStatus};
 
 /// Conditions that describe a problem of a cluster that works, by the status that they have then.
-const PROBLEMS: [(&str, &str); 9] = [
+const PROBLEMS: [(&str, &str); 10] = [
     ("MembersCrashed", "True"),
     ("StorageReady", "False"),
     ("DiskFull", "True"),
@@ -12,6 +12,7 @@ const PROBLEMS: [(&str, &str); 9] = [
     ("PlatformReady", "False"),
     ("Spread", "False"),
     ("VolumesLeft", "True"),
+    ("BackupsLeft", "True"),
     ("ClientsWithinLimits", "False"),
 ];
 

@@ -70,6 +70,8 @@ pub struct Run {
     pub checked: Option<Timestamp>,
     /// Why its last attempt failed or is blocked, or why it is unusable.
     pub problem: Option<String>,
+    /// Describes the backups of an earlier cluster that were found beside it.
+    pub predecessor: Option<String>,
 }
 
 /// Identifies the content of a backup.

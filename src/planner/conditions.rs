@@ -90,6 +90,7 @@ pub(super) fn conditions(
     ];
     drafts.extend(backup_ready(view));
     drafts.extend(volumes_left(view));
+    drafts.extend(backups_left(view));
     drafts.extend(spread(view));
     drafts.extend(crashes(view));
     drafts.extend(within_limits(view));
@@ -364,6 +365,21 @@ fn volumes_left(view: &ClusterView<'_>) -> Option<Draft> {
         )
     };
     (!volumes.names.is_empty()).then(|| Draft::new(VOLUMES_LEFT, true, "EarlierCluster", message()))
+}
+
+/// Only if the newest backup of a policy has found those of an earlier cluster with the same name.
+fn backups_left(view: &ClusterView<'_>) -> Option<Draft> {
+    view.spec.backups.iter().find_map(|policy| {
+        let own = view.state.backups.iter().filter(|run| view.lineage().owns(run));
+        let completed = own.filter(|run| run.policy.as_ref() == Some(&policy.name) && run.completed.is_some());
+        let found = completed.max_by_key(|run| run.scheduled)?.predecessor.as_ref()?;
+        let message = format!(
+            "the store of {} holds backups of an earlier cluster of this name ({found}), and this cluster does not have that data: \
+             restore it with bootstrap.restore, or delete or move those backups",
+            policy.name
+        );
+        Some(Draft::new("BackupsLeft", true, "EarlierCluster", message))
+    })
 }
 
 /// Only if a member has crashed in the last day. It is healthy again, so nothing else would show it.

@@ -383,13 +383,14 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
  command: Some("kubectl quorate explain".to_owned()),
  }),
  (_, None) => {} }
-    const ACTIONABLE: [&str; 6] = [
+    const ACTIONABLE: [&str; 7] = [
         "MembersCrashed",
         "BackupReady",
         "CertificatesValid",
         "DiskFull",
         "PlatformReady",
         "VolumesLeft",
+        "BackupsLeft",
     ];
     let actionable = problems(status).filter(|problem| ACTIONABLE.contains(&problem.kind.as_str()));
     tasks.extend(actionable.map(|found| Task {

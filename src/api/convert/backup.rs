@@ -1,7 +1,7 @@
 //! Validation and conversion of `EtcdBackup`.
 
 use crate::api::continuous::INTERVAL_MESSAGE;
-use crate::api::etcd_backup::{BackupPhase, CHECKED_AT, PRUNE};
+use crate::api::etcd_backup::{BackupPhase, CHECKED_AT, PREDECESSOR, PRUNE};
 use crate::planner::ClusterId;
 use kube::ResourceExt;
 
@@ -179,6 +179,7 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
             .and_then(|keys| keys.parse().ok())
             .or(object.artifact().map(|stored| stored.keys.unsigned_abs()))
             .unwrap_or(0),
+        predecessor: entry(PREDECESSOR).cloned(),
         checked: entry(CHECKED_AT).and_then(|time| parse_rfc3339(time)),
         problem: status
             .message

@@ -107,7 +107,7 @@ pub(crate) struct Backups {
     /// Whether EtcdBackup objects can be read.
     pub visible: bool,
     pub policies: Vec<Policy>,
-    /// Why the newest backup is failing, overdue or unusable.
+    /// Why the newest backup is failing, overdue or unusable, or what an earlier cluster has left in its store.
     pub problem: Option<String>,
     /// The last verified backup and its time.
     pub verified: Option<(String, i64)>,

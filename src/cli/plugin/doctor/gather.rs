@@ -51,7 +51,8 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
                     .find(|found| found.kind == kind)
                     .map(|found| found.message.clone())
             };
-            (facts.backups.problem, facts.crashes) = (problem("BackupReady"), problem("MembersCrashed"));
+            facts.backups.problem = problem("BackupReady").or_else(|| problem("BackupsLeft"));
+            facts.crashes = problem("MembersCrashed");
             facts.alerting = platform.alerting().await;
             api_server_cas = platform.api_server_cas().to_vec();
             platform.connect(&known).await?
