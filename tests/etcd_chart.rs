@@ -161,6 +161,21 @@ fn bundled_operator_manages_only_its_namespace() {
 
 #[test]
 #[ignore = "needs helm"]
+fn a_backup_policy_restores_a_new_installation() {
+    let bootstrap = |more: &str| {
+        let values =
+            format!("{{backup: {{schedule: '@daily', destination: {{pvc: {{claimName: backups}}}}}}, {more}}}");
+        render(&values).expect("renders").spec()["bootstrap"].clone()
+    };
+    assert_eq!(
+        bootstrap(""),
+        json!({"restore": {"backupRef": {"name": "app-etcd"}, "optional": true}})
+    );
+    assert_eq!(bootstrap("cluster: {bootstrap: {new: {}}}"), json!({"new": {}}));
+}
+
+#[test]
+#[ignore = "needs helm"]
 fn optional_values_reach_their_objects() {
     let values = "{auth: {rbac: {existingSecret: s, existingSecretPasswordKey: k}, token: {privateKey: {existingSecret: jwt}}, \
         client: {secureTransport: true}}, autoCompactionRetention: 3, podAntiAffinityPreset: hard, podSecurityContext: {fsGroup: 1001}, \

@@ -123,6 +123,7 @@ readiness:
 cluster: {}
 
 # The spec of an EtcdBackup for this cluster, for example {schedule: "0 * * * *", destination: {s3: {...}}}.
+# With a schedule, a new installation restores what the destination holds of an earlier one, unless cluster.bootstrap is set.
 backup: {}
 
 # An operator for the namespace of the release, with the values of the chart quorate. Disable it if one manages this namespace already.

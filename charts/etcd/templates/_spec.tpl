@@ -74,6 +74,9 @@ bootstrap:
       pvc:
         claimName: {{ tpl (required "startFromSnapshot.existingClaim must name the volume with the snapshot" $values.startFromSnapshot.existingClaim) . | quote }}
         subPath: {{ required "startFromSnapshot.snapshotFilename must name the snapshot" $values.startFromSnapshot.snapshotFilename | quote }}
+{{- else if and (dig "schedule" "" ($values.backup | default dict)) (not (hasKey ($values.cluster | default dict) "bootstrap")) }}
+bootstrap:
+  restore: {backupRef: {name: {{ include "quorate.etcd.name" . | quote }}}, optional: true}
 {{- end }}
 {{- end }}
 
