@@ -38,6 +38,7 @@ mod operator;
 mod platforms;
 mod plugin;
 mod quorum_loss;
+mod rebuild;
 mod repair;
 mod resting_clusters;
 mod rollout;
@@ -222,6 +223,10 @@ enum Case {
     Monitoring,
     /// A continuous backup: a restore to a time, and the loss of all volumes under load
     Continuous,
+    /// The production guide's manifests bring the data back three times, with a rollback and renamed credentials in between
+    Rebuild,
+    /// A cluster is deleted under load, and the volume that its successor offers has every acknowledged write
+    RetainedVolumes,
     /// A namespace of this Kubernetes is deleted, its history compacted, and one command brings it back
     Undelete,
     /// The operator's role was sufficient so far, and equals the documented one
@@ -351,6 +356,8 @@ impl Suite {
             Case::Platforms => platforms::platforms(k8s).await,
             Case::Monitoring => monitoring::labels(k8s).await,
             Case::Continuous => continuous::restores(k8s).await,
+            Case::Rebuild => rebuild::same_manifests(k8s).await,
+            Case::RetainedVolumes => rebuild::retained_volumes(k8s).await,
             Case::Undelete => undelete::namespace(k8s).await,
             Case::BadSpecs => invalid_specs::bad_specs(k8s).await,
             Case::UnhealthyNeighbors => invalid_specs::unhealthy_neighbors(k8s).await,

@@ -1,0 +1,207 @@
+//! A cluster is lost, and its data comes back from the same manifests or from the volumes that it has left.
+
+use super::cluster::{Cluster, find_condition};
+use super::continuous::wait_for_archive;
+use super::kubernetes::Kubernetes;
+use super::operator;
+use super::plugin::Plugin;
+use super::s3::{BUCKET, S3Server, create_secrets};
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+const NAMESPACE: &str = "e2e-rebuild";
+
+/// The cluster and the policy of the production guide, with this suite's store and without the guide's sizes.
+fn guide_manifests(s3: &S3Server, secret: &str) -> anyhow::Result<[Value; 2]> {
+    let guide = include_str!("../../../docs/production.md").replace("db-continuous", "log");
+    let block = guide
+        .split("```yaml\n")
+        .nth(1)
+        .and_then(|rest| rest.split("```").next());
+    let (cluster, policy) = block
+        .and_then(|text| text.split_once("---\n"))
+        .context("no manifests")?;
+    let (mut cluster, mut policy): (Value, Value) = (serde_yaml::from_str(cluster)?, serde_yaml::from_str(policy)?);
+    let spec = cluster["spec"].as_object_mut().context("no spec")?;
+    spec.retain(|name, _| !["storage", "options", "resources"].contains(&name.as_str()));
+    policy["spec"]["destination"] = serde_yaml::from_str(&s3.destination(BUCKET, secret, ""))?;
+    Ok([cluster, policy])
+}
+
+fn stream(objects: &[Value]) -> String {
+    objects.iter().map(|object| format!("---\n{object}\n")).collect()
+}
+
+/// Waits until an earlier namespace is gone, replaces the operator, and applies the objects.
+async fn apply_anew(k8s: &Kubernetes, objects: &[Value]) -> anyhow::Result<Cluster> {
+    k8s.create_restricted_namespace(NAMESPACE).await?;
+    operator::delete_pod(k8s).await?;
+    create_secrets(k8s, NAMESPACE).await?;
+    k8s.apply(NAMESPACE, &stream(objects)).await?;
+    let cluster = Cluster::new(k8s, NAMESPACE, "db");
+    cluster.wait_available(TIMEOUT).await?;
+    cluster.wait_settled(3, TIMEOUT).await?;
+    Ok(cluster)
+}
+
+async fn keys(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
+    let read = || async {
+        let options = etcd_client::GetOptions::new().with_all_keys().with_keys_only();
+        let response = cluster.access().await?.client().await?.get("", Some(options)).await?;
+        response.kvs().iter().map(|kv| Ok(kv.key_str()?.to_owned())).collect()
+    };
+    cluster.k8s.wait_until(TIMEOUT, "the keys are read", read).await
+}
+
+async fn put(cluster: &Cluster, key: &str) -> anyhow::Result<i64> {
+    let response = cluster.access().await?.client().await?.put(key, "", None).await?;
+    Ok(response.header().context("no header")?.revision())
+}
+
+/// Writes new keys until the cluster stops, which `stop` causes. Returns the acknowledged keys with their times.
+async fn write_until_stopped(
+    cluster: &Cluster,
+    prefix: &str,
+    stop: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<Vec<(String, Instant)>> {
+    let access = cluster.access().await?;
+    let (mut client, mut written, mut last) = (access.client().await?, Vec::new(), Instant::now());
+    let writes = async {
+        // A connection to a member that has stopped fails, and the others may still serve.
+        while last.elapsed() < Duration::from_secs(8) {
+            let key = format!("{prefix}/{}", written.len());
+            if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(1), client.put(&*key, "", None)).await {
+                last = Instant::now();
+                written.push((key, last));
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let stop = async {
+        tokio::time::sleep(Duration::from_secs(8)).await;
+        stop.await
+    };
+    let both = tokio::time::timeout(TIMEOUT, async { tokio::join!(writes, stop) });
+    both.await.context("the cluster did not stop")?.1?;
+    Ok(written)
+}
+
+async fn roll_back(cluster: &Cluster, revision: i64) -> anyhow::Result<()> {
+    wait_for_archive(cluster, put(cluster, "discarded").await?).await?;
+    let (plugin, at) = (Plugin::new(cluster)?, revision.to_string());
+    let restore = ["restore", "db", "--in-place", "--yes", "--no-wait", "--at", &at];
+    plugin.run(&restore).await?.success()?;
+    let is_restored = || async {
+        ensure!(!keys(cluster).await?.contains("discarded"), "it has the later key");
+        Ok(())
+    };
+    cluster
+        .k8s
+        .wait_until(TIMEOUT, "the rollback ends", is_restored)
+        .await?;
+    cluster.wait_settled(3, TIMEOUT).await.map(drop)
+}
+
+/// Moves the credentials to another Secret. Returns the objects that a new namespace needs from now on.
+async fn rename_credentials(k8s: &Kubernetes, s3: &S3Server) -> anyhow::Result<Vec<Value>> {
+    let data = k8s.get(&["-n", NAMESPACE, "secret", "s3"]).await?["data"].take();
+    let mut objects =
+        vec![json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "renamed"}, "data": data})];
+    objects.extend(guide_manifests(s3, "renamed")?);
+    k8s.apply(NAMESPACE, &stream(&objects)).await?;
+    k8s.kubectl(&["-n", NAMESPACE, "delete", "secret", "s3"]).await?;
+    Ok(objects)
+}
+
+async fn wait_for_condition(cluster: &Cluster, kind: &str) -> anyhow::Result<String> {
+    let message = || async {
+        let object = cluster.object().await?;
+        let message = find_condition(&object, kind).and_then(|condition| condition["message"].as_str());
+        message.map(str::to_owned).context("it has no such condition")
+    };
+    cluster.k8s.wait_until(TIMEOUT, kind, message).await
+}
+
+pub async fn same_manifests(k8s: &Kubernetes) -> anyhow::Result<String> {
+    let s3 = S3Server::start(k8s).await?;
+    let mut objects = guide_manifests(&s3, "s3")?.to_vec();
+    let mut cluster = apply_anew(k8s, &objects).await?;
+    let (mut expected, mut losses) = (BTreeSet::new(), Vec::new());
+    for round in 0..3 {
+        let revision = put(&cluster, &format!("before/{round}")).await?;
+        wait_for_archive(&cluster, revision).await?;
+        match round {
+            1 => roll_back(&cluster, revision).await?,
+            2 => objects = rename_credentials(k8s, &s3).await?,
+            _ => {}
+        }
+        wait_for_archive(&cluster, put(&cluster, &format!("after/{round}")).await?).await?;
+        expected.extend([format!("before/{round}"), format!("after/{round}")]);
+        let written = write_until_stopped(&cluster, &format!("load/{round}"), k8s.delete_namespace(NAMESPACE)).await?;
+
+        cluster = apply_anew(k8s, &objects).await?;
+        let found = keys(&cluster).await?;
+        let kept = written.iter().take_while(|(key, _)| found.contains(key)).count();
+        ensure!(kept > 0, "no write of the last seconds was restored");
+        expected.extend(written[..kept].iter().map(|(key, _)| key.clone()));
+        // The last write may have succeeded without a response.
+        let unacknowledged = format!("load/{round}/{}", written.len());
+        expected.extend(found.get(&unacknowledged).cloned());
+        let wrong: Vec<_> = found.symmetric_difference(&expected).collect();
+        ensure!(wrong.is_empty(), "missing or unexpected keys: {wrong:?}");
+        losses.push(written[written.len() - 1].1 - written[kept - 1].1);
+    }
+    let object = cluster.object().await?;
+    ensure!(find_condition(&object, "BackupsLeft").is_none(), "{}", object["status"]);
+
+    k8s.delete_namespace(NAMESPACE).await?;
+    objects[1]["spec"] = json!({"replicas": 3});
+    let cluster = apply_anew(k8s, &objects).await?;
+    let message = wait_for_condition(&cluster, "BackupsLeft").await?;
+    let doctor = Plugin::new(&cluster)?.run(&["-o", "json", "doctor", "db"]).await?;
+    ensure!(doctor.stdout.contains(&message), "{doctor:?}");
+    k8s.delete_namespace(NAMESPACE).await?;
+    s3.stop().await?;
+    Ok(format!(
+        "three rebuilds lost the writes of the last {losses:.1?}; without bootstrap.restore: {message}"
+    ))
+}
+
+pub async fn retained_volumes(k8s: &Kubernetes) -> anyhow::Result<String> {
+    const NAMESPACE: &str = "e2e-retained";
+    let manifest = |spec: &str| {
+        format!("apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {{name: db}}\nspec: {{{spec}}}\n")
+    };
+    let delete = || async { k8s.kubectl(&["-n", NAMESPACE, "delete", "etcd", "db"]).await.map(drop) };
+    let cluster = Cluster::create(k8s, NAMESPACE, "db", &manifest("replicas: 3"), 3).await?;
+    let written = write_until_stopped(&cluster, "load", delete()).await?;
+
+    let cluster = Cluster::create(
+        k8s,
+        NAMESPACE,
+        "db",
+        &manifest("replicas: 1, deletionPolicy: Delete"),
+        1,
+    )
+    .await?;
+    let message = wait_for_condition(&cluster, "VolumesLeft").await?;
+    let offer = message
+        .split_once("if its spec contains ")
+        .and_then(|(_, rest)| rest.split_once(". "));
+    let (bootstrap, remark) = offer.with_context(|| message.clone())?;
+    ensure!(!remark.contains("unknown"), "{message}");
+    delete().await?;
+
+    let cluster = Cluster::create(k8s, NAMESPACE, "db", &manifest(&format!("replicas: 1, {bootstrap}")), 1).await?;
+    let found = keys(&cluster).await?;
+    let missing = written.iter().filter(|(key, _)| !found.contains(key)).count();
+    ensure!(missing == 0, "{missing} of {} writes are missing", written.len());
+    k8s.delete_namespace(NAMESPACE).await?;
+    Ok(format!(
+        "the offered volume has all {} acknowledged writes",
+        written.len()
+    ))
+}
