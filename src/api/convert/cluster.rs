@@ -184,7 +184,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         extra_args: spec.extra_args.clone(),
         pod: plan::PodSettings {
             resources: canonical(&spec.resources),
-            template: canonical(&spec.pod_template),
+            template: canonical(&spec.pod_template) + &pull_settings(spec),
         },
         client_service: client_service(check, &spec.service.client),
         disruption_budget: spec.pod_disruption_budget.enabled,
@@ -345,6 +345,12 @@ fn client_service(check: &mut Checker, service: &spec::ServiceSettings) -> plan:
         external_addresses: external_addresses(check, &service.external_addresses),
         adopted: Vec::new(),
     }
+}
+
+/// Empty by default, so that the hash of a cluster without these settings does not depend on them.
+fn pull_settings(spec: &EtcdClusterSpec) -> String {
+    let secrets = Some(&spec.image_pull_secrets).filter(|secrets| !secrets.is_empty());
+    canonical(&spec.image_pull_policy) + &canonical(&secrets)
 }
 
 fn bootstrap(check: &mut Checker, bootstrap: Option<&spec::Bootstrap>) -> plan::Bootstrap {

@@ -28,7 +28,7 @@ metadata:
     quorate.dev/initial-cluster: wishes-6ncmz-bbbbb=http://wishes-6ncmz-bbbbb.wishes-6ncmz-peers.etcd.svc.cluster.local:2380
     quorate.dev/initial-cluster-state: new
     quorate.dev/shape: a41ae5eea449bf57
-    quorate.dev/template: 184a7561c91b94b2
+    quorate.dev/template: 2457071454d4bd7d
   labels:
     app.kubernetes.io/instance: wishes
     app.kubernetes.io/managed-by: quorate
