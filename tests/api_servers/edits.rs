@@ -6,7 +6,7 @@
 
 use crate::control_plane::{API_VERSION, ControlPlane, OLDEST, documents, http_get, manifests};
 use crate::schema_values::{Field, fields};
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use quorate::api::decode::Decoded;
@@ -16,6 +16,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use test_support::eventually;
 
@@ -313,8 +314,13 @@ async fn edits_of_every_field_converge_and_affect_no_neighbor() {
         .unwrap();
     let crds = documents(&crds::yaml());
     let groups: Vec<Group<'_>> = crds.iter().flat_map(groups).collect();
-    let runs = stream::iter(groups.iter().enumerate()).map(|(number, group)| edit(&plane, number, group));
-    let counts = runs.buffer_unordered(CONCURRENT_OBJECTS).concat().await;
+    // A run takes minutes, so a group that fails does not end the others.
+    let runs = stream::iter(groups.iter().enumerate())
+        .map(|(number, group)| AssertUnwindSafe(edit(&plane, number, group)).catch_unwind());
+    let results: Vec<_> = runs.buffer_unordered(CONCURRENT_OBJECTS).collect().await;
+    let failed = results.iter().filter(|result| result.is_err()).count();
+    assert_eq!(failed, 0, "groups of fields failed with the messages above");
+    let counts: Vec<(String, usize)> = results.into_iter().flatten().flatten().collect();
 
     let log = operator.process.log();
     let panics: Vec<&str> = log.lines().filter(|line| line.contains("panicked")).collect();
