@@ -108,7 +108,7 @@ fn tenant_waits_at_a_rate_limit_and_continues_past_a_rejected_key() {
     expect(
         &mut run("--prefix /kubernetes.io --kube-namespace shop --plan"),
         false,
-        &["only keys below /kubernetes.io/ are read", "no deletion in"],
+        &["OpenShift's own objects are left out", "no deletion in"],
     );
 }
 

@@ -1,6 +1,6 @@
 //! Which keys a query concerns.
 
-use crate::kubernetes::{ObjectKey, builtin_resource, control_plane_prefix, plurals};
+use crate::kubernetes::{ObjectKey, builtin_resource, openshift_root, plurals};
 use serde::{Deserialize, Serialize};
 
 /// The start of kube-apiserver's keys, unless `--etcd-prefix` is set.
@@ -78,11 +78,12 @@ impl Filter {
         }
     }
 
-    /// Ranges without overlap that contain all matching keys.
+    /// Ranges without overlap that contain all matching keys, except those in [`Filter::openshift_range`].
     pub fn ranges(&self) -> Vec<Range> {
         let (key, root, namespace) = match self {
-            Filter::Prefix(prefix) => return vec![Range::Prefix(prefix.clone())],
-            Filter::Namespace { root, .. } => return vec![Range::Prefix(control_plane_prefix(root).to_owned())],
+            Filter::Prefix(prefix) | Filter::Namespace { root: prefix, .. } => {
+                return vec![Range::Prefix(prefix.clone())];
+            }
             Filter::Key { key, root, namespace } => (key, root, namespace),
         };
         let mut ranges = vec![Range::Key(key.clone())];
@@ -94,14 +95,25 @@ impl Filter {
                     ranges.push(Range::Key(format!("{root}{resource}/{namespace}/{name}")));
                 }
                 (None, Some(group)) => ranges.push(Range::Prefix(format!("{root}{group}/"))),
-                (None, None) => ranges.extend(
-                    namespace
-                        .as_ref()
-                        .map(|_| Range::Prefix(control_plane_prefix(root).to_owned())),
-                ),
+                (None, None) => ranges.extend(namespace.as_ref().map(|_| Range::Prefix(root.clone()))),
             }
         }
         ranges
+    }
+
+    /// The matching keys of OpenShift's second API server. They lie outside the prefix that the user has named, so a client may lack
+    /// the permission to read them.
+    pub fn openshift_range(&self) -> Option<Range> {
+        let root = match self {
+            Filter::Prefix(_) => return None,
+            Filter::Namespace { root, .. } => root,
+            Filter::Key { key, root, namespace } => {
+                let (kind, group, _) = object_name(key)?;
+                let is_searched = namespace.is_some() && group.is_none() && builtin_resource(&kind, None).is_none();
+                is_searched.then_some(root)?
+            }
+        };
+        openshift_root(root).map(Range::Prefix)
     }
 }
 

@@ -88,8 +88,13 @@ pub(crate) fn builtin_resource(name: &str, group: Option<&str>) -> Option<&'stat
 const OPENSHIFT_ROOTS: [&str; 2] = ["kubernetes.io/", "openshift.io/"];
 
 /// The prefix of all objects of the control plane with this root.
-pub(crate) fn control_plane_prefix(root: &str) -> &str {
+fn control_plane_prefix(root: &str) -> &str {
     root.strip_suffix(OPENSHIFT_ROOTS[0]).unwrap_or(root)
+}
+
+/// The root of OpenShift's own objects, if `root` is that of its kube-apiserver.
+pub(crate) fn openshift_root(root: &str) -> Option<String> {
+    Some(root.strip_suffix(OPENSHIFT_ROOTS[0])?.to_owned() + OPENSHIFT_ROOTS[1])
 }
 
 /// `ROOT[GROUP/]RESOURCE/[NAMESPACE/]NAME`

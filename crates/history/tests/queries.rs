@@ -35,7 +35,20 @@ fn openshift_namespace_includes_the_second_api_server() {
         root: "/kubernetes.io/".to_owned(),
         name: "clients".to_owned(),
     };
-    assert_eq!(filter.ranges(), [Range::Prefix("/".to_owned())]);
+    let route = Filter::Key {
+        key: "route/web".to_owned(),
+        root: "/kubernetes.io/".to_owned(),
+        namespace: Some("clients".to_owned()),
+    };
+    assert!(route.matches(b"/openshift.io/routes/clients/web"));
+    for filter in [&filter, &route] {
+        assert_eq!(filter.ranges().pop(), Some(Range::Prefix("/kubernetes.io/".to_owned())));
+        assert_eq!(
+            filter.openshift_range(),
+            Some(Range::Prefix("/openshift.io/".to_owned()))
+        );
+    }
+    assert_eq!(shop().openshift_range(), None);
     for (key, matches) in [
         ("/kubernetes.io/pods/clients/web", true),
         ("/openshift.io/routes/clients/web", true),

@@ -23,8 +23,8 @@ pub(super) struct Live {
     /// The revisions that could be read when the connection was made.
     pub oldest: i64,
     pub head: i64,
-    /// Replaces the ranges of the filter, if the client may not read those.
-    permitted: Option<Range>,
+    /// The range of OpenShift's own objects, if the query concerns them and the client may read them.
+    openshift: Option<Range>,
     _members: MemberConnections,
 }
 
@@ -47,27 +47,23 @@ impl Progress {
 impl Live {
     pub async fn connect(members: MemberConnections, filter: &Filter) -> anyhow::Result<Live> {
         let keys = KeySpace::new(&select_member(&members, None).await?.1)?;
-        let (mut range, mut permitted) = (filter.ranges().swap_remove(0), None);
-        let mut head = throttled(|| keys.head(&range)).await;
-        // On OpenShift, a namespace extends beyond the prefix that the user has named.
-        if let Filter::Namespace { root, .. } = filter
-            && range != Range::Prefix(root.clone())
-            && let Err(error) = &head
-            && error.is_access_denied()
+        let range = filter.ranges().swap_remove(0);
+        let (cluster_id, head) = throttled(|| keys.head(&range)).await?;
+        let mut openshift = filter.openshift_range();
+        if let Some(range) = &openshift
+            && let Err(error) = throttled(|| keys.head(range)).await
         {
-            eprintln!("warning: only keys below {root} are read, so OpenShift's own objects are left out: {error}");
-            range = Range::Prefix(root.clone());
-            permitted = Some(range.clone());
-            head = throttled(|| keys.head(&range)).await;
+            ensure!(error.is_access_denied(), error);
+            eprintln!("warning: OpenShift's own objects are left out: {error}");
+            openshift = None;
         }
-        let (cluster_id, head) = head?;
         let oldest = throttled(|| keys.oldest(&range, 1, head)).await?;
         Ok(Live {
             keys,
             cluster_id,
             oldest,
             head,
-            permitted,
+            openshift,
             _members: members,
         })
     }
@@ -81,8 +77,7 @@ impl Live {
             first,
             last,
         })?;
-        let permitted = self.permitted.clone().map(|range| vec![range]);
-        for range in permitted.unwrap_or_else(|| writer.filter().ranges()) {
+        for range in writer.filter().ranges().into_iter().chain(self.openshift.clone()) {
             self.read_state(&range, first, &mut writer).await?;
             if first < last {
                 self.read_changes(&range, (first, last), &mut writer).await?;
