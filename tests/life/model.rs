@@ -1,0 +1,102 @@
+//! What was written, and when. It knows nothing about backups.
+
+use archive::recorder::Probe;
+use bytes::Bytes;
+use proto::mvccpb::event::EventType;
+use proto::mvccpb::{Event, KeyValue};
+use std::collections::BTreeMap;
+
+pub type Data = BTreeMap<Bytes, Bytes>;
+
+/// A cluster id and a revision.
+pub type Position = (u64, i64);
+
+pub struct Commit {
+    pub position: Position,
+    pub time: u64,
+    pub data: Data,
+    pub events: Vec<Event>,
+}
+
+/// Every state that the cluster has had, oldest first. The last one is current.
+#[derive(Default)]
+pub struct Model {
+    pub commits: Vec<Commit>,
+    compacted: i64,
+}
+
+impl Model {
+    pub fn head(&self) -> &Commit {
+        self.commits.last().unwrap()
+    }
+
+    pub fn at(&self, position: Position) -> Option<&Commit> {
+        self.commits.iter().find(|commit| commit.position == position)
+    }
+
+    pub fn at_time(&self, time: u64) -> Option<&Commit> {
+        self.commits.iter().rfind(|commit| commit.time <= time)
+    }
+
+    /// The commits of one cluster id.
+    pub fn branch(&self, id: u64) -> impl DoubleEndedIterator<Item = &Commit> {
+        self.commits.iter().filter(move |commit| commit.position.0 == id)
+    }
+
+    /// Continues with a new cluster id. Ids are in no particular order.
+    pub fn start_branch(&mut self, revision: i64, data: Data, time: u64) {
+        let id = (self.commits.len() as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
+        self.compacted = if revision > 1 { revision } else { 0 };
+        self.commits.push(Commit {
+            position: (id, revision),
+            time,
+            data,
+            events: Vec::new(),
+        });
+    }
+
+    /// Puts or deletes keys in one revision. Every value is unique.
+    pub fn commit(&mut self, keys: impl Iterator<Item = u8>, kind: EventType, time: u64) {
+        let (id, revision) = (self.head().position.0, self.head().position.1 + 1);
+        let (mut data, mut events) = (self.head().data.clone(), Vec::new());
+        for key in keys {
+            let mut kv = KeyValue {
+                key: format!("/key/{key}").into(),
+                mod_revision: revision,
+                ..KeyValue::default()
+            };
+            if kind == EventType::Put {
+                kv.value = format!("value {}", self.commits.len()).into();
+                data.insert(kv.key.clone(), kv.value.clone());
+            } else if data.remove(&kv.key).is_none() {
+                continue;
+            }
+            events.push(Event {
+                r#type: kind as i32,
+                kv: Some(kv),
+                prev_kv: None,
+            });
+        }
+        if !events.is_empty() {
+            self.commits.push(Commit {
+                position: (id, revision),
+                time,
+                data,
+                events,
+            });
+        }
+    }
+
+    pub fn compact(&mut self) {
+        self.compacted = self.head().position.1;
+    }
+
+    pub fn probe(&self, time: u64) -> Probe {
+        Probe {
+            time,
+            revision: self.head().position.1,
+            auth: 0,
+            compacted: self.compacted,
+        }
+    }
+}

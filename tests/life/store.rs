@@ -1,0 +1,134 @@
+//! Buckets and Secrets in memory. A destination works only with the credentials that its bucket has now.
+
+use crate::model::{Data, Position};
+use quorate::api::parts::Store;
+use quorate::backup::Manifest;
+use quorate::backup::catalog::Contents;
+use quorate::backup::manifest::SUFFIX;
+use std::collections::BTreeMap;
+
+#[derive(Clone)]
+pub enum Body {
+    Segment(Vec<u8>),
+    Snapshot(Data),
+    Manifest(Box<Manifest>),
+    /// The name is the only content.
+    Mark,
+}
+
+#[derive(Clone)]
+pub struct Object {
+    pub body: Body,
+    pub key_id: Option<String>,
+    /// The newest state that it describes. Only the checks use it.
+    pub position: Position,
+    pub is_damaged: bool,
+}
+
+#[derive(Clone, Default)]
+pub struct Bucket {
+    pub objects: BTreeMap<String, Object>,
+    /// Name of the Secret.
+    pub credentials: String,
+}
+
+/// An opened destination.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Access {
+    pub bucket: String,
+    /// The first one encrypts new data.
+    pub key_ids: Vec<String>,
+}
+
+#[derive(Default)]
+pub struct Cloud {
+    pub buckets: BTreeMap<String, Bucket>,
+    /// Newest first. Each key has a Secret with its name, which holds the earlier keys too.
+    pub keys: Vec<String>,
+    /// The number of steps for which all requests fail.
+    pub outage: u8,
+    /// Objects that were not stored with the newest key.
+    pub wrongly_encrypted: Vec<String>,
+}
+
+impl Cloud {
+    /// Reads the Secrets of a destination. `None` if its credentials no longer exist.
+    pub fn access(&self, store: &Store) -> Option<Access> {
+        let s3 = store.s3.as_ref().unwrap();
+        let secret = store.encryption_secret_ref.as_ref().map(|secret| &secret.name);
+        let is_accepted = s3.credentials_secret_ref.as_ref().unwrap().name == self.buckets[&s3.bucket].credentials;
+        is_accepted.then(|| Access {
+            bucket: s3.bucket.clone(),
+            key_ids: self
+                .keys
+                .iter()
+                .skip_while(|key| Some(*key) != secret)
+                .cloned()
+                .collect(),
+        })
+    }
+
+    pub fn open(&self, store: &Store) -> Option<Access> {
+        self.access(store).filter(|_| self.outage == 0)
+    }
+
+    pub fn objects(&self, access: &Access) -> &BTreeMap<String, Object> {
+        &self.buckets[&access.bucket].objects
+    }
+
+    pub fn objects_mut(&mut self, access: &Access) -> &mut BTreeMap<String, Object> {
+        &mut self.buckets.get_mut(&access.bucket).unwrap().objects
+    }
+
+    pub fn put(&mut self, access: &Access, key: String, body: Body, position: Position) {
+        let is_data = matches!(body, Body::Segment(_) | Body::Snapshot(_));
+        let key_id = access.key_ids.first().filter(|_| is_data);
+        if is_data && key_id != self.keys.first() {
+            self.wrongly_encrypted.push(key.clone());
+        }
+        let object = Object {
+            body,
+            key_id: key_id.cloned(),
+            position,
+            is_damaged: false,
+        };
+        self.objects_mut(access).entry(key).or_insert(object);
+    }
+
+    pub fn get(&self, access: &Access, key: &str) -> Result<&Body, String> {
+        let object = self.objects(access).get(key);
+        let object = object.ok_or_else(|| format!("{key} does not exist"))?;
+        match &object.key_id {
+            _ if object.is_damaged => Err(format!("{key} is damaged")),
+            Some(id) if !access.key_ids.contains(id) => Err(format!("{key} needs {id}")),
+            _ => Ok(&object.body),
+        }
+    }
+
+    pub fn segment(&self, access: &Access, key: &str) -> Result<&[u8], String> {
+        match self.get(access, key)? {
+            Body::Segment(file) => Ok(file),
+            _ => Err(format!("{key} is not a segment")),
+        }
+    }
+
+    /// What a reader knows after it has tried to read every object.
+    pub fn contents(&self, access: &Access) -> Contents {
+        let mut contents = Contents {
+            key_ids: access.key_ids.clone(),
+            ..Contents::default()
+        };
+        for key in self.objects(access).keys() {
+            contents.keys.insert(key.clone());
+            match (self.get(access, key), key.strip_suffix(SUFFIX)) {
+                (Ok(Body::Manifest(manifest)), Some(artifact)) => {
+                    contents.manifests.insert(artifact.to_owned(), (**manifest).clone());
+                }
+                (Err(why), Some(artifact)) => drop(contents.unreadable.insert(artifact.to_owned(), why)),
+                (Err(why), None) => drop(contents.defects.insert(key.clone(), why)),
+                (Ok(_), _) => {}
+            }
+        }
+        contents
+    }
+}
