@@ -161,8 +161,15 @@ pub async fn same_manifests(k8s: &Kubernetes) -> anyhow::Result<String> {
     objects[1]["spec"] = json!({"replicas": 3});
     let cluster = apply_anew(k8s, &objects).await?;
     let message = wait_for_condition(&cluster, "BackupsLeft").await?;
-    let doctor = Plugin::new(&cluster)?.run(&["-o", "json", "doctor", "db"]).await?;
-    ensure!(doctor.stdout.contains(&message), "{doctor:?}");
+    // Until the recorder has reported the first snapshot, `doctor` shows that problem instead.
+    let plugin = Plugin::new(&cluster)?;
+    let is_reported = || async {
+        let doctor = plugin.run(&["-o", "json", "doctor", "db"]).await?;
+        ensure!(doctor.stdout.contains(&message), "{doctor:?}");
+        Ok(())
+    };
+    k8s.wait_until(TIMEOUT, "doctor reports the backups", is_reported)
+        .await?;
     k8s.delete_namespace(NAMESPACE).await?;
     s3.stop().await?;
     Ok(format!(
