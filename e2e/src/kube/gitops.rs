@@ -18,20 +18,20 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 const ARGO: &str = "e2e-argo";
 const FLUX: &str = "e2e-flux";
 
-/// A cluster with certificates from cert-manager. Its last backup is taken when a tool deletes it.
+/// A cluster with certificates from cert-manager. Its last backup is taken when a tool deletes it, which needs the issuer.
 const MANIFESTS: &str = "apiVersion: cert-manager.io/v1
 kind: Issuer
-metadata: {name: self-signed}
+metadata: {name: self-signed, annotations: {argocd.argoproj.io/sync-wave: '-1'}}
 spec: {selfSigned: {}}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
-metadata: {name: authority}
+metadata: {name: authority, annotations: {argocd.argoproj.io/sync-wave: '-1'}}
 spec: {isCA: true, commonName: etcd, secretName: authority, issuerRef: {name: self-signed}}
 ---
 apiVersion: cert-manager.io/v1
 kind: Issuer
-metadata: {name: etcd}
+metadata: {name: etcd, annotations: {argocd.argoproj.io/sync-wave: '-1'}}
 spec: {ca: {secretName: authority}}
 ---
 apiVersion: quorate.dev/v1alpha1
