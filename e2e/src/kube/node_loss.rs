@@ -20,7 +20,8 @@ pub enum Notice {
 
 /// Runs a command of cluster.sh on a node: `cut`, `join`, `kill` or `start`.
 pub async fn node_command(k8s: &Kubernetes, command: &str, number: &str) -> anyhow::Result<()> {
-    k8s.script(&[command, number], TIMEOUT).await.map(drop)
+    // A node that starts imports all images again, which is slow on a busy machine.
+    k8s.script(&[command, number], 4 * TIMEOUT).await.map(drop)
 }
 
 /// Starts a killed node, and waits until it is Ready.
