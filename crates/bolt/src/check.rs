@@ -1,17 +1,18 @@
 //! Consistency check of a snapshot, like bbolt's `Tx.Check`. Continues after the first corrupt page.
 
 use std::fmt;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use disk::Disk;
 
-use crate::bucket::link_at;
+use crate::bucket::{BucketHeader, Root};
 use crate::db::{Db, Shared};
 use crate::error::{Error, lossy};
 use crate::freelist::{Extent, Extents};
 use crate::link::Link;
 use crate::meta::{Meta, NO_FREELIST};
-use crate::page::Kind;
+use crate::page::{Kind, Page};
 use crate::reachable::PageSet;
 use crate::read::{MAX_DEPTH, ReadTx};
 
@@ -31,14 +32,31 @@ impl fmt::Display for Problem {
     }
 }
 
+/// The contents of the top-level buckets, in order.
+#[derive(Debug)]
+pub enum Item {
+    /// The name of the bucket whose pairs follow.
+    Bucket(Bytes),
+    Pair(Bytes, Bytes),
+}
+
+type Visitor<'a> = &'a mut dyn FnMut(Item) -> ControlFlow<()>;
+
 /// Checks a snapshot and returns all problems. Every tree page must be intact and referenced once, with keys in the
 /// range given by its parent. If the freelist is stored, every page must be either reachable or free.
 pub fn check<D: Disk>(tx: &ReadTx<D>) -> Vec<Problem> {
+    check_and_visit(tx, &mut |_| ControlFlow::Continue(()))
+}
+
+/// Like [`check`], and passes on the contents of the pages that it reads. They are complete only if there is no problem. If the
+/// visitor stops the check, the result has the problems up to that point.
+pub fn check_and_visit<D: Disk>(tx: &ReadTx<D>, visit: &mut dyn FnMut(Item) -> ControlFlow<()>) -> Vec<Problem> {
     let stored = match tx.meta().freelist {
         NO_FREELIST => None,
         _ => Some(tx.shared().stored_freelist(tx.meta())),
     };
     let mut check = Check::new(tx.shared(), *tx.meta());
+    check.visitor = Some(visit);
     match stored {
         None => check.check_trees(),
         Some(Ok((run, free))) => {
@@ -89,6 +107,16 @@ struct Check<'a, D: Disk> {
     meta: Meta,
     reachable: Option<PageSet>,
     problems: Vec<Problem>,
+    visitor: Option<Visitor<'a>>,
+    is_stopped: bool,
+}
+
+/// What a tree holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Level {
+    Root,
+    Bucket,
+    NestedBucket,
 }
 
 /// The valid keys of a page: at least `from` and less than `to`.
@@ -104,6 +132,8 @@ impl<'a, D: Disk> Check<'a, D> {
             meta,
             reachable: None,
             problems: Vec::new(),
+            visitor: None,
+            is_stopped: false,
         };
         match PageSet::new(&meta) {
             Ok(pages) => check.reachable = Some(pages),
@@ -128,7 +158,7 @@ impl<'a, D: Disk> Check<'a, D> {
 
     fn check_trees(&mut self) {
         if self.reachable.is_some() {
-            self.check_tree(self.meta.root, Range { from: &[], to: None }, 0);
+            self.check_tree(self.meta.root, Range { from: &[], to: None }, 0, Level::Root);
         }
     }
 
@@ -141,7 +171,10 @@ impl<'a, D: Disk> Check<'a, D> {
         new
     }
 
-    fn check_tree(&mut self, link: Link, range: Range<'_>, depth: usize) {
+    fn check_tree(&mut self, link: Link, range: Range<'_>, depth: usize, level: Level) {
+        if self.is_stopped {
+            return;
+        }
         let id = link.id;
         let page = match self.shared.page(link, self.meta.high_water) {
             Ok(page) => page,
@@ -194,20 +227,48 @@ impl<'a, D: Disk> Check<'a, D> {
                             to,
                         },
                         depth + 1,
+                        level,
                     );
                 }
-                Kind::Leaf => match link_at(&page, index) {
-                    Ok(Some(root)) => self.check_tree(root, Range { from: &[], to: None }, 0),
-                    Ok(None) => {}
-                    Err(error) => self.report(id, &error),
-                },
+                Kind::Leaf if page.is_bucket(index) => self.check_bucket(&page, index, level),
+                Kind::Leaf => self.visit_pair(&page, index, level),
             }
+        }
+    }
+
+    /// Checks the bucket in an element of a leaf.
+    fn check_bucket(&mut self, leaf: &Page, index: usize, parent: Level) {
+        let level = match parent {
+            Level::Root => {
+                self.visit(Item::Bucket(leaf.key_bytes(index)));
+                Level::Bucket
+            }
+            Level::Bucket | Level::NestedBucket => Level::NestedBucket,
+        };
+        match BucketHeader::read(leaf.id, &leaf.value_bytes(index)).map(|header| header.root) {
+            Ok(Root::Page(root)) => self.check_tree(root, Range { from: &[], to: None }, 0, level),
+            Ok(Root::Inline(page)) => (0..page.count()).for_each(|index| self.visit_pair(&page, index, level)),
+            Err(error) => self.report(leaf.id, &error),
+        }
+    }
+
+    fn visit_pair(&mut self, leaf: &Page, index: usize, level: Level) {
+        if level == Level::Bucket && !leaf.is_bucket(index) {
+            self.visit(Item::Pair(leaf.key_bytes(index), leaf.value_bytes(index)));
+        }
+    }
+
+    fn visit(&mut self, item: Item) {
+        if let Some(visitor) = &mut self.visitor {
+            self.is_stopped = self.is_stopped || visitor(item).is_break();
         }
     }
 
     /// Checks that every page is either reachable or free.
     fn check_free_pages(&mut self, free: &Extents) {
-        let Some(reachable) = self.reachable.take() else { return };
+        let Some(reachable) = self.reachable.take_if(|_| !self.is_stopped) else {
+            return;
+        };
         let mut problems = Vec::new();
         let mut extents = free.iter().peekable();
         for id in 2..self.meta.high_water {

@@ -46,7 +46,7 @@ mod verify;
 mod write;
 
 pub use bucket::Bucket;
-pub use check::{Problem, check};
+pub use check::{Item, Problem, check, check_and_visit};
 pub use compact::Progress;
 pub use cursor::Cursor;
 pub use db::{Db, Options};

@@ -166,7 +166,11 @@ fn restore(call: &Invocation) -> Result<(), Exit> {
     }
     let some = |text: String| (!text.is_empty()).then(|| PathBuf::from(text));
     let name = call.text("name");
-    let restored = snapshot::restore(&RestoreConfig {
+    let restore = match call.bool("move-verified") {
+        true => snapshot::restore_verified,
+        false => snapshot::restore,
+    };
+    let restored = restore(&RestoreConfig {
         snapshot: path(call, 0),
         data_dir: some(call.text("data-dir")).unwrap_or_else(|| format!("{name}.etcd").into()),
         wal_dir: some(call.text("wal-dir")),

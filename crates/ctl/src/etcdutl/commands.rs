@@ -158,4 +158,10 @@ pub(crate) const RESTORE_FLAGS: &[Flag] = &[
         "mark-compacted",
         "Mark the latest revision after restore as the point of scheduled compaction (required if --bump-revision > 0, disallowed otherwise)",
     ),
+    // etcd does not have this flag. The operator passes it for a download that it has just checked.
+    Flag::bool(
+        "move-verified",
+        "Move the snapshot into the data directory without checking it again",
+    )
+    .hidden(),
 ];

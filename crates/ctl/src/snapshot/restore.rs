@@ -125,6 +125,22 @@ fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Resto
 /// # Errors
 /// See [`RestoreError`]. After an error, there is no data that a member could start from.
 pub fn restore(config: &RestoreConfig) -> Result<RestoreSummary, RestoreError> {
+    restore_by(config, copy)
+}
+
+/// Like [`restore`], for a snapshot that the caller has verified. The file is not copied: it becomes the member's database, so it must
+/// be on the same file system. It may be gone after an error.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn restore_verified(config: &RestoreConfig) -> Result<RestoreSummary, RestoreError> {
+    restore_by(config, move_file)
+}
+
+/// Makes the database in the snapshot a durable file with this path.
+type Transfer = fn(&RestoreConfig, &Path) -> Result<(), RestoreError>;
+
+fn restore_by(config: &RestoreConfig, transfer: Transfer) -> Result<RestoreSummary, RestoreError> {
     let identity = Identity::from_flags(
         &config.name,
         &config.initial_cluster,
@@ -143,7 +159,7 @@ pub fn restore(config: &RestoreConfig) -> Result<RestoreSummary, RestoreError> {
         .into());
     }
     let temporary_dir = config.data_dir.join(TEMPORARY_DIR);
-    let result = build(config, &identity, &temporary_dir, wal_dir.as_deref());
+    let result = build(config, transfer, &identity, &temporary_dir, wal_dir.as_deref());
     match result {
         Ok(revision) => {
             RealDisk
@@ -193,6 +209,7 @@ fn check_directories(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Rest
 /// Creates the database, the `.snap` file and the log. Returns the latest revision.
 fn build(
     config: &RestoreConfig,
+    transfer: Transfer,
     identity: &Identity,
     temporary_dir: &Path,
     wal_dir: Option<&Path>,
@@ -205,7 +222,7 @@ fn build(
         .create_dir_all(&snap_dir)
         .map_err(io_error("create", &snap_dir))?;
     let db_path = snap_dir.join("db");
-    copy(config, &db_path)?;
+    transfer(config, &db_path)?;
     let revision = update_database(config, identity, &db_path)?;
     let wal_dir = wal_dir.map_or_else(|| temporary_dir.join("wal"), Path::to_owned);
     write_log(identity, &snap_dir, &wal_dir)?;
@@ -230,6 +247,15 @@ fn copy(config: &RestoreConfig, db_path: &Path) -> Result<(), RestoreError> {
     copy_verified(&config.snapshot, layout, &mut out)?;
     out.flush().map_err(io_error("write", db_path))?;
     out.sync_all().map_err(io_error("sync", db_path))
+}
+
+fn move_file(config: &RestoreConfig, db_path: &Path) -> Result<(), RestoreError> {
+    let database_len = layout(&config.snapshot)?.database_len;
+    fs::rename(&config.snapshot, db_path).map_err(io_error("move", &config.snapshot))?;
+    let file = fs::OpenOptions::new().write(true).open(db_path);
+    let file = file.map_err(io_error("open", db_path))?;
+    file.set_len(database_len).map_err(io_error("truncate", db_path))?;
+    file.sync_all().map_err(io_error("sync", db_path))
 }
 
 /// Replaces the members and the consistent index in the database. Returns the latest revision.

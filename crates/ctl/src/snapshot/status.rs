@@ -4,9 +4,11 @@
 //! snapshots.
 
 use std::collections::HashSet;
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
+use bolt::Item;
 use bytes::Bytes;
 use prost::Message;
 use proto::mvccpb::KeyValue;
@@ -42,54 +44,68 @@ pub fn status(path: &Path, timeout: Option<Duration>) -> Result<Status, Error> {
     verify(path)?;
     let db = database::open(path, &database::read_only(), timeout)?;
     let read = db.read()?;
-    let problems: Vec<String> = bolt::check(&read).iter().map(ToString::to_string).collect();
-    if !problems.is_empty() {
-        return Err(Error::Corrupt {
-            path: path.to_owned(),
-            problems,
-        });
-    }
-    let mut status = Status {
-        total_size: read.size(),
-        ..Status::default()
-    };
-    if let Some(meta) = read.bucket(Bucket::Meta.name())?
-        && let Some(text) = meta.get(STORAGE_VERSION)?
-        && let Ok(version) = String::from_utf8_lossy(&text).parse::<Version>()
-    {
-        status.version = version.to_string();
-    }
-    let mut live_keys: HashSet<Bytes> = HashSet::new();
-    for name in read.buckets()? {
-        let Some(bucket) = read.bucket(&name)? else { continue };
-        status.hash = crc32c::crc32c_append(status.hash, &name);
-        let mut cursor = bucket.cursor();
-        let mut pair = cursor.first()?;
-        while let Some((key, value)) = pair {
-            status.hash = crc32c::crc32c_append(status.hash, &key);
-            status.hash = crc32c::crc32c_append(status.hash, &value);
-            if name[..] == *Bucket::Key.name() {
-                let contents = |error| Error::Contents {
-                    path: path.to_owned(),
-                    error,
-                };
-                let (revision, tombstone) = Revision::decode(&key).map_err(contents)?;
-                status.revision = revision.main;
-                let record = KeyValue::decode(value).map_err(|error| {
-                    let text = format!("the record of revision {}/{}: {error}", revision.main, revision.sub);
-                    contents(state_machine::Error::Storage(text))
-                })?;
-                // Copy the key, so that it does not keep a page in memory.
-                let key = Bytes::copy_from_slice(&record.key);
-                if tombstone {
-                    live_keys.remove(&key);
-                } else {
-                    live_keys.insert(key);
-                }
-            }
-            pair = cursor.next()?;
+    let mut tally = Tally::default();
+    let mut decoded = Ok(());
+    let problems = bolt::check_and_visit(&read, &mut |item| {
+        if decoded.is_ok() {
+            decoded = tally.add(item);
         }
+        ControlFlow::Continue(())
+    });
+    let path = path.to_owned();
+    if !problems.is_empty() {
+        let problems = problems.iter().map(ToString::to_string).collect();
+        return Err(Error::Corrupt { path, problems });
     }
-    status.total_key = live_keys.len();
-    Ok(status)
+    decoded.map_err(|error| Error::Contents { path, error })?;
+    Ok(Status {
+        total_key: tally.live_keys.len(),
+        total_size: read.size(),
+        ..tally.status
+    })
+}
+
+#[derive(Default)]
+struct Tally {
+    status: Status,
+    bucket: Bytes,
+    live_keys: HashSet<Bytes>,
+}
+
+impl Tally {
+    fn add(&mut self, item: Item) -> Result<(), state_machine::Error> {
+        let status = &mut self.status;
+        let (key, value) = match item {
+            Item::Bucket(name) => {
+                status.hash = crc32c::crc32c_append(status.hash, &name);
+                self.bucket = name;
+                return Ok(());
+            }
+            Item::Pair(key, value) => (key, value),
+        };
+        status.hash = crc32c::crc32c_append(crc32c::crc32c_append(status.hash, &key), &value);
+        if self.bucket[..] == *Bucket::Meta.name()
+            && key[..] == *STORAGE_VERSION
+            && let Ok(version) = String::from_utf8_lossy(&value).parse::<Version>()
+        {
+            status.version = version.to_string();
+        }
+        if self.bucket[..] != *Bucket::Key.name() {
+            return Ok(());
+        }
+        let (revision, tombstone) = Revision::decode(&key)?;
+        status.revision = revision.main;
+        let record = KeyValue::decode(value).map_err(|error| {
+            let Revision { main, sub } = revision;
+            state_machine::Error::Storage(format!("the record of revision {main}/{sub}: {error}"))
+        })?;
+        // Copy the key, so that it does not keep a page in memory.
+        let key = Bytes::copy_from_slice(&record.key);
+        if tombstone {
+            self.live_keys.remove(&key);
+        } else {
+            self.live_keys.insert(key);
+        }
+        Ok(())
+    }
 }
