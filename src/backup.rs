@@ -4,17 +4,19 @@
 //!
 //! Invariants:
 //! - A backup exists once its manifest is written, which happens last and only after the content was checked.
-//! - Verification reads the artifact back from the store and opens it.
-//! - Memory usage does not depend on the size of the database. Spool files need as much disk space as the database.
+//! - Verification reads the artifact back from the store, and proves that it unpacks to the snapshot that was checked.
+//! - Memory usage depends on the number of keys, and not on their values. Spool files need as much disk space as the database.
 //! - A backup is never overwritten, and is deleted only by the object that describes it.
 //! - A restore never uses an artifact that differs from its manifest, or from what was planned.
 
 pub mod address;
 pub mod catalog;
+mod checksum;
 pub mod cloud;
 mod connector;
 pub mod continuous;
 mod directory;
+mod examine;
 pub mod fetch;
 pub mod identity;
 mod idle;
@@ -22,6 +24,7 @@ pub mod listing;
 pub mod location;
 pub mod manifest;
 pub mod mounts;
+mod pack;
 pub mod pod;
 pub mod run;
 pub mod s3;
@@ -33,9 +36,10 @@ pub mod tool;
 pub mod trial;
 mod unpack;
 mod when;
+mod worker;
 
 use jiff::Timestamp;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use manifest::{Compression, Manifest, Verification};
@@ -58,7 +62,7 @@ pub enum Error {
         path: PathBuf,
         source: std::io::Error,
     },
-    /// `etcdutl` or the temporary member rejected a snapshot or could not be run.
+    /// A local check of a snapshot has failed, or could not be run.
     #[error("{0}")]
     Tool(String),
     #[error("{uri} is damaged: {what}")]
@@ -89,6 +93,15 @@ pub enum Error {
 const LOCK_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 impl Error {
+    fn unwritable(path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
+        let path = path.to_owned();
+        move |source| Error::Spool {
+            what: "writing",
+            path: path.clone(),
+            source,
+        }
+    }
+
     /// When to try again to delete an object that is locked now.
     pub fn locked_until(&self) -> Option<Timestamp> {
         match self {

@@ -207,7 +207,7 @@ pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
         }
         Command::Restore(options) => pod::restore(&options, &etcdutl(exe)).await,
         Command::Backups(options) => backups::run(&options).await,
-        Command::ReadHistory(options) => pod::read_history(&options, &etcdutl(exe)).await,
+        Command::ReadHistory(options) => pod::read_history(&options).await,
         Command::Readiness(options) => readiness::run(options).await,
         Command::Uninstall(options) => uninstall::run(&options).await,
         Command::Crds => {

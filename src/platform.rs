@@ -32,7 +32,6 @@ use crate::backup::continuous::query::{self, Query};
 use crate::backup::location::StoreLocation;
 use crate::certificates::CertificateAuthority;
 use crate::planner::Timestamp;
-use crate::process::Programs;
 use crate::reconciler::certificates::Side;
 use crate::reconciler::preview::ClusterPlan;
 use anyhow::{Context as _, bail};
@@ -149,8 +148,7 @@ pub trait Store {
 #[async_trait(?Send)]
 impl Store for StoreLocation {
     async fn query(&mut self, query: &Query, out: &File) -> anyhow::Result<()> {
-        let etcdutl = Programs::from_env(&std::env::current_exe()?).etcdutl.as_etcdutl();
-        Ok(query::run(self, query, out, &std::env::temp_dir(), &etcdutl).await?)
+        Ok(query::run(self, query, out, &std::env::temp_dir()).await?)
     }
 
     async fn close(&mut self) {}

@@ -53,8 +53,7 @@ fn base(manifest: &Manifest) -> Base {
     Base {
         name: manifest.artifact.clone(),
         cluster_id: ClusterId::parse(&manifest.cluster_id).map_or(0, |id| id.0),
-        // The manifest has the revision of the last record, which a compaction may have removed.
-        revision: manifest.revision.max(manifest.compact_revision).max(1),
+        revision: manifest.current_revision(),
         started: manifest.started_at.map_or(0, milliseconds),
         taken: milliseconds(manifest.taken_at),
     }

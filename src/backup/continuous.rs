@@ -41,23 +41,6 @@ fn failure(uri: String) -> impl FnOnce(archive::Error) -> Error {
     }
 }
 
-fn spool_failure(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
-    move |source| Error::Spool {
-        what: "writing",
-        path: path.to_owned(),
-        source,
-    }
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is shutting down.
-        Err(_) => std::future::pending().await,
-    }
-}
-
 /// Downloads, verifies and decrypts a segment.
 async fn read_segment(location: &StoreLocation, key: &str, segment: &Segment) -> Result<Vec<u8>, Error> {
     let uri = location.store.uri(key);
@@ -119,7 +102,7 @@ fn spool_segment(
             spooled.into_temp_path(),
         ))
     };
-    write().map_err(spool_failure(spool))
+    write().map_err(Error::unwritable(spool))
 }
 
 /// Uploads an object whose name determines its content, so one that exists is as good.

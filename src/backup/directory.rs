@@ -8,7 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use tokio::fs;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncWriteExt, BufReader};
 
 use super::store::{Error, Reader, in_time};
 
@@ -31,7 +31,7 @@ fn failed(what: &'static str, path: &Path, source: io::Error) -> Error {
     }
 }
 
-pub async fn write(root: &Path, key: &str, mut from: fs::File, limit: Duration) -> Result<(), Error> {
+pub async fn write(root: &Path, key: &str, from: fs::File, limit: Duration) -> Result<(), Error> {
     let path = locate(root, key)?;
     let parent = path.parent().unwrap_or(root).to_owned();
     fs::create_dir_all(&parent)
@@ -40,7 +40,7 @@ pub async fn write(root: &Path, key: &str, mut from: fs::File, limit: Duration) 
     let partial = path.with_extension(format!("{:016x}.partial", rand::random::<u64>()));
     let written = async {
         let mut file = create_private(&partial).await?;
-        tokio::io::copy(&mut from, &mut file).await?;
+        tokio::io::copy_buf(&mut BufReader::with_capacity(CHUNK, from), &mut file).await?;
         file.flush().await?;
         file.sync_all().await?;
         publish(&partial, &path).await?;
@@ -84,7 +84,7 @@ async fn publish(partial: &Path, path: &Path) -> io::Result<()> {
 pub async fn read(root: &Path, key: &str) -> Result<Option<Reader>, Error> {
     let path = locate(root, key)?;
     match fs::File::open(&path).await {
-        Ok(file) => Ok(Some(Box::pin(tokio::io::BufReader::with_capacity(CHUNK, file)))),
+        Ok(file) => Ok(Some(Box::pin(BufReader::with_capacity(CHUNK, file)))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(failed("reading", &path, error)),
     }

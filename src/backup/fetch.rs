@@ -3,28 +3,29 @@
 //! Invariant: a file written by [`fetch`] matches its manifest and the expected fingerprint, as far as there are any. Otherwise
 //! it is removed, and the error says what differs.
 
+use std::io::Write;
 use std::path::Path;
+use std::time::Duration;
 
-use sha2::{Digest, Sha256};
+use bytes::BytesMut;
 use tokio::fs;
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
+use tokio_util::sync::CancellationToken;
 
+use super::checksum::{Checksum, Hashing};
 use super::directory::create_private;
+use super::examine::examine_written;
 use super::location::StoreLocation;
 use super::manifest::{SCHEME, SUFFIX};
-use super::take::hex;
-use super::{Error, Etcdutl, Manifest, Store, seal, store, unpack};
+use super::unpack::Unpacker;
+use super::worker::{PIECE, Worker};
+use super::{Error, Manifest, Store, seal, store};
 use crate::planner::backup::Fingerprint;
 
 /// [`check`] reads artifacts up to this size completely. Larger ones would cost too much traffic every day.
 const CHECK_BYTES_MAX: u64 = 64 << 20;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Checksum {
-    pub bytes: u64,
-    /// SHA-256 in hex.
-    pub sha256: String,
-}
+/// A download is synced this often, so that the disk works while the CPU does.
+const SYNC_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Reads the manifest of an artifact.
 pub async fn read_manifest(store: &Store, artifact: &str) -> Result<Manifest, Error> {
@@ -71,38 +72,60 @@ pub(super) async fn expected_manifest(
     }
 }
 
-/// Downloads a backup as a snapshot file for `etcdutl snapshot restore` and verifies it. Returns its manifest, if it has one.
+/// Downloads a backup as a snapshot file for `etcdutl snapshot restore`. Returns its manifest, if it has one. Only such a backup has
+/// been verified completely.
 pub async fn fetch(
     location: &StoreLocation,
     key: &str,
     expected: Option<&Fingerprint>,
     into: &Path,
-    etcdutl: &Etcdutl,
 ) -> Result<Option<Manifest>, Error> {
     let manifest = expected_manifest(&location.store, key, expected).await?;
-    match &manifest {
-        Some(manifest) => fetch_described(location, manifest, into, etcdutl).await?,
-        None => {
-            download(
-                location,
-                key,
-                (expected.map(|expected| expected.checksum.as_str()), false),
-                into,
-            )
-            .await?
+    let unwritable = Error::unwritable(into);
+    fs::remove_file(into).await.ok();
+    let file = create_private(into).await.map_err(&unwritable)?;
+    let written = CancellationToken::new();
+    let write = async {
+        let is_writing = written.clone().drop_guard();
+        let target = file.try_clone().await.map_err(&unwritable)?.into_std().await;
+        let Some(manifest) = &manifest else {
+            let unpacker = Unpacker {
+                uri: location.store.uri(key),
+                keys: location.keys.clone(),
+                is_encrypted: false,
+                bytes_max: None,
+                path: into.to_owned(),
+            };
+            let sha256 = expected.map(|expected| expected.checksum.as_str());
+            return download(&location.store, key, sha256, unpacker, target).await.map(drop);
+        };
+        read_back(location, manifest, target, into).await?;
+        drop(is_writing);
+        compare_content(&location.store, manifest, into).await
+    };
+    let sync = async {
+        while tokio::time::timeout(SYNC_INTERVAL, written.cancelled()).await.is_err() {
+            file.sync_data().await?;
         }
+        file.sync_all().await
+    };
+    let (result, synced) = tokio::join!(write, sync);
+    let result = result.and(synced.map_err(&unwritable));
+    if result.is_err() {
+        fs::remove_file(into).await.ok();
     }
-    Ok(manifest)
+    result.map(|()| manifest)
 }
 
-/// Downloads the artifact that a manifest describes, and compares its content.
-pub(super) async fn fetch_described(
+/// Unpacks the artifact that a manifest describes into `target`, and proves that the result is the snapshot that was taken.
+pub(super) async fn read_back(
     location: &StoreLocation,
     manifest: &Manifest,
-    into: &Path,
-    etcdutl: &Etcdutl,
+    target: impl Write + Send + 'static,
+    path: &Path,
 ) -> Result<(), Error> {
-    let uri = location.store.uri(&manifest.artifact);
+    let (store, key) = (&location.store, &manifest.artifact);
+    let uri = store.uri(key);
     if let Some(encryption) = &manifest.encryption {
         if encryption.scheme != SCHEME {
             let reason = format!(
@@ -113,27 +136,45 @@ pub(super) async fn fetch_described(
         }
         must_have_key(&location.keys, &encryption.key_id, &uri)?;
     }
-    download(
-        location,
-        &manifest.artifact,
-        (Some(&manifest.artifact_sha256), manifest.encryption.is_some()),
-        into,
+    let unpacker = Unpacker {
+        uri,
+        keys: location.keys.clone(),
+        is_encrypted: manifest.encryption.is_some(),
+        bytes_max: Some(manifest.snapshot_bytes),
+        path: path.to_owned(),
+    };
+    let found = download(store, key, Some(&manifest.artifact_sha256), unpacker, target).await?;
+    compare(
+        store,
+        key,
+        "SHA-256 after unpacking",
+        &found.sha256,
+        &manifest.snapshot_sha256,
     )
-    .await?;
-    let compared = etcdutl
-        .hash_kv(into, manifest.revision)
-        .await
-        .and_then(|found| match found.hash == manifest.hash {
-            true => Ok(()),
-            false => Err(Error::Damaged {
-                uri,
-                what: format!("its hash is {}, but its manifest has {}", found.hash, manifest.hash),
-            }),
-        });
-    if compared.is_err() {
-        fs::remove_file(into).await.ok();
+}
+
+async fn compare_content(store: &Store, manifest: &Manifest, file: &Path) -> Result<(), Error> {
+    let (snapshot, summary) = examine_written(file).await?;
+    let key = &manifest.artifact;
+    compare(store, key, "hash", &summary.hash, &manifest.hash)?;
+    compare(store, key, "revision", &snapshot.last_record, &manifest.revision)
+}
+
+/// Fails if a fact about an artifact differs from its manifest.
+pub(super) fn compare<T: PartialEq + std::fmt::Display>(
+    store: &Store,
+    key: &str,
+    what: &str,
+    found: &T,
+    expected: &T,
+) -> Result<(), Error> {
+    if found == expected {
+        return Ok(());
     }
-    compared
+    Err(Error::Damaged {
+        uri: store.uri(key),
+        what: format!("its {what} is {found}, but its manifest has {expected}"),
+    })
 }
 
 /// Checks that a backup is still in its store, and that its key is available.
@@ -150,16 +191,7 @@ pub async fn check(
         must_have_key(&location.keys, id, &store.uri(key))?;
     }
     match bytes <= CHECK_BYTES_MAX {
-        true => {
-            copy(
-                store,
-                key,
-                Some(&expected.checksum),
-                &mut tokio::io::sink(),
-                Path::new(""),
-            )
-            .await
-        }
+        true => read(store, key, Some(&expected.checksum), None).await,
         false => open(store, key).await.map(drop),
     }
 }
@@ -185,89 +217,47 @@ async fn open(store: &Store, key: &str) -> Result<store::Reader, Error> {
         .ok_or_else(|| Error::Missing { uri: store.uri(key) })
 }
 
-/// Writes the snapshot in an object to `into`. The stored bytes are compared with `sha256` before they are interpreted.
+type Unpacking = Worker<Result<Checksum, Error>>;
+
+/// Writes the snapshot in an object to `target`, and returns the snapshot's checksum. If the stored bytes differ from `sha256`, that is
+/// the error, whatever else they have caused.
 async fn download(
-    location: &StoreLocation,
-    key: &str,
-    (sha256, is_encrypted): (Option<&str>, bool),
-    into: &Path,
-) -> Result<(), Error> {
-    let stored = into.with_added_extension("download");
-    for file in [&stored, into] {
-        fs::remove_file(file).await.ok();
-    }
-    let unpacked = async {
-        let mut file = create_private(&stored).await.map_err(unwritable(&stored))?;
-        copy(&location.store, key, sha256, &mut file, &stored).await?;
-        file.sync_all().await.map_err(unwritable(&stored))?;
-        if is_encrypted && !starts_with(&stored, seal::MAGIC).await.map_err(unwritable(&stored))? {
-            return Err(Error::Damaged {
-                uri: location.store.uri(key),
-                what: "it is not encrypted, although its manifest says so".to_owned(),
-            });
-        }
-        let (from, to, keys, uri) = (
-            stored.clone(),
-            into.to_owned(),
-            location.keys.clone(),
-            location.store.uri(key),
-        );
-        let task = tokio::task::spawn_blocking(move || unpack::unpack(&from, &to, &keys, &uri));
-        task.await
-            .map_err(|error| Error::Tool(format!("unpacking the backup: {error}")))?
-    };
-    let unpacked = unpacked.await;
-    fs::remove_file(&stored).await.ok();
-    if unpacked.is_err() {
-        fs::remove_file(into).await.ok();
-    }
-    unpacked
-}
-
-async fn starts_with(path: &Path, magic: &[u8]) -> std::io::Result<bool> {
-    let mut start = Vec::new();
-    fs::File::open(path)
-        .await?
-        .take(magic.len() as u64)
-        .read_to_end(&mut start)
-        .await?;
-    Ok(start == magic)
-}
-
-fn unwritable(path: &Path) -> impl Fn(std::io::Error) -> Error {
-    move |source| Error::Spool {
-        what: "writing",
-        path: path.into(),
-        source,
-    }
-}
-
-/// Copies an object to the file at `path`, and compares its checksum.
-async fn copy(
     store: &Store,
     key: &str,
     sha256: Option<&str>,
-    to: &mut (impl AsyncWrite + Unpin),
-    path: &Path,
-) -> Result<(), Error> {
-    let mut reader = open(store, key).await?;
-    let (mut hash, mut buffer) = (Sha256::new(), vec![0; 256 * 1024]);
+    unpacker: Unpacker,
+    target: impl Write + Send + 'static,
+) -> Result<Checksum, Error> {
+    let worker = Unpacking::start(move |stored| {
+        let mut target = Hashing::new(target);
+        unpacker.unpack(stored, &mut target).map(|()| target.finish())
+    });
+    read(store, key, sha256, Some(&worker)).await?;
+    worker.finish().await
+}
+
+/// Reads an object to its end, and compares its checksum.
+async fn read(store: &Store, key: &str, sha256: Option<&str>, worker: Option<&Unpacking>) -> Result<(), Error> {
+    let (mut reader, mut hashing) = (open(store, key).await?, Hashing::new(()));
+    // An interrupted download proves nothing about the object.
+    let interrupted = |source| store::Error::File {
+        what: "reading",
+        path: store.uri(key).into(),
+        source,
+    };
     loop {
-        // An interrupted download proves nothing about the object.
-        let interrupted = |source| store::Error::File {
-            what: "reading",
-            path: store.uri(key).into(),
-            source,
-        };
-        let length = reader.read(&mut buffer).await.map_err(interrupted)?;
-        if length == 0 {
+        let mut piece = BytesMut::with_capacity(PIECE);
+        while piece.len() < PIECE && reader.read_buf(&mut piece).await.map_err(interrupted)? > 0 {}
+        let is_last = piece.len() < PIECE;
+        hashing.update(&piece);
+        if let Some(worker) = worker {
+            worker.send(piece.freeze()).await;
+        }
+        if is_last {
             break;
         }
-        hash.update(&buffer[..length]);
-        to.write_all(&buffer[..length]).await.map_err(unwritable(path))?;
     }
-    to.flush().await.map_err(unwritable(path))?;
-    let found = hex(&hash.finalize());
+    let found = hashing.finish().sha256;
     match sha256.filter(|expected| *expected != found) {
         Some(expected) => Err(Error::Damaged {
             uri: store.uri(key),

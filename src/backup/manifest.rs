@@ -38,7 +38,7 @@ pub const SCHEME: &str = "qrseal1-chacha20poly1305";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verification {
-    /// The artifact was read back and its hash compared.
+    /// The artifact was read back, and unpacks to the snapshot whose hash was compared.
     Hash,
     /// The artifact was also restored into a temporary member, and hash, revision and key count compared.
     Restore,
@@ -100,6 +100,11 @@ pub struct Manifest {
 }
 
 impl Manifest {
+    /// The revision of a member with this snapshot. The field has that of the last record, which a compaction may have removed.
+    pub fn current_revision(&self) -> i64 {
+        self.revision.max(self.compact_revision).max(1)
+    }
+
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint {
             cluster_id: ClusterId::parse(&self.cluster_id),

@@ -193,7 +193,7 @@ impl Secrets for MountedSecrets {
 pub async fn take(options: &BackupArgs, etcdutl: Etcdutl, server: trial::Server) -> anyhow::Result<()> {
     let object: EtcdBackup = serde_json::from_str(&options.object).context("--object is not an EtcdBackup")?;
     if options.record {
-        return record(options, object, etcdutl).await;
+        return record(options, object).await;
     }
     let location = open(&object.spec.destination, &options.mounts);
     let outcome = match source(options) {
@@ -218,7 +218,7 @@ pub async fn take(options: &BackupArgs, etcdutl: Etcdutl, server: trial::Server)
 }
 
 /// Runs the recorder until the pod is stopped.
-async fn record(options: &BackupArgs, policy: EtcdBackup, etcdutl: Etcdutl) -> anyhow::Result<()> {
+async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> {
     let path = format!("/report/{}", policy.metadata.uid.as_deref().unwrap_or_default());
     let (members, mounts, destination) = (options.clone(), options.mounts.clone(), policy.spec.destination.clone());
     let recording = Arc::new(Recording::new(recorder::Job {
@@ -227,7 +227,6 @@ async fn record(options: &BackupArgs, policy: EtcdBackup, etcdutl: Etcdutl) -> a
         source: Box::new(move || source(&members)),
         open: Box::new(move || open(&destination, &mounts)),
         spool: options.mounts.spool.join("recorder"),
-        etcdutl,
     }));
     let listener = http_server::listen((std::net::Ipv6Addr::UNSPECIFIED, REPORT_PORT).into()).await;
     let listener = listener.with_context(|| format!("cannot listen on port {REPORT_PORT}"))?;
@@ -259,7 +258,7 @@ async fn record(options: &BackupArgs, policy: EtcdBackup, etcdutl: Etcdutl) -> a
 }
 
 /// Writes the excerpt of a query to stdout. The plugin runs it with `exec`, so that no value reaches a log.
-pub async fn read_history(options: &ReadArgs, etcdutl: &Etcdutl) -> anyhow::Result<()> {
+pub async fn read_history(options: &ReadArgs) -> anyhow::Result<()> {
     let Some(query) = &options.query else {
         return Ok(idle::wait(&options.mounts.spool).await?);
     };
@@ -268,14 +267,7 @@ pub async fn read_history(options: &ReadArgs, etcdutl: &Etcdutl) -> anyhow::Resu
         serde_json::from_str(query).context("--query cannot be read: use a plugin with the operator's version")?;
     let mut excerpt = tempfile::tempfile_in(&options.mounts.spool)?;
     let store = serde_json::from_str(&options.source).context("--source is not a backup location")?;
-    query::run(
-        &open(&store, &options.mounts)?,
-        &query,
-        &excerpt,
-        &options.mounts.spool,
-        etcdutl,
-    )
-    .await?;
+    query::run(&open(&store, &options.mounts)?, &query, &excerpt, &options.mounts.spool).await?;
     std::io::Seek::rewind(&mut excerpt)?;
     std::io::copy(&mut excerpt, &mut std::io::stdout())?;
     Ok(std::io::Write::flush(&mut std::io::stdout())?)
@@ -340,17 +332,16 @@ pub async fn restore(options: &RestoreArgs, etcdutl: &Etcdutl) -> anyhow::Result
     };
     // A file that exists is replaced only by a complete snapshot.
     let partial = options.into.with_added_extension("partial");
-    let found = source::download(&location, &selection, &partial, etcdutl).await?;
-    let status = etcdutl
-        .status(&partial)
-        .await
-        .inspect_err(|_| drop(std::fs::remove_file(&partial)))?;
+    let found = source::download(&location, &selection, &partial).await?;
+    let revision = match found.verified_revision {
+        Some(revision) => revision,
+        None => {
+            let status = etcdutl.status(&partial).await;
+            status.inspect_err(|_| drop(std::fs::remove_file(&partial)))?.revision
+        }
+    };
     std::fs::rename(&partial, &options.into).with_context(|| format!("cannot write {}", options.into.display()))?;
-    tracing::info!(
-        revision = status.revision,
-        "wrote snapshot {} from {found}",
-        options.into.display()
-    );
+    tracing::info!(revision, "wrote snapshot {} from {found}", options.into.display());
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use super::catalog::{Catalog, milliseconds};
 use super::continuous::replay::Replay;
 use super::listing::Listing;
 use super::location::StoreLocation;
-use super::{Error, Etcdutl, Manifest, fetch};
+use super::{Error, Manifest, fetch};
 use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::parts::Store;
 use crate::api::{EtcdBackup, convert};
@@ -252,6 +252,8 @@ pub struct Fetched {
     pub highest_revision: Option<i64>,
     /// The restore is optional, and there was nothing to restore.
     pub is_empty: bool,
+    /// The revision of the last record, if the file has been verified completely.
+    pub verified_revision: Option<i64>,
 }
 
 impl Fetched {
@@ -264,6 +266,13 @@ impl Fetched {
         Fetched {
             provenance,
             ..Fetched::default()
+        }
+    }
+
+    fn verified(source: String, last_record: i64) -> Fetched {
+        Fetched {
+            verified_revision: Some(last_record),
+            ..Fetched::described(source)
         }
     }
 
@@ -291,17 +300,12 @@ impl std::fmt::Display for Fetched {
 }
 
 /// Downloads the selected state as a snapshot file.
-pub async fn download(
-    location: &StoreLocation,
-    selection: &Selection,
-    into: &Path,
-    etcdutl: &Etcdutl,
-) -> Result<Fetched, Error> {
+pub async fn download(location: &StoreLocation, selection: &Selection, into: &Path) -> Result<Fetched, Error> {
     let mut selection = selection.clone();
     selection.key = selection.key.or_else(|| location.key.clone());
     let expected = selection.expected.as_deref().and_then(Fingerprint::decode);
     if let (Some(key), None, false) = (&selection.key, selection.target, selection.optional) {
-        return download_snapshot(location, (key, expected.as_ref()), None, into, etcdutl).await;
+        return download_snapshot(location, (key, expected.as_ref()), None, into).await;
     }
     let listing = Listing::read(location, selection.key.as_deref()).await?;
     let contents = &listing.contents;
@@ -330,7 +334,7 @@ pub async fn download(
         target => target.is_none(),
     };
     if let Some(key) = selection.key.as_ref().filter(|_| is_whole) {
-        return download_snapshot(location, (key, expected.as_ref()), Some(listing), into, etcdutl).await;
+        return download_snapshot(location, (key, expected.as_ref()), Some(listing), into).await;
     }
     // Any snapshot of that cluster id leads to the same state.
     if let Some(id) = expected
@@ -346,7 +350,7 @@ pub async fn download(
         };
     }
     let (target, is_pinned) = (selection.target, selection.is_pinned());
-    let mut replay = Replay::new(listing, selection, etcdutl);
+    let mut replay = Replay::new(listing, selection);
     let needs_archive = !matches!(target, None | Some(Target::Latest | Target::AtLeast(0)));
     if !needs_archive && (replay.catalog()?.timelines.is_empty() || (is_pinned && target.is_none())) {
         let key = match is_pinned {
@@ -366,7 +370,7 @@ pub async fn download(
             .into_iter()
             .take_while(|base| base.name != key)
             .last();
-        let fetched = download_snapshot(location, (&key, expected.as_ref()), Some(replay.listing), into, etcdutl).await;
+        let fetched = download_snapshot(location, (&key, expected.as_ref()), Some(replay.listing), into).await;
         return fetched.map_err(|error| match older.filter(|_| error.defect().is_some()) {
             Some(older) => Error::Search(format!(
                 "the newest backup cannot be restored. The next older one lacks all writes after revision {} ({}); to restore it, name {} as \
@@ -378,9 +382,9 @@ pub async fn download(
             None => error,
         });
     }
-    let point = replay.restore(target.unwrap_or(Target::Latest), into).await?;
+    let (point, last_record) = replay.restore(target.unwrap_or(Target::Latest), into).await?;
     let source = format!("revision {} from {}", point.revision, replay.describe(&point));
-    Ok(Fetched::described(source).placed(&replay.catalog()?, point.base.cluster_id, point.revision))
+    Ok(Fetched::verified(source, last_record).placed(&replay.catalog()?, point.base.cluster_id, point.revision))
 }
 
 /// Downloads one snapshot. That needs no permission to list the store.
@@ -389,10 +393,9 @@ async fn download_snapshot(
     (key, expected): (&str, Option<&Fingerprint>),
     listing: Option<Listing>,
     into: &Path,
-    etcdutl: &Etcdutl,
 ) -> Result<Fetched, Error> {
     let uri = location.store.uri(key);
-    let Some(manifest) = fetch::fetch(location, key, expected, into, etcdutl).await? else {
+    let Some(manifest) = fetch::fetch(location, key, expected, into).await? else {
         return Ok(Fetched::described(uri));
     };
     // Only a manifest connects a file to a lineage, so the surroundings of other files are not listed.
@@ -403,7 +406,7 @@ async fn download_snapshot(
     let mut contents = listing.map(|listing| listing.contents).unwrap_or_default();
     let unreadable = contents.unreadable.keys().next_back();
     let unreadable = unreadable.map(|key| format!("; the manifest of {key} cannot be read"));
-    let fetched = Fetched::described(format!(
+    let source = format!(
         "{uri}, according to its manifest: backup {} of cluster {} (id {}), revision {}, taken {}{}",
         manifest.backup,
         manifest.cluster,
@@ -411,9 +414,10 @@ async fn download_snapshot(
         manifest.revision,
         manifest.taken_at,
         unreadable.unwrap_or_default()
-    ));
+    );
+    let fetched = Fetched::verified(source, manifest.revision);
     let id = ClusterId::parse(&manifest.cluster_id).map_or(0, |id| id.0);
-    let revision = manifest.revision.max(manifest.compact_revision).max(1);
+    let revision = manifest.current_revision();
     contents.manifests.insert(key.to_owned(), manifest);
     let selection = Selection {
         key: Some(key.to_owned()),

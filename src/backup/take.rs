@@ -5,27 +5,23 @@
 //! - The manifest is written last. If the backup fails or runs out of time before that, its artifact is deleted.
 //! - No object is replaced or deleted, except for what an earlier attempt at the same backup has left.
 //! - At most two copies of the database are in the spool directory at a time.
+//! - The snapshot is read once to check it. The artifact is read once to store it, and once to verify it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use sha2::{Digest, Sha256};
 use tokio::fs;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::fetch::{self, Checksum, read_manifest};
+use super::fetch::{self, compare, read_manifest};
 use super::location::StoreLocation;
 use super::manifest::{Encryption, FORMAT, SCHEME, SUFFIX};
-use super::{Compression, Error, Etcdutl, Manifest, Progress, Store, Verification};
-use super::{seal, store, trial};
+use super::pack::{self, Received};
+use super::{Compression, Error, Etcdutl, Manifest, Progress, Verification};
+use super::{examine, store, trial};
 use crate::etcd_client::Member;
-
-/// Timeout between two chunks of the stream.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Size of the SHA-256 at the end of a snapshot.
-const TRAILER: usize = 32;
+use archive::database::Summary;
 
 #[derive(Debug, Clone)]
 pub struct BackupJob {
@@ -80,19 +76,22 @@ impl BackupJob {
             .into());
         };
         let spool = Spool::create(&self.spool, &self.name).await?;
-        let (mut manifest, packed) = timeout_at(end, self.prepare(member, &spool, progress))
+        let (mut manifest, files) = timeout_at(end, self.prepare(member, &spool, progress))
             .await
             .map_err(|_| late())??;
         progress(Progress {
             step: "storing",
             bytes: manifest.artifact_bytes,
         });
-        manifest.artifact = match self.store(&packed, preferred, last, end).await {
+        manifest.artifact = match self.store(&files.artifact.0, preferred, last, end).await {
             Err(store::Error::Late { .. }) => return Err(late()),
             stored => stored?,
         };
-        spool.remove(&packed).await;
-        let published = timeout_at(end, self.verify_and_publish(&mut manifest, &spool, progress)).await;
+        let snapshot = &files.snapshot.0;
+        if files.artifact.0 != *snapshot {
+            spool.remove(&files.artifact.0).await;
+        }
+        let published = timeout_at(end, self.verify_and_publish(&mut manifest, snapshot, &spool, progress)).await;
         let published = published.unwrap_or_else(|_| Err(late()));
         if published.is_err()
             && let Err(error) = self.clean_up(&manifest).await
@@ -138,31 +137,44 @@ impl BackupJob {
         fetch::delete(store, &manifest.artifact).await
     }
 
-    /// Writes the checked snapshot into a file, as it will be stored, and describes it.
+    /// Receives and checks the snapshot, and describes it.
     async fn prepare(
         &self,
         member: &Member,
         spool: &Spool,
         progress: &(dyn Fn(Progress) + Sync),
-    ) -> Result<(Manifest, PathBuf), Error> {
+    ) -> Result<(Manifest, Received), Error> {
         let seal = self.location.keys.first();
         let stated = member.status().await?;
-        let (snapshot, started_at) = (spool.path("snapshot.db"), Some(Timestamp::now()));
-        let streamed = self.stream(member, &snapshot, progress).await?;
-        let status = self.etcdutl.status(&snapshot).await?;
-        let hash = self.etcdutl.hash_kv(&snapshot, status.revision).await?;
-        self.compare_with_source(member, hash.hash, hash.hash_revision, hash.compact_revision)
-            .await?;
-
-        let packed = match (self.compression, seal) {
-            (Compression::None, None) => snapshot,
-            (compression, seal) => {
-                let packed = pack(&snapshot, spool.path("packed"), compression, seal.cloned()).await?;
-                spool.remove(&snapshot).await;
-                packed
-            }
+        let started_at = Some(Timestamp::now());
+        let files = pack::receive(member, &spool.dir, self.compression, seal.cloned(), progress).await?;
+        let ((path, streamed), (_, artifact)) = (&files.snapshot, &files.artifact);
+        let unusable = |error: archive::Error| Error::Stream {
+            endpoint: member.endpoint().into(),
+            what: format!("unusable: {error}"),
         };
-        let artifact = digest(&packed).await?;
+        let snapshot = examine::open(path).await.map_err(unusable)?;
+        let revision = snapshot.end.revision;
+        let (summary, live, live_keys) = tokio::join!(
+            examine::examine(&snapshot),
+            member.hash_kv(revision),
+            member.count_keys(revision)
+        );
+        let Summary { hash, compacted, keys } = summary.map_err(unusable)?;
+        match live {
+            // After a compaction in between the hashes are not comparable, and only the SHA-256 has been checked.
+            Ok(live) if (live.compact_revision, live.revision) == (compacted, revision) && live.hash != hash => {
+                return Err(Error::Stream {
+                    endpoint: member.endpoint().into(),
+                    what: format!(
+                        "inconsistent with the member: hash {hash} at revision {revision}, but the member reports {}",
+                        live.hash
+                    ),
+                });
+            }
+            Ok(_) => {}
+            Err(error) => tracing::info!(%error, revision, "could not compare the snapshot with the member"),
+        }
         let manifest = Manifest {
             format: if seal.is_some() { FORMAT } else { 1 },
             backup: self.name.clone(),
@@ -173,17 +185,17 @@ impl BackupJob {
             parent: self.parent.clone(),
             member_id: format!("{:x}", stated.member_id),
             etcd_version: stated.version.clone(),
-            revision: status.revision,
+            revision: snapshot.last_record,
             raft_term: stated.term,
-            keys: status.total_key,
-            live_keys: member.count_keys(status.revision).await.ok(),
-            hash: hash.hash,
-            compact_revision: hash.compact_revision,
+            keys,
+            live_keys: live_keys.ok(),
+            hash,
+            compact_revision: compacted,
             snapshot_bytes: streamed.bytes,
-            snapshot_sha256: streamed.sha256,
+            snapshot_sha256: streamed.sha256.clone(),
             artifact: String::new(),
             artifact_bytes: artifact.bytes,
-            artifact_sha256: artifact.sha256,
+            artifact_sha256: artifact.sha256.clone(),
             compression: self.compression,
             encryption: seal.map(|key| Encryption {
                 scheme: SCHEME.into(),
@@ -193,13 +205,14 @@ impl BackupJob {
             taken_at: Timestamp::now(),
             verified: None,
         };
-        Ok((manifest, packed))
+        Ok((manifest, files))
     }
 
     /// Verifies the stored artifact, then writes the manifest.
     async fn verify_and_publish(
         &self,
         manifest: &mut Manifest,
+        snapshot: &Path,
         spool: &Spool,
         progress: &(dyn Fn(Progress) + Sync),
     ) -> Result<(), Error> {
@@ -209,16 +222,15 @@ impl BackupJob {
                 step: "verifying",
                 bytes: manifest.artifact_bytes,
             });
-            let back = spool.path("back.db");
-            fetch::fetch_described(&self.location, manifest, &back, &self.etcdutl).await?;
+            // From here on, what holds for the snapshot file holds for the stored artifact.
+            fetch::read_back(&self.location, manifest, std::io::sink(), snapshot).await?;
             if verification == Verification::Restore {
                 let data = spool.path("restored");
-                self.etcdutl.restore_to(&back, &data).await?;
-                spool.remove(&back).await;
-                let found = self.server.inspect(&data, manifest.revision).await?;
+                self.etcdutl.restore_to(snapshot, &data).await?;
+                spool.remove(snapshot).await;
+                let revision = manifest.current_revision();
+                let found = self.server.inspect(&data, revision).await?;
                 compare(store, key, "hash in a member", &found.hash, &manifest.hash)?;
-                // The revision of an empty key space is 1 for a member, but 0 for the tool.
-                let revision = manifest.revision.max(1);
                 compare(store, key, "revision in a member", &found.revision, &revision)?;
                 if let Some(keys) = manifest.live_keys {
                     compare(store, key, "count of keys in a member", &found.keys, &keys)?;
@@ -228,180 +240,13 @@ impl BackupJob {
         }
         let file = spool.path("manifest.json");
         let json = serde_json::to_vec_pretty(manifest).map_err(|error| Error::Tool(format!("manifest: {error}")))?;
-        fs::write(&file, json).await.map_err(|source| Error::Spool {
-            what: "writing",
-            path: file.clone(),
-            source,
-        })?;
+        fs::write(&file, json).await.map_err(Error::unwritable(&file))?;
         match store.put_file(&format!("{key}{SUFFIX}"), &file, self.timeout).await {
             // The client has retried a request whose response was lost.
             Err(store::Error::Exists { .. }) if read_manifest(store, key).await? == *manifest => Ok(()),
             stored => Ok(stored?),
         }
     }
-
-    /// Writes the snapshot into a file and checks the SHA-256 at its end.
-    async fn stream(
-        &self,
-        member: &Member,
-        path: &Path,
-        progress: &(dyn Fn(Progress) + Sync),
-    ) -> Result<Checksum, Error> {
-        let spool = |source| Error::Spool {
-            what: "writing",
-            path: path.into(),
-            source,
-        };
-        let broken = |what: String| Error::Stream {
-            endpoint: member.endpoint().into(),
-            what,
-        };
-        let mut stream = member.snapshot().await?;
-        let mut file = fs::File::create(path).await.map_err(spool)?;
-        let (mut content, mut whole, mut bytes) = (Sha256::new(), Sha256::new(), 0u64);
-        // The last 32 bytes so far: the trailer, unless more data follows.
-        let mut tail: Vec<u8> = Vec::new();
-        let mut complete = false;
-        loop {
-            let piece = tokio::time::timeout(CHUNK_TIMEOUT, stream.message()).await;
-            let piece = piece.map_err(|_| broken(format!("stalled: no data for {CHUNK_TIMEOUT:?}")))?;
-            let Some(piece) = piece.map_err(|error| broken(format!("interrupted: {error}")))? else {
-                break;
-            };
-            let blob = piece.blob();
-            file.write_all(blob).await.map_err(spool)?;
-            whole.update(blob);
-            tail.extend_from_slice(blob);
-            if tail.len() > TRAILER {
-                let settled = tail.len() - TRAILER;
-                content.update(&tail[..settled]);
-                tail.drain(..settled);
-            }
-            bytes += blob.len() as u64;
-            complete = piece.remaining_bytes() == 0;
-            progress(Progress { step: "reading", bytes });
-        }
-        file.flush().await.map_err(spool)?;
-        if !complete || tail.len() != TRAILER {
-            return Err(broken(format!("truncated after {bytes} bytes")));
-        }
-        if content.finalize().as_slice() != tail {
-            return Err(broken("corrupt: its SHA-256 differs from the member's checksum".into()));
-        }
-        Ok(Checksum {
-            bytes,
-            sha256: hex(&whole.finalize()),
-        })
-    }
-
-    /// Compares the hash with that of the running member at the same revision. After a compaction in between the hashes
-    /// are not comparable, and only the SHA-256 has been checked.
-    async fn compare_with_source(
-        &self,
-        member: &Member,
-        hash: u32,
-        revision: i64,
-        compacted: i64,
-    ) -> Result<(), Error> {
-        match member.hash_kv(revision).await {
-            Ok(live) if live.compact_revision == compacted && live.revision == revision && live.hash != hash => {
-                Err(Error::Stream {
-                    endpoint: member.endpoint().into(),
-                    what: format!(
-                        "inconsistent with the member: hash {hash} at revision {revision}, but the member reports {}",
-                        live.hash
-                    ),
-                })
-            }
-            Ok(_) => Ok(()),
-            Err(error) => {
-                tracing::info!(%error, revision, "could not compare the snapshot with the member");
-                Ok(())
-            }
-        }
-    }
-}
-
-fn compare<T: PartialEq + std::fmt::Display>(
-    store: &Store,
-    key: &str,
-    what: &str,
-    found: &T,
-    expected: &T,
-) -> Result<(), Error> {
-    if found == expected {
-        return Ok(());
-    }
-    Err(Error::Damaged {
-        uri: store.uri(key),
-        what: format!("its {what} is {found}, but its manifest has {expected}"),
-    })
-}
-
-/// Compresses and encrypts a file, in this order.
-async fn pack(from: &Path, to: PathBuf, compression: Compression, seal: Option<seal::Key>) -> Result<PathBuf, Error> {
-    let (from, path) = (from.to_owned(), to.clone());
-    let packed = tokio::task::spawn_blocking(move || {
-        let source = std::fs::File::open(from)?;
-        let file = std::fs::File::create(&to)?;
-        match seal {
-            None => compress(source, file, compression)?.sync_all(),
-            Some(key) => compress(source, seal::Sealer::new(file, &key)?, compression)?
-                .finish()?
-                .sync_all(),
-        }
-    });
-    let failed = |source| Error::Spool {
-        what: "packing into",
-        path: path.clone(),
-        source,
-    };
-    packed
-        .await
-        .map_err(|error| failed(std::io::Error::other(error)))?
-        .map_err(failed)?;
-    Ok(path)
-}
-
-fn compress<W: std::io::Write>(source: std::fs::File, mut target: W, compression: Compression) -> std::io::Result<W> {
-    let mut source = std::io::BufReader::with_capacity(256 * 1024, source);
-    match compression {
-        Compression::None => {
-            std::io::copy(&mut source, &mut target)?;
-            Ok(target)
-        }
-        Compression::Zstd => {
-            let mut encoder = zstd::Encoder::new(target, 3)?;
-            encoder.include_checksum(true)?;
-            std::io::copy(&mut source, &mut encoder)?;
-            encoder.finish()
-        }
-    }
-}
-
-async fn digest(path: &Path) -> Result<Checksum, Error> {
-    let failed = |source| Error::Spool {
-        what: "reading",
-        path: path.into(),
-        source,
-    };
-    let mut file = fs::File::open(path).await.map_err(failed)?;
-    let (mut hash, mut bytes, mut buffer) = (Sha256::new(), 0, vec![0; 256 * 1024]);
-    loop {
-        let n = file.read(&mut buffer).await.map_err(failed)?;
-        if n == 0 {
-            return Ok(Checksum {
-                bytes,
-                sha256: hex(&hash.finalize()),
-            });
-        }
-        hash.update(&buffer[..n]);
-        bytes += n as u64;
-    }
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// A directory for spool files, removed when dropped.

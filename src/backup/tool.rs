@@ -1,4 +1,4 @@
-//! Runs `etcdutl`, ours or upstream's: snapshots are checked by the tool that will restore them.
+//! Runs `etcdutl`, ours or upstream's, for a trial restore and to check a snapshot without a manifest.
 //!
 //! Invariants: the process is killed when the caller is cancelled; errors contain its output.
 
@@ -29,15 +29,6 @@ pub struct SnapshotStatus {
     pub total_key: u64,
 }
 
-/// Output of `etcdutl hashkv`.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct HashKv {
-    pub hash: u32,
-    pub hash_revision: i64,
-    pub compact_revision: i64,
-}
-
 impl Etcdutl {
     /// Opens a snapshot file and checks its trailer.
     pub async fn status(&self, file: &Path) -> Result<SnapshotStatus, Error> {
@@ -45,19 +36,6 @@ impl Etcdutl {
             "snapshot".into(),
             "status".into(),
             file.into(),
-            "-w".into(),
-            "json".into(),
-        ])
-        .await
-    }
-
-    /// Hashes the key space of a snapshot at a revision.
-    pub async fn hash_kv(&self, file: &Path, revision: i64) -> Result<HashKv, Error> {
-        let revision = format!("--rev={revision}");
-        self.json(&[
-            "hashkv".into(),
-            file.into(),
-            revision.into(),
             "-w".into(),
             "json".into(),
         ])

@@ -198,7 +198,8 @@ impl DataDir {
                 above: Some(above_revision),
                 bump: None,
             };
-            self.create_data(&database, &after, member, floor, true).await?;
+            self.create_data(&database, Trust::SkipHashCheck, &after, member, floor)
+                .await?;
             files::write(&complete, hash.as_bytes())?;
         }
         if after.exists() {
@@ -218,7 +219,8 @@ impl DataDir {
     pub async fn restore(
         &self,
         member: &NewMember,
-        (snapshot, fetched): (&Path, Fetched),
+        snapshot: &Path,
+        fetched: Fetched,
         floor: RevisionFloor,
         skip_hash_check: bool,
     ) -> Result<Option<Provenance>, Error> {
@@ -228,9 +230,13 @@ impl DataDir {
             above: floor.above.max(fetched.highest_revision),
             bump: if fetched.is_empty { Some(0) } else { floor.bump },
         };
-        let revision = self
-            .create_data(snapshot, &after, member, floor, skip_hash_check)
-            .await?;
+        let trust = match fetched.verified_revision {
+            // Upstream's tool cannot take over a file.
+            Some(revision) if self.programs.etcdutl == self.programs.inspector => Trust::Verified { revision },
+            _ if skip_hash_check => Trust::SkipHashCheck,
+            _ => Trust::Unverified,
+        };
+        let revision = self.create_data(snapshot, trust, &after, member, floor).await?;
         let provenance = (!fetched.is_empty).then(|| Provenance {
             revision: fetched.provenance.revision.max(revision),
             start_revision: revision.saturating_add(floor.bump_from(revision)),
@@ -277,13 +283,16 @@ impl DataDir {
     async fn create_data(
         &self,
         database: &Path,
+        trust: Trust,
         into: &Path,
         member: &NewMember,
         floor: RevisionFloor,
-        skip_hash_check: bool,
     ) -> Result<i64, Error> {
         let status = ["snapshot".to_owned(), "status".to_owned(), text(database)];
-        let revision = json::<SnapshotStatus>(&self.programs.etcdutl, &status).await?.revision;
+        let revision = match trust {
+            Trust::Verified { revision } => revision,
+            _ => json::<SnapshotStatus>(&self.programs.etcdutl, &status).await?.revision,
+        };
         let bump = floor.bump_from(revision);
         let mut arguments = vec![
             "snapshot".to_owned(),
@@ -299,12 +308,26 @@ impl DataDir {
             arguments.push(format!("--bump-revision={bump}"));
             arguments.push("--mark-compacted=true".to_owned());
         }
-        if skip_hash_check {
-            arguments.push("--skip-hash-check=true".to_owned());
+        match trust {
+            Trust::Unverified => {}
+            Trust::SkipHashCheck => arguments.push("--skip-hash-check=true".to_owned()),
+            Trust::Verified { .. } => arguments.push("--move-verified".to_owned()),
         }
         run(&self.programs.etcdutl, &arguments).await?;
         Ok(revision)
     }
+}
+
+/// What is known about a file that becomes a member's data.
+#[derive(Clone, Copy)]
+enum Trust {
+    Unverified,
+    /// It need not end with a hash.
+    SkipHashCheck,
+    /// It has passed all checks, so it is moved instead of being read and copied.
+    Verified {
+        revision: i64,
+    },
 }
 
 impl RevisionFloor {

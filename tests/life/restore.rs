@@ -5,12 +5,12 @@ use crate::store::{Access, Body, Cloud};
 use archive::replay::{Cursor, RevisionAt};
 use archive::{Change, segment};
 use futures_util::FutureExt;
+use quorate::backup::Store;
 use quorate::backup::catalog::{Catalog, Contents, Point, Resolution};
 use quorate::backup::continuous::replay::Replay;
 use quorate::backup::listing::Listing;
 use quorate::backup::location::StoreLocation;
 use quorate::backup::source::Selection;
-use quorate::backup::{Etcdutl, Store};
 use quorate::planner::Timestamp;
 use quorate::planner::continuous::Target;
 
@@ -89,11 +89,7 @@ impl<'a> Reader<'a> {
             prefix: String::new(),
             contents: self.contents.clone(),
         };
-        let etcdutl = Etcdutl {
-            program: "unused".into(),
-            leading: Vec::new(),
-        };
-        let mut replay = Replay::new(listing, self.selection.clone(), &etcdutl);
+        let mut replay = Replay::new(listing, self.selection.clone());
         let point = replay.resolve(target).now_or_never().expect("it does not wait");
         point.map_err(|error| error.to_string())
     }

@@ -4,8 +4,8 @@
 
 use crate::change::{decode_revision, digest, encode_revision};
 use crate::replay::{Cursor, Survivors};
-use crate::{Change, Error, Sink};
-use bolt::{Db, Options};
+use crate::{Change, Error, Hasher, Sink};
+use bolt::{Db, Item, Options};
 use bytes::Bytes;
 use disk::RealDisk;
 use prost::Message;
@@ -13,6 +13,7 @@ use proto::leasepb::Lease;
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::io::Write;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 const KEYS: &[u8] = b"key";
@@ -33,6 +34,19 @@ pub struct Snapshot {
     pub end: Cursor,
     /// It has every change after this revision.
     pub compacted: i64,
+    /// The revision of its last record, or 0. `etcdutl` reports this one, and raises it in a restore.
+    pub last_record: i64,
+    was_compacted: bool,
+}
+
+/// What a member that starts from a snapshot reports for its revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Summary {
+    /// HashKV.
+    pub hash: u32,
+    /// -1 if nothing was compacted.
+    pub compacted: i64,
+    pub keys: u64,
 }
 
 impl Snapshot {
@@ -48,17 +62,19 @@ impl Snapshot {
         let read = db.read()?;
         let missing = || Error::Malformed(format!("{} is not an etcd database", path.display()));
         let meta = read.bucket(META)?.ok_or_else(missing)?;
-        let mut compacted = 0;
+        let (mut compacted, mut was_compacted) = (0, false);
         for name in COMPACTIONS {
             if let Some(revision) = meta.get(name)? {
                 compacted = compacted.max(decode_revision(&revision)?.0);
+                was_compacted = true;
             }
         }
         let last = read.bucket(KEYS)?.ok_or_else(missing)?.cursor().last()?;
         let last = last
             .map(|(position, record)| Change::from_record(&position, record))
             .transpose()?;
-        let revision = last.as_ref().map_or(1, |last| last.revision).max(compacted);
+        let last_record = last.as_ref().map_or(0, |last| last.revision);
+        let revision = last_record.max(compacted).max(1);
         // A compaction may have removed the last change.
         let last = last.filter(|last| last.revision > compacted && !last.is_bump());
         let anchor = last.map_or(0, |last| last.anchor());
@@ -66,6 +82,41 @@ impl Snapshot {
             db,
             end: Cursor { revision, anchor },
             compacted,
+            last_record,
+            was_compacted,
+        })
+    }
+
+    /// Checks every page and every record, and reads each only once. Fails early once `is_cancelled` returns `true`.
+    pub fn examine(&self, is_cancelled: &dyn Fn() -> bool) -> Result<Summary, Error> {
+        let compacted = if self.was_compacted { self.compacted } else { -1 };
+        let (mut hasher, mut is_key_bucket) = (Hasher::new(compacted), false);
+        let mut add = |item| {
+            match item {
+                _ if is_cancelled() => return Err(Error::Io(std::io::ErrorKind::Interrupted.into())),
+                Item::Bucket(name) => is_key_bucket = name == KEYS,
+                Item::Pair(position, record) if is_key_bucket => {
+                    hasher.add_record(&position, &record, &Change::from_record(&position, record.clone())?);
+                }
+                Item::Pair(..) => {}
+            }
+            Ok(())
+        };
+        let mut added = Ok(());
+        let problems = bolt::check_and_visit(&self.db.read()?, &mut |item| {
+            added = add(item);
+            match added {
+                Ok(()) => ControlFlow::Continue(()),
+                Err(_) => ControlFlow::Break(()),
+            }
+        });
+        if let Some(problem) = problems.first() {
+            return Err(Error::Malformed(format!("the database is corrupt: {problem}")));
+        }
+        added.map(|()| Summary {
+            compacted,
+            keys: hasher.keys(),
+            hash: hasher.finish(),
         })
     }
 

@@ -4,6 +4,7 @@
 //! change     one write or deletion          segment    the stored format, and the names of segments
 //! recorder   turns a watch into segments    timeline   what a set of segments can restore, merge and delete
 //! replay     reads segments in order        database   reads and writes snapshot files
+//! hash       etcd's HashKV in one pass
 //! ```
 //! Only [`database`] uses the disk. Times are milliseconds since the Unix epoch, and enter as values.
 //!
@@ -14,12 +15,14 @@
 
 mod change;
 pub mod database;
+mod hash;
 pub mod recorder;
 pub mod replay;
 pub mod segment;
 pub mod timeline;
 
 pub use change::{Change, Sink};
+pub use hash::Hasher;
 pub use segment::{Segment, TimelineId};
 pub use timeline::{Base, Timeline, Window};
 

@@ -1,4 +1,4 @@
-//! Reads the segments of a chain in order, and computes what a compaction keeps and what HashKV returns.
+//! Reads the segments of a chain in order, and computes what a compaction keeps.
 
 use crate::change::digest;
 use crate::segment::{self, Writer};
@@ -134,36 +134,6 @@ impl Sink for Survivors {
                     .positions
                     .insert(digest(&change.key), (change.revision, change.sub)),
             };
-        }
-        Ok(())
-    }
-}
-
-/// Computes the HashKV that a member with this compaction revision returns for the revision of `survivors`.
-#[derive(Debug)]
-pub struct Hasher {
-    survivors: Survivors,
-    compacted: i64,
-    pub hash: u32,
-}
-
-impl Hasher {
-    pub fn new(survivors: Survivors, compacted: i64) -> Hasher {
-        Hasher {
-            survivors,
-            compacted,
-            hash: crc32c::crc32c(b"key"),
-        }
-    }
-}
-
-impl Sink for Hasher {
-    fn add(&mut self, change: Change) -> Result<(), Error> {
-        if change.revision <= self.survivors.revision
-            && (change.revision > self.compacted || self.survivors.contains(&change))
-        {
-            let (position, record) = change.record();
-            self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, &position), &record);
         }
         Ok(())
     }

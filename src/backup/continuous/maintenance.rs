@@ -5,10 +5,11 @@
 
 use super::recorder::Recording;
 use super::replay::Replay;
-use super::{blocking, failure, now, read_segment, spool_failure, spool_segment, upload};
+use super::{failure, now, read_segment, spool_segment, upload};
 use crate::backup::catalog::{Point, parent_key};
 use crate::backup::listing::Listing;
 use crate::backup::source::Selection;
+use crate::backup::worker::blocking;
 use crate::backup::{Error, store};
 use crate::planner::backup::Parent;
 use archive::recorder::HEARTBEAT;
@@ -92,7 +93,7 @@ async fn maintain_regularly(recording: &Recording) {
 /// Stores an empty object, whose name is the fact.
 async fn upload_mark(recording: &Recording, listing: &Listing, key: String) -> Result<(), Error> {
     let spool = &recording.job.spool;
-    let empty = tempfile::NamedTempFile::new_in(spool).map_err(spool_failure(spool))?;
+    let empty = tempfile::NamedTempFile::new_in(spool).map_err(Error::unwritable(spool))?;
     upload(&listing.location, &key, empty.path()).await?;
     recording.state().add_key(key);
     Ok(())
@@ -294,8 +295,8 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
         return Ok(());
     };
     let spool = &recording.job.spool;
-    let directory = tempfile::tempdir_in(spool).map_err(spool_failure(spool))?;
-    let mut replay = Replay::new(listing.clone(), Selection::default(), &recording.job.etcdutl);
+    let directory = tempfile::tempdir_in(spool).map_err(Error::unwritable(spool))?;
+    let mut replay = Replay::new(listing.clone(), Selection::default());
     let point = Point {
         timeline: Some(timeline.directory.clone()),
         revision: newest.revision,

@@ -1,12 +1,13 @@
 //! Reads the history of some keys from a store: from the archive where there is one, otherwise from snapshots.
 
+use super::failure;
 use super::replay::Replay;
-use super::{blocking, failure, spool_failure};
 use crate::backup::catalog::{Catalog, Point};
 use crate::backup::listing::Listing;
 use crate::backup::location::StoreLocation;
 use crate::backup::source::Selection;
-use crate::backup::{Error, Etcdutl, fetch};
+use crate::backup::worker::blocking;
+use crate::backup::{Error, fetch};
 use crate::planner::Timestamp;
 use crate::planner::continuous::Target;
 use archive::Base;
@@ -35,14 +36,8 @@ pub enum Span {
 }
 
 /// Writes the excerpt into `out`, which must be empty.
-pub async fn run(
-    location: &StoreLocation,
-    query: &Query,
-    out: &File,
-    spool: &Path,
-    etcdutl: &Etcdutl,
-) -> Result<(), Error> {
-    let directory = tempfile::tempdir_in(spool).map_err(spool_failure(spool))?;
+pub async fn run(location: &StoreLocation, query: &Query, out: &File, spool: &Path) -> Result<(), Error> {
+    let directory = tempfile::tempdir_in(spool).map_err(Error::unwritable(spool))?;
     let scratch = directory.path().join("snapshot.db");
     let writer = || {
         out.set_len(0)?;
@@ -50,7 +45,7 @@ pub async fn run(
     };
     let failed = || failure(spool.display().to_string());
     if let Some(key) = &location.key {
-        fetch::fetch(location, key, None, &scratch, etcdutl).await?;
+        fetch::fetch(location, key, None, &scratch).await?;
         return read_file(
             &scratch,
             location.store.uri(key),
@@ -59,7 +54,7 @@ pub async fn run(
         )
         .await;
     }
-    let mut replay = Replay::new(Listing::read(location, None).await?, query.selection.clone(), etcdutl);
+    let mut replay = Replay::new(Listing::read(location, None).await?, query.selection.clone());
     'plan: for _ in 0..=replay.listing.contents.keys.len() {
         let points = match query.span {
             Span::At(target) => vec![at(&mut replay, target).await?],
@@ -118,7 +113,7 @@ async fn read_file(path: &Path, uri: String, span: Span, mut writer: Writer) -> 
 }
 
 /// The target itself, or else the nearest earlier state.
-async fn at(replay: &mut Replay<'_>, target: Target) -> Result<Point, Error> {
+async fn at(replay: &mut Replay, target: Target) -> Result<Point, Error> {
     let refusal = match replay
         .resolve(if target == Target::Latest {
             Target::AtLeast(0)

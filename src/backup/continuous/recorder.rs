@@ -5,12 +5,12 @@
 //! - It needs no lock. Every segment is true by itself, so two recorders can write to one timeline.
 
 use super::report::{Known, State};
-use super::{maintenance, now, read_segment, spool_failure, spool_segment, upload};
+use super::{maintenance, now, read_segment, spool_segment, upload};
 use crate::api::{EtcdBackup, convert};
 use crate::backup::listing::Listing;
 use crate::backup::location::StoreLocation;
 use crate::backup::run::Source;
-use crate::backup::{Error, Etcdutl, store};
+use crate::backup::{Error, store};
 use crate::etcd_client::key_space::KeySpace;
 use archive::recorder::{Break, Probe, Recorder};
 use archive::timeline::SUFFIX;
@@ -50,7 +50,6 @@ pub struct Job {
     pub open: Box<dyn Fn() -> Result<StoreLocation, store::Error> + Send + Sync>,
     /// A directory of its own, which it empties.
     pub spool: PathBuf,
-    pub etcdutl: Etcdutl,
 }
 
 pub struct Recording {
@@ -122,7 +121,7 @@ impl Recording {
     pub async fn run(&self, stop: impl Future<Output = ()>) -> Result<(), Error> {
         let spool = &self.job.spool;
         std::fs::remove_dir_all(spool).ok();
-        std::fs::create_dir_all(spool).map_err(spool_failure(spool))?;
+        std::fs::create_dir_all(spool).map_err(Error::unwritable(spool))?;
         let (queue, pending) = mpsc::unbounded_channel();
         let mut watcher = Watcher {
             recording: self,

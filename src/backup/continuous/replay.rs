@@ -2,16 +2,17 @@
 //!
 //! Invariant: an unusable segment or snapshot is excluded, and the catalog is asked again. Another one may lead to the same revision.
 
-use super::{blocking, failure, now, read_segment};
+use super::{failure, now, read_segment};
 use crate::backup::catalog::{Catalog, Contents, Point, Resolution};
 use crate::backup::listing::Listing;
 use crate::backup::source::Selection;
-use crate::backup::{Error, Etcdutl, Manifest, fetch};
+use crate::backup::worker::blocking;
+use crate::backup::{Error, Manifest, examine, fetch};
 use crate::planner::Timestamp;
 use crate::planner::continuous::Target;
 use archive::database::{Snapshot, SnapshotWriter};
-use archive::replay::{Hasher, RevisionAt, Survivors};
-use archive::{Base, Sink, segment};
+use archive::replay::{RevisionAt, Survivors};
+use archive::{Base, Hasher, Sink, segment};
 use futures_util::StreamExt;
 use std::borrow::Cow;
 use std::path::Path;
@@ -25,20 +26,18 @@ const UPLOAD_WAIT: Duration = Duration::from_secs(12);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Works on the lineage that a selection means.
-pub struct Replay<'a> {
+pub struct Replay {
     pub listing: Listing,
     selection: Selection,
-    etcdutl: &'a Etcdutl,
     /// See [`Catalog::encrypted_branch`].
     ignores_plaintext: bool,
 }
 
-impl<'a> Replay<'a> {
-    pub fn new(listing: Listing, selection: Selection, etcdutl: &'a Etcdutl) -> Replay<'a> {
+impl Replay {
+    pub fn new(listing: Listing, selection: Selection) -> Replay {
         Replay {
             listing,
             selection,
-            etcdutl,
             ignores_plaintext: false,
         }
     }
@@ -107,14 +106,14 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Writes the snapshot of a target.
-    pub async fn restore(&mut self, target: Target, into: &Path) -> Result<Point, Error> {
+    /// Writes and verifies the snapshot of a target. Also returns the revision of its last record.
+    pub async fn restore(&mut self, target: Target, into: &Path) -> Result<(Point, i64), Error> {
         loop {
             let point = self.resolve(target).await?;
             let before = (self.listing.contents.defects.len(), self.listing.contents.keys.clone());
             let written = self.write(&point, into).await;
-            if let Ok(Some(())) = written {
-                return Ok(point);
+            if let Ok(Some(snapshot)) = &written {
+                return Ok((point, snapshot.last_record));
             }
             tokio::fs::remove_file(into).await.ok();
             written?;
@@ -135,14 +134,11 @@ impl<'a> Replay<'a> {
             .manifests
             .get(&base.name)
             .map(Manifest::fingerprint);
-        if let Err(error) = fetch::fetch(location, &base.name, expected.as_ref(), into, self.etcdutl).await {
+        if let Err(error) = fetch::fetch(location, &base.name, expected.as_ref(), into).await {
             return self.listing.note_defect(&base.name, error).map(|()| None);
         }
-        let path = into.to_owned();
-        let snapshot = blocking(move || Snapshot::open(&path)).await;
-        Ok(Some(Arc::new(
-            snapshot.map_err(failure(location.store.uri(&base.name)))?,
-        )))
+        let snapshot = examine::open(into).await;
+        snapshot.map(Some).map_err(failure(location.store.uri(&base.name)))
     }
 
     /// Passes the changes of the snapshot and of the segments up to the point to the sink. `None` if they do not reach it.
@@ -215,20 +211,17 @@ impl<'a> Replay<'a> {
         point: &Point,
         compacted: i64,
     ) -> Result<Option<u32>, Error> {
-        let Some(survivors) = self.feed(snapshot, point, Survivors::at(point.revision)).await? else {
-            return Ok(None);
-        };
-        let hasher = self.feed(snapshot, point, Hasher::new(survivors, compacted)).await?;
-        Ok(hasher.map(|hasher| hasher.hash))
+        let hasher = self.feed(snapshot, point, Hasher::new(compacted)).await?;
+        Ok(hasher.map(Hasher::finish))
     }
 
     /// Writes the snapshot of a point. `None` if a part turns out to be unusable.
-    async fn write(&mut self, point: &Point, into: &Path) -> Result<Option<()>, Error> {
+    async fn write(&mut self, point: &Point, into: &Path) -> Result<Option<Arc<Snapshot>>, Error> {
         if point.timeline.is_none() {
-            return Ok(self.download(&point.base, into).await?.map(drop));
+            return self.download(&point.base, into).await;
         }
         let scratch =
-            tempfile::TempPath::try_from_path(into.with_added_extension("base")).map_err(super::spool_failure(into))?;
+            tempfile::TempPath::try_from_path(into.with_added_extension("base")).map_err(Error::unwritable(into))?;
         let Some(snapshot) = self.download(&point.base, &scratch).await? else {
             return Ok(None);
         };
@@ -251,10 +244,11 @@ impl<'a> Replay<'a> {
         tokio::fs::remove_file(into).await.ok();
         let failed = || failure(into.display().to_string());
         let writer = SnapshotWriter::create(into, &snapshot, compaction).map_err(failed())?;
-        match self.feed(&snapshot, point, writer).await? {
-            Some(writer) => blocking(move || writer.finish()).await.map(Some).map_err(failed()),
-            None => Ok(None),
-        }
+        let Some(writer) = self.feed(&snapshot, point, writer).await? else {
+            return Ok(None);
+        };
+        blocking(move || writer.finish()).await.map_err(failed())?;
+        Ok(Some(examine::examine_written(into).await?.0))
     }
 
     pub fn describe(&self, point: &Point) -> String {

@@ -171,7 +171,7 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
             }
             let snapshot = root.join("snapshot.db");
             let fetched = match (salvage, location) {
-                (None, Some(location)) => fetch(location, selection, &snapshot, &dir.programs).await,
+                (None, Some(location)) => fetch(location, selection, &snapshot).await,
                 _ => {
                     let expected = salvage.as_deref().and_then(Fingerprint::decode);
                     damaged
@@ -191,7 +191,7 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
             };
             let member = NewMember::new(name, peer_url, token);
             json(&Restored::of(
-                dir.restore(&member, (&snapshot, fetched), floor, *skip_hash_check)
+                dir.restore(&member, &snapshot, fetched, floor, *skip_hash_check)
                     .await?,
             ))
         }
@@ -225,7 +225,7 @@ fn open(location: &str) -> Result<StoreLocation, Error> {
 }
 
 /// Downloads the backup into a file, and describes it.
-async fn fetch(location: &str, selection: &str, into: &Path, programs: &Programs) -> Result<Fetched, Error> {
+async fn fetch(location: &str, selection: &str, into: &Path) -> Result<Fetched, Error> {
     let selection: Selection = parse("--selection", selection)?;
-    Ok(source::download(&open(location)?, &selection, into, &programs.etcdutl.as_etcdutl()).await?)
+    Ok(source::download(&open(location)?, &selection, into).await?)
 }

@@ -37,15 +37,7 @@ impl LocalObserver {
             source::locate(backup, (expected, target), (&self.desired.name, &spec), &objects, found)
                 .map_err(Error::Unusable)?
         {
-            let fetched = async {
-                source::download(
-                    &self.manifests.location(&store)?,
-                    &selection,
-                    into,
-                    &self.programs.etcdutl.as_etcdutl(),
-                )
-                .await
-            };
+            let fetched = async { source::download(&self.manifests.location(&store)?, &selection, into).await };
             match fetched.await {
                 Ok(fetched) => return Ok(fetched),
                 // A store that cannot be read may hold the backup.

@@ -244,7 +244,6 @@ impl LocalBackups {
                 .home(policy)
                 .file("spool")
                 .join(format!("recorder-{}", policy.name_any())),
-            etcdutl: self.programs.etcdutl.as_etcdutl(),
         })
     }
 }

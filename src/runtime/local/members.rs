@@ -96,7 +96,7 @@ impl LocalRuntime {
             };
             let restored = NewMember::new(member, &arguments::peer_url(&self.observer.desired, &ports), token);
             volume.state.provenance = dir
-                .restore(&restored, (&snapshot, fetched), floor, *skip_hash_check)
+                .restore(&restored, &snapshot, fetched, floor, *skip_hash_check)
                 .await?;
             (volume.state.started, volume.state.wrote) = (true, true);
         }

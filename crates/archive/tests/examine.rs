@@ -1,0 +1,98 @@
+//! Compares the one-pass examination of a snapshot with what the server's store computes from the same file.
+
+use archive::database::Snapshot;
+use bolt::{Db, Options};
+use disk::RealDisk;
+use prost::Message;
+use proto::mvccpb::KeyValue;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use state_machine::backend::{self, Backend};
+use state_machine::mvcc::{Revision, Store};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// Writes a random history with a compaction that may be unfinished. Returns the last revision and the number of keys.
+fn write_history(path: &Path, random: &mut StdRng) -> (i64, u64) {
+    let db = Db::open(RealDisk, path, Options::default()).unwrap();
+    let mut write = db.write().unwrap();
+    for bucket in ["key", "meta"] {
+        write.create_bucket(bucket.as_bytes()).unwrap();
+    }
+    let (length, keys) = ([0, 3, 10, 200][random.random_range(0..4)], random.random_range(1..12));
+    let (mut live, mut last) = (BTreeSet::new(), 0);
+    for main in 2..2 + length {
+        for sub in 0..random.random_range(1..4) {
+            let key = format!("/key/{}", random.random_range(0..keys));
+            let mut position = Revision { main, sub }.encode().to_vec();
+            let mut record = KeyValue {
+                key: key.clone().into(),
+                ..KeyValue::default()
+            };
+            if random.random_bool(0.4) && live.remove(&key) {
+                position.push(b't');
+            } else {
+                live.insert(key);
+                (record.create_revision, record.mod_revision, record.version) = (main, main, 1);
+                record.value = vec![main as u8; [0, 9, 300, 9000][random.random_range(0..4)]].into();
+            }
+            write.put(b"key", &position, &record.encode_to_vec()).unwrap();
+            last = main;
+        }
+    }
+    for name in ["scheduledCompactRev", "finishedCompactRev"] {
+        let main = [random.random_range(0..=last), last, last + 1][random.random_range(0..3)];
+        if random.random_bool(0.6) {
+            let value = Revision { main, sub: 0 }.encode();
+            write.put(b"meta", name.as_bytes(), &value).unwrap();
+        }
+    }
+    write.commit().unwrap();
+    (last, live.len() as u64)
+}
+
+#[test]
+fn summary_has_the_hash_of_a_member() {
+    let directory = tempfile::tempdir().unwrap();
+    for seed in 0..300 {
+        let path = directory.path().join(seed.to_string());
+        let (last_record, keys) = write_history(&path, &mut StdRng::seed_from_u64(seed));
+        let expected = {
+            let backend = Backend::open(RealDisk, &path, backend::Options::default()).unwrap();
+            Store::open(&backend).unwrap().0.reader().hash_kv(0).unwrap().0
+        };
+        let snapshot = Snapshot::open(&path).unwrap();
+        let summary = snapshot.examine(&|| false).unwrap();
+        assert_eq!(
+            (summary.hash, summary.compacted, snapshot.end.revision),
+            (expected.hash, expected.compact_revision, expected.revision),
+            "seed {seed}"
+        );
+        assert_eq!((snapshot.last_record, summary.keys), (last_record, keys), "seed {seed}");
+        drop(snapshot);
+        std::fs::remove_file(path).unwrap();
+    }
+}
+
+#[test]
+fn damaged_page_fails_the_examination() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("snapshot");
+    let db = Db::open(RealDisk, &path, Options::default()).unwrap();
+    let mut write = db.write().unwrap();
+    for bucket in ["key", "meta", "lease"] {
+        write.create_bucket(bucket.as_bytes()).unwrap();
+    }
+    write.put(b"lease", b"id", &[0xab; 9000]).unwrap();
+    write.commit().unwrap();
+    drop(db);
+    let examine = || Snapshot::open(&path).unwrap().examine(&|| false);
+    examine().unwrap();
+
+    let mut file = std::fs::read(&path).unwrap();
+    let value = file.windows(64).position(|bytes| bytes == [0xab; 64]).unwrap();
+    file[value] ^= 1;
+    std::fs::write(&path, file).unwrap();
+    let error = examine().unwrap_err().to_string();
+    assert!(error.contains("does not match its checksum"), "{error}");
+}
