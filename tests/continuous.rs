@@ -389,6 +389,50 @@ async fn windows_stay_true_when_recorder_store_or_segments_fail() {
 }
 
 #[tokio::test]
+async fn backlog_survives_a_restart_and_an_edit_while_the_store_is_down() {
+    let mut cluster = LocalCluster::recording("replicas: 1", None).await;
+    let (store, away) = (cluster.path("backups/db"), cluster.path("away"));
+    let exchange = || nix::fcntl::renameat2(AT_FDCWD, &store, AT_FDCWD, &away, RenameFlags::RENAME_EXCHANGE).unwrap();
+    std::fs::write(&away, "").unwrap();
+    exchange();
+
+    // After the compaction, only the backlog has the first write of each round.
+    let write_and_compact = async |cluster: &LocalCluster| {
+        let (first, last) = (cluster.put("a", "1").await, cluster.put("a", "2").await);
+        let is_waiting = async || {
+            let files = segments(&cluster.cluster().join("spool"));
+            let names = files
+                .iter()
+                .filter_map(|path| path.file_name()?.to_str()?.split_once('_'));
+            let mut waiting = names.filter_map(|(_, name)| archive::Segment::parse(name));
+            waiting.any(|segment| segment.last >= last).then_some(())
+        };
+        eventually("the writes are in the backlog", is_waiting).await;
+        let mut client = cluster.client_of("db").await.unwrap();
+        client.compact(last, None).await.unwrap();
+        first
+    };
+    let mut revisions = vec![write_and_compact(&cluster).await];
+    cluster.kill_operator();
+    cluster.start_operator();
+    revisions.push(write_and_compact(&cluster).await);
+    // The next recorder deletes the files that it does not know.
+    let marker = cluster.cluster().join("spool/recorder-policy/marker");
+    std::fs::write(&marker, "").unwrap();
+    cluster.write_manifest(&manifest("replicas: 1").replace("interval: 1s", "interval: 2s"));
+    eventually("the recorder is replaced", async || (!marker.exists()).then_some(())).await;
+    revisions.push(write_and_compact(&cluster).await);
+
+    exchange();
+    cluster.wait_for_archive(cluster.put("a", "3").await).await;
+    for revision in revisions {
+        assert_eq!(cluster.restored_revision(&revision.to_string()), revision);
+    }
+    let is_sealed = |path: &PathBuf| !path.to_str().unwrap().contains("_plain_");
+    assert!(segments(&store).iter().all(is_sealed));
+}
+
+#[tokio::test]
 async fn cluster_returns_to_a_time_and_survives_the_loss_of_all_data() {
     let fields = "replicas: 1, recovery: {fromBackup: Automatic}";
     let cluster = LocalCluster::recording(fields, None).await;

@@ -3,12 +3,13 @@
 //! ```text
 //! recorder   watches a member and uploads segments     maintenance   verifies, merges, deletes and proves them
 //! report     what the recorder tells the operator      replay        restores a revision or a time
-//! query      reads the history of some keys
+//! query      reads the history of some keys            backlog       the segments that wait for the store
 //! ```
 //! Invariants:
 //! - No byte of a segment is interpreted before its checksum was compared.
 //! - A store that cannot be read proves nothing: only a segment that was read and found wrong counts as damaged.
 
+pub mod backlog;
 mod maintenance;
 pub mod query;
 pub mod recorder;

@@ -489,6 +489,7 @@ impl<'a> KubernetesBackups<'a> {
 
 impl BackupRuntime for KubernetesBackups<'_> {
     const REPORT_INTERVAL: Duration = Duration::from_secs(12);
+    const KEEPS_BACKLOG: bool = false;
 
     fn now(&self) -> Timestamp {
         self.context.runtime.environment.timestamp()

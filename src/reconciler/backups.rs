@@ -137,6 +137,8 @@ impl Obstacle {
 pub trait BackupRuntime: Send + Sync {
     /// How often a recorder that works is queried.
     const REPORT_INTERVAL: Duration;
+    /// Whether a new recorder finds the backlog of the one that it replaces.
+    const KEEPS_BACKLOG: bool;
 
     fn now(&self) -> Timestamp;
 

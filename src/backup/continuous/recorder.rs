@@ -1,9 +1,10 @@
 //! The recorder of a policy: it watches one member, and uploads segments in order. It runs as a pod or as a task.
 //!
 //! Invariants:
-//! - Memory holds one segment. Those that wait for the store are in the spool directory, and the watch stops while that is full.
+//! - Memory holds one segment. Those that wait for the store are in the backlog, and the watch stops while that is full.
 //! - It needs no lock. Every segment is true by itself, so two recorders can write to one timeline.
 
+use super::backlog::{Backlog, Waiting};
 use super::report::{Known, State};
 use super::{maintenance, now, read_segment, spool_segment, upload};
 use crate::api::{EtcdBackup, convert};
@@ -24,7 +25,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 
 const ALL_KEYS: Range = Range::Prefix(String::new());
 const TICK: Duration = Duration::from_millis(100);
@@ -35,7 +36,6 @@ const AUTH_PROBES: u32 = 5;
 const STALL: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(8);
-pub const SPOOL_BYTES_MAX: u64 = 1 << 30;
 const LEASES_MAX: usize = 100_000;
 const LEASE_QUERIES: usize = 32;
 /// Time for the last uploads after a request to stop.
@@ -48,7 +48,7 @@ pub struct Job {
     pub cluster: String,
     pub source: Box<dyn Fn() -> Result<Source, String> + Send + Sync>,
     pub open: Box<dyn Fn() -> Result<StoreLocation, store::Error> + Send + Sync>,
-    /// A directory of its own, which it empties.
+    /// A directory of its own. Only the backlog in it survives a restart.
     pub spool: PathBuf,
 }
 
@@ -57,14 +57,8 @@ pub struct Recording {
     state: Mutex<State>,
     /// Requests a listing.
     pub(super) wake: Notify,
-}
-
-/// A segment in the spool directory.
-struct Pending {
-    timeline: TimelineId,
-    segment: Segment,
-    file: tempfile::TempPath,
-    activity: Activity,
+    /// Signals a new segment in the backlog.
+    spooled: Notify,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -85,6 +79,7 @@ impl Recording {
             job,
             state: Mutex::default(),
             wake: Notify::new(),
+            spooled: Notify::new(),
         }
     }
 
@@ -119,59 +114,83 @@ impl Recording {
 
     /// Records until `stop` completes.
     pub async fn run(&self, stop: impl Future<Output = ()>) -> Result<(), Error> {
-        let spool = &self.job.spool;
-        std::fs::remove_dir_all(spool).ok();
-        std::fs::create_dir_all(spool).map_err(Error::unwritable(spool))?;
-        let (queue, pending) = mpsc::unbounded_channel();
+        self.state().backlog = Backlog::open(&self.job.spool)?;
         let mut watcher = Watcher {
             recording: self,
             recorder: None,
             ended: BTreeMap::new(),
             leases: HashMap::new(),
-            queue,
         };
-        let mut uploads = pin!(self.upload_all(pending));
+        let uploads = async {
+            loop {
+                self.upload_backlog().await;
+                self.spooled.notified().await;
+            }
+        };
         tokio::select! {
             () = stop => {}
             () = watcher.run() => {}
-            () = &mut uploads => {}
+            () = uploads => {}
             () = maintenance::run(self) => {}
         }
         watcher.spool(Recorder::flush)?;
-        drop(watcher);
-        tokio::time::timeout(STOP_GRACE, uploads)
+        tokio::time::timeout(STOP_GRACE, self.upload_backlog())
             .await
             .map_err(|_| Error::Timeout(STOP_GRACE))
     }
 
-    async fn upload_all(&self, mut queue: mpsc::UnboundedReceiver<Pending>) {
-        while let Some(Pending {
-            timeline,
-            segment,
-            file,
-            activity,
-        }) = queue.recv().await
-        {
-            let mut pause = RETRY;
-            let key = loop {
-                let target = self
-                    .state()
-                    .listing
-                    .as_ref()
-                    .map(|known| (known.location.clone(), self.directory(known)));
-                if let Some((location, directory)) = target {
-                    let key = format!("{directory}{timeline}/{}", segment.name());
-                    match upload(&location, &key, &file).await {
-                        Ok(()) => break key,
-                        Err(error) => self.state().note_upload_failure(&error),
-                    }
-                }
-                // The listing opens the store again, with new credentials.
-                self.wake.notify_one();
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(RETRY_MAX);
+    /// Returns when the backlog is empty.
+    async fn upload_backlog(&self) {
+        let mut pause = RETRY;
+        loop {
+            let Some(waiting) = self.state().backlog.oldest().cloned() else {
+                return;
             };
-            self.state().note_upload(timeline, &segment, key, activity);
+            let target = |known: &Listing| (known.location.clone(), self.directory(known));
+            let target = self.state().listing.as_ref().map(target);
+            if let Some((location, directory)) = target {
+                match self.upload_segment(&location, &directory, &waiting).await {
+                    Ok(()) => {
+                        pause = RETRY;
+                        continue;
+                    }
+                    Err(error) => self.state().note_upload_failure(&error),
+                }
+            }
+            // The listing opens the store again, with new credentials.
+            self.wake.notify_one();
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(RETRY_MAX);
+        }
+    }
+
+    async fn upload_segment(&self, location: &StoreLocation, directory: &str, waiting: &Waiting) -> Result<(), Error> {
+        let Some(file) = self.read_waiting(waiting)? else {
+            return Ok(());
+        };
+        let (Waiting { timeline, segment }, spool) = (waiting, &self.job.spool);
+        let mut activity = Activity::new(segment.to);
+        segment::read(&file, *timeline, segment, &mut activity).map_err(super::failure(spool.display().to_string()))?;
+        activity.shrink();
+        let (stored, file) = spool_segment(location, spool, segment.clone(), file)?;
+        let key = format!("{directory}{timeline}/{}", stored.name());
+        upload(location, &key, &file).await?;
+        let mut state = self.state();
+        state.backlog.remove(waiting);
+        state.note_upload(*timeline, &stored, key, activity);
+        Ok(())
+    }
+
+    /// Reads a segment of the backlog, or removes it if it is damaged. If that leaves a hole, the windows show it.
+    fn read_waiting(&self, waiting: &Waiting) -> Result<Option<Vec<u8>>, Error> {
+        let backlog = &mut self.state().backlog;
+        match backlog.read(waiting) {
+            Err(error @ (Error::Damaged { .. } | Error::Missing { .. })) => {
+                tracing::warn!("cannot upload a segment: {error}");
+                backlog.remove(waiting);
+                Ok(None)
+            }
+            read => read.map(Some),
         }
     }
 }
@@ -183,7 +202,6 @@ struct Watcher<'a> {
     ended: BTreeMap<TimelineId, i64>,
     /// Granted TTLs.
     leases: HashMap<i64, i64>,
-    queue: mpsc::UnboundedSender<Pending>,
 }
 
 impl Watcher<'_> {
@@ -196,7 +214,7 @@ impl Watcher<'_> {
                 _ => Recorder::flush,
             });
             let text = interruption.to_string();
-            // Without its spooled segments a recorder would leave a hole, so it starts again from the store.
+            // A recorder that has lost a segment would leave a hole, so it starts again after the last one that exists.
             let is_lost = spooled.is_err()
                 || matches!(
                     interruption,
@@ -222,29 +240,13 @@ impl Watcher<'_> {
         let Some(recorder) = &mut self.recorder else {
             return Ok(());
         };
-        let spool = &self.recording.job.spool;
-        let failed = || super::failure(spool.display().to_string());
-        action(recorder).map_err(failed())?;
+        action(recorder).map_err(super::failure(self.recording.job.spool.display().to_string()))?;
         for cut in recorder.take_finished() {
-            let mut activity = Activity::new(cut.segment.to);
-            segment::read(&cut.file, cut.timeline, &cut.segment, &mut activity).map_err(failed())?;
-            activity.shrink();
-            let location = self
-                .recording
+            self.recording
                 .state()
-                .listing
-                .as_ref()
-                .map(|known| known.location.clone());
-            let location = location.ok_or_else(|| Error::Tool("the store is not open".to_owned()))?;
-            let (segment, file) = spool_segment(&location, spool, cut.segment, cut.file)?;
-            self.recording.state().spooled_bytes += segment.bytes;
-            // The receiver outlives this.
-            let _ = self.queue.send(Pending {
-                timeline: cut.timeline,
-                segment,
-                file,
-                activity,
-            });
+                .backlog
+                .push(cut.timeline, cut.segment, &cut.file)?;
+            self.recording.spooled.notify_one();
         }
         self.recording.state().position = Some((recorder.timeline(), recorder.position()));
         Ok(())
@@ -252,17 +254,32 @@ impl Watcher<'_> {
 
     fn must_have_room(&self) -> Result<(), Interruption> {
         let state = self.recording.state();
-        match (&state.listing, state.spooled_bytes < SPOOL_BYTES_MAX) {
-            (None, _) => Err(Interruption::Other("the store has not been listed yet".to_owned())),
-            (_, false) => Err(Interruption::Other(
-                "1 GiB of segments is waiting for the store".to_owned(),
-            )),
-            (Some(_), true) => Ok(()),
-        }
+        let obstacle = match state.backlog.count() {
+            0 if state.listing.is_none() => "the store has not been listed yet",
+            _ if state.backlog.is_full() => "the backlog of segments that wait for the store is full",
+            _ => return Ok(()),
+        };
+        Err(Interruption::Other(obstacle.to_owned()))
     }
 
-    /// Continues the newest timeline of this cluster in the store, or starts one.
+    fn can_continue(&self, timeline: TimelineId, tip: &Segment) -> bool {
+        let is_disproved = self.recording.state().disproved.contains(&timeline);
+        !is_disproved && self.ended.get(&timeline).is_none_or(|end| tip.last > *end)
+    }
+
+    /// Continues the newest timeline of this cluster in the backlog or in the store, or starts one.
     async fn open_timeline(&self, cluster_id: u64, probe: Probe) -> Result<Recorder, Error> {
+        let newest_waiting = || self.recording.state().backlog.newest_of(cluster_id).cloned();
+        while let Some(tip) = newest_waiting() {
+            if !self.can_continue(tip.timeline, &tip.segment) {
+                return Ok(Recorder::start(cluster_id, probe));
+            }
+            if let Some(file) = self.recording.read_waiting(&tip)? {
+                let failed = super::failure(self.recording.job.spool.display().to_string());
+                let (header, _) = segment::open(&file, tip.timeline, &tip.segment).map_err(failed)?;
+                return Ok(Recorder::resume(tip.timeline, &tip.segment, header.anchor_last));
+            }
+        }
         loop {
             let Some(listing) = self.recording.state().listing.clone() else {
                 return Ok(Recorder::start(cluster_id, probe));
@@ -274,9 +291,7 @@ impl Watcher<'_> {
             let tip = newest
                 .filter(|timeline| timeline.disproof().is_none())
                 .and_then(|timeline| Some((timeline, timeline.tip()?)));
-            let Some((timeline, tip)) =
-                tip.filter(|(timeline, tip)| self.ended.get(&timeline.id).is_none_or(|end| tip.last > *end))
-            else {
+            let Some((timeline, tip)) = tip.filter(|(timeline, tip)| self.can_continue(timeline.id, tip)) else {
                 return Ok(Recorder::start(cluster_id, probe));
             };
             let key = timeline.key(tip);

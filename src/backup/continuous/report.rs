@@ -2,6 +2,7 @@
 //!
 //! Invariant: windows come from the names in the store, never from what the recorder has only received.
 
+use super::backlog::Backlog;
 use super::now;
 use super::recorder::Recording;
 use crate::api::continuous::{ArchiveActivity, ArchiveDeletion, ArchiveGap, ArchiveStatus};
@@ -45,6 +46,8 @@ pub struct Report {
     pub problem: Option<(String, String)>,
     /// The recorder has seen all backups that the operator knows, and none of them will do.
     pub needs_snapshot: bool,
+    /// The number of segments that wait for the store, or 0 if the uploads keep up.
+    pub backlog: usize,
 }
 
 /// A timeline, a revision in it, and the last time at which the cluster had that revision.
@@ -64,7 +67,7 @@ pub(super) struct State {
     /// What the recorder has received, and what it has stored.
     pub position: Option<Position>,
     pub stored: Option<Position>,
-    pub spooled_bytes: u64,
+    pub backlog: Backlog,
     pub has_work: bool,
     /// By the key of the segment.
     pub verified: BTreeMap<String, u64>,
@@ -105,7 +108,6 @@ impl State {
     }
 
     pub fn note_upload(&mut self, timeline: TimelineId, segment: &Segment, key: String, activity: Activity) {
-        self.spooled_bytes = self.spooled_bytes.saturating_sub(segment.bytes);
         (self.stored, self.upload_problem) = (Some((timeline, (segment.last, segment.to))), None);
         self.has_work |= segment.after < segment.last;
         self.activity.insert(key.clone(), activity);
@@ -336,10 +338,14 @@ impl Recording {
         let problem = |reason: &str, message: &str| (reason.to_owned(), abridge(message, TEXT_BYTES_MAX));
         let store = state.upload_problem.as_ref().or(state.listing_problem.as_ref());
         let store = store.map(|why| problem("StoreUnreachable", why));
+        let backlog = Some(state.backlog.count())
+            .filter(|count| store.is_some() || *count > 1)
+            .unwrap_or(0);
         let starting = || problem("Starting", "the recorder has not stored a segment yet");
         let Some(listing) = &state.listing else {
             return Report {
                 problem: store.or_else(|| Some(starting())),
+                backlog,
                 ..Report::default()
             };
         };
@@ -363,6 +369,7 @@ impl Recording {
         let is_reachable = store.is_none() && state.watch_problem.is_none();
         Report {
             archive: Some(state.status(listing, &timelines, &bases)),
+            backlog,
             needs_snapshot: is_reachable && missing_base.is_some() && state.listed_for.as_ref() == Some(&state.known),
             problem: store
                 .or_else(|| state.watch_problem.as_ref().map(|why| problem("NotRecording", why)))

@@ -6,7 +6,7 @@ use super::login::LoginSource;
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::Verify;
 use crate::api::parts::NameRef;
-use crate::backup::continuous::recorder::SPOOL_BYTES_MAX;
+use crate::backup::continuous::backlog;
 use crate::backup::mounts;
 use crate::backup::pod::TLS;
 use crate::planner::resources::short_hash;
@@ -94,7 +94,7 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
     job.mounts.extend(origin.login.as_ref().map(LoginSource::volume));
     if attempt.purpose == Purpose::Record {
         // Beside its spooled segments, a recorder keeps the snapshot from which it verifies the archive.
-        job.scratch_bytes = Some(jobs::scratch_bytes(origin.db_bytes.unwrap_or(0)).saturating_add(SPOOL_BYTES_MAX));
+        job.scratch_bytes = Some(jobs::scratch_bytes(origin.db_bytes.unwrap_or(0)).saturating_add(backlog::BYTES_MAX));
         if let Some(pvc) = &object.spec.destination.pvc {
             let labels = job.metadata.labels.get_or_insert_default();
             labels.insert(mounts::RECORDS_TO.into(), short_hash(&pvc.claim_name));

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - The condition exists before a recorder is started, so a policy without it has no recorder to stop.
 //! - While the recorder does not report, the last known windows stay and the condition is `Unknown`.
+//! - A recorder whose backlog would be lost with it is replaced only for an edit that may be needed to reach the store.
 
 use super::lifecycle::set_condition;
 use super::{Admission, Attempt, BackupRuntime, JobState, Purpose};
@@ -20,6 +21,8 @@ use std::time::Duration;
 /// A recorder with a new problem is queried this many times as often, for this long.
 const URGENCY: u32 = 4;
 const URGENT_FOR: Duration = Duration::from_secs(120);
+
+const RESTARTING: &str = "the recorder is restarting";
 
 /// The result of querying a recorder.
 enum Response {
@@ -118,15 +121,23 @@ fn new_gap(before: Option<&ArchiveStatus>, now: &ArchiveStatus) -> Option<Event>
     Some(Event::warning("ArchiveGap", message))
 }
 
+/// The part of a recorder's basis that determines whether it reaches its store.
+fn access(basis: &str) -> Option<&str> {
+    basis.split_once('-').map(|(access, _)| access)
+}
+
 /// Starts or replaces the recorder if necessary. Returns its report, or why there is none.
-async fn query(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) -> Result<Response, Error> {
-    let basis = short_hash(&format!(
+async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run]) -> Result<Response, Error> {
+    let spec = &object.spec;
+    let store = serde_json::to_string(&(&spec.destination, &spec.pod_template)).unwrap_or_default();
+    let settings = format!(
         "{} {} {:?} {}",
-        serde_json::to_string(&object.spec).unwrap_or_default(),
+        serde_json::to_string(spec).unwrap_or_default(),
         runtime.key_version(object).await?,
         object.annotation(CHECK),
         runtime.recorder_settings(object),
-    ));
+    );
+    let basis = format!("{}-{}", short_hash(&store), short_hash(&settings));
     let Some(job) = runtime.job(object).await? else {
         if let Some(obstacle) = runtime.obstacle(object, Purpose::Record).await? {
             return Ok(Response::Missing(obstacle.describe().1.to_owned()));
@@ -141,40 +152,73 @@ async fn query(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) 
             Admission::Rejected(why) => Response::Blocked(why),
         });
     };
+    let is_current = !job.terminating && job.attempt.basis == basis;
     let why = match &job.state {
         JobState::Ended(outcome) => format!(
             "the recorder has exited: {}",
             outcome.error().unwrap_or("the recorder was stopped")
         ),
-        _ if job.terminating || job.attempt.basis != basis => "the recorder is restarting".to_owned(),
-        JobState::Outdated => "the recorder is restarting".to_owned(),
-        JobState::Starting => return Ok(Response::Missing("the recorder is starting".to_owned())),
-        JobState::Blocked(why) => return Ok(Response::Blocked(why.clone())),
-        JobState::Running | JobState::Verifying => {
-            let names = |phase| {
-                runs.iter()
-                    .filter(move |run| run.phase == phase)
-                    .map(|run| run.name.clone())
-            };
-            // A copy of the backup in a new destination may be intact.
-            let children = runtime.children(object);
-            let destination = convert::child(object, "", runtime.now()).spec.destination;
-            let is_here = |name: &String| {
-                let mut named = children
-                    .iter()
-                    .filter(|child| child.metadata.name.as_ref() == Some(name));
-                named.any(|child| child.spec.destination.is_same_place(&destination))
-            };
-            let provenance = runtime.provenance(object);
-            let known = Known {
-                parent: provenance.and_then(|(id, restored)| Some((id.to_string(), restored.parent()?.encode()))),
-                version: short_hash(&names(Phase::Completed).collect::<Vec<_>>().join(",")),
-                unusable: names(Phase::Unusable).filter(is_here).collect(),
-            };
-            let report = runtime.report(object, known).await;
-            return Ok(report.map(Box::new).map_or_else(Response::Missing, Response::Report));
+        JobState::Running | JobState::Verifying if !job.terminating => {
+            let report = runtime.report(object, known(runtime, object, runs)).await;
+            if job.attempt.basis == basis {
+                return Ok(report.map(Box::new).map_or_else(Response::Missing, Response::Report));
+            }
+            let can_wait = !R::KEEPS_BACKLOG && access(&job.attempt.basis) == access(&basis);
+            let had_backlog = object
+                .condition(ARCHIVING)
+                .is_some_and(|last| last.reason == "StoreUnreachable");
+            match report {
+                Ok(report) if can_wait && report.backlog > 0 => return Ok(postponed(report)),
+                // One missed report does not cost the backlog.
+                Err(why) if can_wait && had_backlog => return Ok(Response::Missing(why)),
+                Ok(report) if !R::KEEPS_BACKLOG && report.backlog > 0 => {
+                    let message = format!(
+                        "the recorder is replaced while {} segments wait for the store; the next one reads those writes from the \
+                         cluster again, unless they were compacted",
+                        report.backlog
+                    );
+                    runtime.emit(object, &Event::warning("BacklogDiscarded", message)).await;
+                }
+                _ => {}
+            }
+            RESTARTING.to_owned()
         }
+        JobState::Starting if is_current => return Ok(Response::Missing("the recorder is starting".to_owned())),
+        JobState::Blocked(why) if is_current => return Ok(Response::Blocked(why.clone())),
+        _ => RESTARTING.to_owned(),
     };
     runtime.delete_job(object, &job).await?;
     Ok(Response::Missing(why))
+}
+
+/// The report of a recorder that keeps its old settings until it has uploaded its backlog.
+fn postponed(mut report: Report) -> Response {
+    let lagging = || ("Lagging".to_owned(), "segments wait for the store".to_owned());
+    let (_, message) = report.problem.get_or_insert_with(lagging);
+    message
+        .push_str(". New settings apply once the recorder has uploaded its backlog; to discard that, delete its pod");
+    Response::Report(Box::new(report))
+}
+
+fn known(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) -> Known {
+    let names = |phase| {
+        runs.iter()
+            .filter(move |run| run.phase == phase)
+            .map(|run| run.name.clone())
+    };
+    // A copy of the backup in a new destination may be intact.
+    let children = runtime.children(object);
+    let destination = convert::child(object, "", runtime.now()).spec.destination;
+    let is_here = |name: &String| {
+        let mut named = children
+            .iter()
+            .filter(|child| child.metadata.name.as_ref() == Some(name));
+        named.any(|child| child.spec.destination.is_same_place(&destination))
+    };
+    let provenance = runtime.provenance(object);
+    Known {
+        parent: provenance.and_then(|(id, restored)| Some((id.to_string(), restored.parent()?.encode()))),
+        version: short_hash(&names(Phase::Completed).collect::<Vec<_>>().join(",")),
+        unusable: names(Phase::Unusable).filter(is_here).collect(),
+    }
 }

@@ -284,6 +284,7 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
 
 impl BackupRuntime for LocalBackups {
     const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+    const KEEPS_BACKLOG: bool = true;
 
     fn now(&self) -> Timestamp {
         now()

@@ -91,6 +91,7 @@ fn report(etcd: &Etcd) -> Value {
     json!({
         "archive": { "revision": archive.revision(), "time": archive.time, "windows": bases.iter().map(window).collect::<Vec<_>>() },
         "problem": problem.map(|reason| [reason, "simulated"]),
+        "backlog": u8::from(etcd.store_down),
         "needsSnapshot": needs_snapshot && !etcd.store_down,
     })
 }
