@@ -11,6 +11,7 @@
 
 pub mod address;
 pub mod catalog;
+mod check;
 mod checksum;
 pub mod cloud;
 mod connector;
@@ -36,6 +37,7 @@ pub mod tool;
 pub mod trial;
 mod unpack;
 mod when;
+mod witnesses;
 mod worker;
 
 use jiff::Timestamp;

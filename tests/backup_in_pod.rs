@@ -220,3 +220,79 @@ async fn errors_name_field_and_whether_to_retry() {
     let (_, outcome) = pod.backup(&object, &unused.url(), &[]);
     assert!(outcome.retryable && outcome.status.phase == Some(BackupPhase::Failed));
 }
+
+/// Starts a cluster whose members each have their own value for the key `account`, at the same revision.
+async fn start_diverged(dir: &Path, values: &[&str]) -> Vec<Member> {
+    let identities: Vec<Identity> = (0..values.len()).map(|n| Identity::new(&format!("m{n}"))).collect();
+    let (cluster, mut members) = (initial_cluster(&identities), Vec::new());
+    for (identity, value) in identities.into_iter().zip(values) {
+        let home = dir.join(&identity.name);
+        let (pod, origin) = (Pod::new(&home), start_member(&home).await);
+        let mut client = connect(&[&origin.url], None).await.unwrap();
+        client.put("account", *value, None).await.unwrap();
+        pod.backup(&object(PLAIN_FROM_ANY), &origin.url, &[]);
+        let data = home.join("diverged");
+        test_support::run(
+            Command::new(QUORATE)
+                .args(["etcdutl", "snapshot", "restore"])
+                .arg(home.join("volume/db/one.db"))
+                .arg(format!("--data-dir={}", data.display()))
+                .arg(format!("--name={}", identity.name))
+                .arg(format!("--initial-cluster={cluster}"))
+                .arg(format!("--initial-advertise-peer-urls={}", identity.peer.url())),
+        );
+        members.push(Member {
+            _process: identity.start(Command::new(QUORATE).arg("server"), &data, &cluster, &[]),
+            url: identity.client.url(),
+            _identity: identity,
+        });
+    }
+    for member in &members {
+        let serves = async || {
+            connect(&[&member.url], None)
+                .await
+                .ok()?
+                .get("account", None)
+                .await
+                .ok()
+        };
+        eventually("the member serves reads", serves).await;
+    }
+    members
+}
+
+const PLAIN_FROM_ANY: &str =
+    "{clusterRef: {name: db}, source: Any, compression: None, destination: {pvc: {claimName: c}}}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_members_decide_whether_a_snapshot_is_verified() {
+    let dir = tempfile::tempdir().unwrap();
+    let members = start_diverged(dir.path(), &["balance=9000", "balance=1000", "balance=1000"]).await;
+    // Returns whether the backup has the wrong value, whether it is verified, and the message of the condition.
+    let back_up = |reachable: &[usize]| {
+        let pod = Pod::new(&dir.path().join(format!("pod-{reachable:?}")));
+        let urls: Vec<&str> = reachable.iter().map(|n| members[*n].url.as_str()).collect();
+        let (output, Outcome { status, .. }) = pod.backup(&object(PLAIN_FROM_ANY), &urls.join(","), &[]);
+        assert_eq!(status.phase, Some(BackupPhase::Completed), "{}", stderr(&output));
+        let stored = std::fs::read(pod.root.join("volume/db/one.db")).unwrap();
+        let is_wrong = stored.windows(12).any(|bytes| bytes == b"balance=9000");
+        let condition = status.conditions.iter().find(|known| known.kind == "Verified").unwrap();
+        assert_eq!(condition.status == "True", status.verified.is_some());
+        (is_wrong, status.verified.is_some(), condition.message.clone())
+    };
+    let (is_wrong, is_verified, message) = back_up(&[0, 1, 2]);
+    assert!(!is_wrong && is_verified, "{message}");
+    assert!(
+        message.contains("confirmed by") && message.contains("disputed by"),
+        "{message}"
+    );
+
+    let (is_wrong, is_verified, message) = back_up(&[0, 1]);
+    assert!(is_wrong && !is_verified && message.contains("disputed by"), "{message}");
+
+    let (_, is_verified, message) = back_up(&[1, 1]);
+    assert!(
+        is_verified && message.contains("no other member could confirm it"),
+        "{message}"
+    );
+}

@@ -157,6 +157,8 @@ pub const PRUNE: &str = "quorate.dev/prune";
 pub const CHECK: &str = "quorate.dev/check";
 /// The entry of `status.artifact.store` with the time of the last check.
 pub const CHECKED_AT: &str = "checkedAt";
+/// The condition with the result of the last check.
+pub const RESTORABLE: &str = "Restorable";
 /// The entry of `status.artifact.store` that describes the backups of an earlier cluster in the same place.
 pub const PREDECESSOR: &str = "predecessor";
 

@@ -22,8 +22,6 @@ use super::worker::{PIECE, Worker};
 use super::{Error, Manifest, Store, seal, store};
 use crate::planner::backup::Fingerprint;
 
-/// [`check`] reads artifacts up to this size completely. Larger ones would cost too much traffic every day.
-const CHECK_BYTES_MAX: u64 = 64 << 20;
 /// A download is synced this often, so that the disk works while the CPU does.
 const SYNC_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -177,25 +175,6 @@ pub(super) fn compare<T: PartialEq + std::fmt::Display>(
     })
 }
 
-/// Checks that a backup is still in its store, and that its key is available.
-pub async fn check(
-    location: &StoreLocation,
-    key: &str,
-    expected: &Fingerprint,
-    key_id: Option<&str>,
-    bytes: u64,
-) -> Result<(), Error> {
-    let store = &location.store;
-    expected_manifest(store, key, Some(expected)).await?;
-    if let Some(id) = key_id {
-        must_have_key(&location.keys, id, &store.uri(key))?;
-    }
-    match bytes <= CHECK_BYTES_MAX {
-        true => read(store, key, Some(&expected.checksum), None).await,
-        false => open(store, key).await.map(drop),
-    }
-}
-
 pub(super) fn must_have_key(keys: &[seal::Key], id: &str, uri: &str) -> Result<(), Error> {
     let ids: Vec<&str> = keys.iter().map(seal::Key::id).collect();
     let found = match ids.as_slice() {
@@ -210,7 +189,7 @@ pub(super) fn must_have_key(keys: &[seal::Key], id: &str, uri: &str) -> Result<(
     })
 }
 
-async fn open(store: &Store, key: &str) -> Result<store::Reader, Error> {
+pub(super) async fn open(store: &Store, key: &str) -> Result<store::Reader, Error> {
     store
         .get(key)
         .await?
@@ -237,7 +216,12 @@ async fn download(
 }
 
 /// Reads an object to its end, and compares its checksum.
-async fn read(store: &Store, key: &str, sha256: Option<&str>, worker: Option<&Unpacking>) -> Result<(), Error> {
+pub(super) async fn read(
+    store: &Store,
+    key: &str,
+    sha256: Option<&str>,
+    worker: Option<&Unpacking>,
+) -> Result<(), Error> {
     let (mut reader, mut hashing) = (open(store, key).await?, Hashing::new(()));
     // An interrupted download proves nothing about the object.
     let interrupted = |source| store::Error::File {

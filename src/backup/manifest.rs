@@ -94,7 +94,13 @@ pub struct Manifest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
     pub taken_at: Timestamp,
-    /// Time of the verification; unset with `verify: None`.
+    /// Hexadecimal ids of the other members that had the same hash.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub confirmed_by: Vec<String>,
+    /// Those of the members that had another hash.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disputed_by: Vec<String>,
+    /// Time of the verification; unset with `verify: None`, and if the members could not decide on the hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<Timestamp>,
 }

@@ -5,8 +5,10 @@
 //! - The snapshot is taken from the member that `spec.source` prefers, or from the next one if that member fails.
 
 use super::listing::Listing;
-use super::{catalog, fetch, store};
+use super::{catalog, check, fetch, store};
 use crate::api::etcd_backup::BackupPhase;
+use crate::clock::scaled_to_size;
+use crate::environment::{Environment, SystemEnvironment};
 use crate::etcd_client::Connections;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -18,12 +20,12 @@ use jiff::Timestamp;
 use super::location::{KEY_FIELD, StoreLocation};
 use super::manifest::SUFFIX;
 use super::take::BackupJob;
+use super::witnesses::Voter;
 use super::{Compression, Error, Etcdutl, Manifest, Progress, Verification, trial};
 use crate::api::EtcdBackup;
 use crate::api::convert;
 use crate::api::etcd_backup::{self as spec, Artifact, EtcdBackupStatus, VerificationResult};
 use crate::api::status::Condition;
-use crate::etcd_client::Member;
 use crate::planner::resources::short_hash;
 
 /// The cluster to back up.
@@ -41,8 +43,9 @@ pub struct Source {
 
 impl Source {
     /// The cluster's id, and the members that respond in the order of preference.
-    pub(super) async fn members(&self, preference: spec::Source) -> Result<(u64, Vec<Member>), String> {
-        let (mut members, mut cluster_id, mut problems) = (Vec::new(), self.cluster_id, Vec::new());
+    pub(super) async fn members(&self, preference: spec::Source) -> Result<(u64, Vec<Voter>), String> {
+        let (mut cluster_id, mut problems) = (self.cluster_id, Vec::new());
+        let mut members: Vec<(Voter, bool)> = Vec::new();
         for url in &self.endpoints {
             let call = async {
                 let member = self.connections.member(url).await?;
@@ -55,9 +58,12 @@ impl Source {
                 }
                 // A learner may hold any part of the data.
                 Ok((_, status)) if status.is_learner => {}
+                // Several endpoints may lead to one member, which cannot be its own witness.
+                Ok((_, status)) if members.iter().any(|(known, _)| known.id == status.member_id) => {}
                 Ok((member, status)) => {
                     cluster_id = Some(status.cluster_id);
-                    members.push((member, status.leader == status.member_id));
+                    let id = status.member_id;
+                    members.push((Voter { id, member }, status.leader == id));
                 }
                 Err(error) => problems.push(error.to_string()),
             }
@@ -143,15 +149,15 @@ impl From<Error> for Outcome {
     }
 }
 
-/// Time limit for the check or the deletion of a stored backup.
+/// Time limit for the deletion of a stored backup, and at least that for its check.
 const STORE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time limit for the search for a predecessor, which delays the completion of a backup.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn in_time(work: impl Future<Output = Result<(), Error>>) -> Outcome {
-    match tokio::time::timeout(STORE_TIMEOUT, work).await {
+async fn in_time(limit: Duration, work: impl Future<Output = Result<(), Error>>) -> Outcome {
+    match tokio::time::timeout(limit, work).await {
         Ok(result) => result.err().map(Outcome::from).unwrap_or_default(),
-        Err(_) => Outcome::failure(&format!("the store did not respond within {STORE_TIMEOUT:?}"), true),
+        Err(_) => Outcome::failure(&format!("the store did not respond within {limit:?}"), true),
     }
 }
 
@@ -162,7 +168,7 @@ pub async fn remove(object: &EtcdBackup, location: Result<StoreLocation, store::
         (_, Err(error)) => return Outcome::not_opened(&error),
         (Some(key), Ok(location)) => (key, location.store),
     };
-    in_time(async {
+    in_time(STORE_TIMEOUT, async {
         match fetch::expected_manifest(&store, key, convert::fingerprint(object).as_ref()).await {
             Ok(_) => fetch::delete(&store, key).await,
             Err(Error::Replaced { .. }) => Ok(()),
@@ -180,17 +186,18 @@ pub async fn check(object: &EtcdBackup, location: Result<StoreLocation, store::E
         return Outcome::failure("the status does not contain the location of the backup", false);
     };
     let key_id = artifact.store.get("encryptionKeyID").map(String::as_str);
+    let reads_all = check::must_read_all(object, SystemEnvironment.timestamp());
+    // Reading all of it may take as long as the backup did.
+    let bytes = artifact.size_bytes.unsigned_abs();
+    let limit = object
+        .spec
+        .timeout
+        .get()
+        .ok()
+        .filter(|_| reads_all && bytes > check::ALWAYS_READ_BYTES);
+    let limit = scaled_to_size(limit.unwrap_or_default(), bytes).max(STORE_TIMEOUT);
     match location {
-        Ok(location) => {
-            in_time(fetch::check(
-                &location,
-                key,
-                &expected,
-                key_id,
-                artifact.size_bytes.unsigned_abs(),
-            ))
-            .await
-        }
+        Ok(location) => in_time(limit, check::check(&location, key, &expected, key_id, reads_all)).await,
         Err(error) => Outcome::not_opened(&error),
     }
 }
@@ -248,8 +255,9 @@ pub async fn take(
         }
     };
     let mut outcome = Outcome::default();
-    for member in members {
-        match job.take(&member, &progress).await {
+    for Voter { id, member } in &members {
+        let others: Vec<Voter> = members.iter().filter(|other| other.id != *id).cloned().collect();
+        match job.take(member, &others, &progress).await {
             Ok(manifest) => {
                 outcome = Outcome::default();
                 mark_completed(
@@ -265,7 +273,10 @@ pub async fn take(
                 break;
             }
             // Try the next member only if this one caused the error.
-            Err(error @ (Error::Member(_) | Error::Stream { .. })) => outcome = error.into(),
+            Err(error @ (Error::Member(_) | Error::Stream { .. })) => {
+                tracing::warn!("{error}");
+                outcome = error.into();
+            }
             Err(error) => return error.into(),
         }
     }
@@ -295,11 +306,8 @@ fn mark_completed(status: &mut EtcdBackupStatus, manifest: &Manifest, uri: Strin
 
     let message = format!("stored as {uri}");
     status.conditions = vec![condition("Ready", true, "Stored", &message, &now)];
+    status.conditions.extend(verified_condition(manifest, &now));
     if let Some(time) = manifest.verified {
-        let text = format!("hash {:08x} at revision {}", manifest.hash, manifest.revision);
-        status
-            .conditions
-            .push(condition("Verified", true, "HashMatches", &text, &now));
         status.verified = Some(VerificationResult {
             time: time.to_string(),
             hash: format!("{:08x}", manifest.hash),
@@ -308,6 +316,28 @@ fn mark_completed(status: &mut EtcdBackupStatus, manifest: &Manifest, uri: Strin
         });
     }
     status.artifact = Some(artifact(manifest, uri));
+}
+
+fn verified_condition(manifest: &Manifest, now: &str) -> Option<Condition> {
+    let mut text = format!("hash {:08x} at revision {}", manifest.hash, manifest.revision);
+    for (verb, ids) in [
+        ("confirmed", &manifest.confirmed_by),
+        ("disputed", &manifest.disputed_by),
+    ] {
+        if !ids.is_empty() {
+            text += &format!("; {verb} by member {}", ids.join(" and "));
+        }
+    }
+    match (manifest.verified, manifest.disputed_by.is_empty()) {
+        (None, true) => None,
+        (None, false) => Some(condition("Verified", false, "MembersDisagree", &text, now)),
+        (Some(_), _) => {
+            if manifest.confirmed_by.is_empty() {
+                text += "; no other member could confirm it";
+            }
+            Some(condition("Verified", true, "HashMatches", &text, now))
+        }
+    }
 }
 
 fn artifact(manifest: &Manifest, uri: String) -> Artifact {

@@ -1,12 +1,14 @@
 //! Takes one backup: stream, check, store, read back.
 //!
 //! Invariants:
-//! - The snapshot is opened and compared with the member's own hash before anything is stored.
+//! - The snapshot is opened and compared with the hashes of the members before anything is stored. One that they outvote is not stored,
+//!   and one on which they cannot decide is stored, but not verified.
 //! - The manifest is written last. If the backup fails or runs out of time before that, its artifact is deleted.
 //! - No object is replaced or deleted, except for what an earlier attempt at the same backup has left.
 //! - At most two copies of the database are in the spool directory at a time.
 //! - The snapshot is read once to check it. The artifact is read once to store it, and once to verify it.
 
+use std::cmp::Ordering;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,9 +20,10 @@ use super::fetch::{self, compare, read_manifest};
 use super::location::StoreLocation;
 use super::manifest::{Encryption, FORMAT, SCHEME, SUFFIX};
 use super::pack::{self, Received};
+use super::witnesses::{self, Testimony, Voter};
 use super::{Compression, Error, Etcdutl, Manifest, Progress, Verification};
 use super::{examine, store, trial};
-use crate::etcd_client::Member;
+use crate::etcd_client::{HashKv, Member};
 use archive::database::Summary;
 
 #[derive(Debug, Clone)]
@@ -47,8 +50,13 @@ pub struct BackupJob {
 }
 
 impl BackupJob {
-    /// Takes the backup from a member. On failure the store contains no such backup.
-    pub async fn take(&self, member: &Member, progress: &(dyn Fn(Progress) + Sync)) -> Result<Manifest, Error> {
+    /// Takes the backup from a member, and compares it with the `others`. On failure the store contains no such backup.
+    pub(super) async fn take(
+        &self,
+        member: &Member,
+        others: &[Voter],
+        progress: &(dyn Fn(Progress) + Sync),
+    ) -> Result<Manifest, Error> {
         let db_bytes = member.status().await.map_or(0, |status| status.db_size);
         let timeout = crate::clock::scaled_to_size(self.timeout, db_bytes);
         let (store, end) = (&self.location.store, Instant::now() + timeout);
@@ -76,7 +84,7 @@ impl BackupJob {
             .into());
         };
         let spool = Spool::create(&self.spool, &self.name).await?;
-        let (mut manifest, files) = timeout_at(end, self.prepare(member, &spool, progress))
+        let (mut manifest, files, support) = timeout_at(end, self.prepare(member, others, &spool, progress))
             .await
             .map_err(|_| late())??;
         progress(Progress {
@@ -91,7 +99,11 @@ impl BackupJob {
         if files.artifact.0 != *snapshot {
             spool.remove(&files.artifact.0).await;
         }
-        let published = timeout_at(end, self.verify_and_publish(&mut manifest, snapshot, &spool, progress)).await;
+        let published = timeout_at(
+            end,
+            self.verify_and_publish(&mut manifest, support, snapshot, &spool, progress),
+        )
+        .await;
         let published = published.unwrap_or_else(|_| Err(late()));
         if published.is_err()
             && let Err(error) = self.clean_up(&manifest).await
@@ -137,13 +149,14 @@ impl BackupJob {
         fetch::delete(store, &manifest.artifact).await
     }
 
-    /// Receives and checks the snapshot, and describes it.
+    /// Receives and checks the snapshot, and describes it. Also returns [`Testimony::support`].
     async fn prepare(
         &self,
         member: &Member,
+        others: &[Voter],
         spool: &Spool,
         progress: &(dyn Fn(Progress) + Sync),
-    ) -> Result<(Manifest, Received), Error> {
+    ) -> Result<(Manifest, Received, Ordering), Error> {
         let seal = self.location.keys.first();
         let stated = member.status().await?;
         let started_at = Some(Timestamp::now());
@@ -155,10 +168,11 @@ impl BackupJob {
         };
         let snapshot = examine::open(path).await.map_err(unusable)?;
         let revision = snapshot.end.revision;
-        let (summary, live, live_keys) = tokio::join!(
+        let (summary, live, live_keys, mut responses) = tokio::join!(
             examine::examine(&snapshot),
             member.hash_kv(revision),
-            member.count_keys(revision)
+            member.count_keys(revision),
+            witnesses::ask(if self.verify.is_some() { others } else { &[] }, revision),
         );
         let Summary { hash, compacted, keys } = summary.map_err(unusable)?;
         match live {
@@ -174,6 +188,24 @@ impl BackupJob {
             }
             Ok(_) => {}
             Err(error) => tracing::info!(%error, revision, "could not compare the snapshot with the member"),
+        }
+        // etcd's hash of an empty key space depends on the progress of its compaction.
+        responses.retain(|(_, found)| found.hash == hash || !matches!(live_keys, Ok(0)));
+        let own = HashKv {
+            hash,
+            revision,
+            compact_revision: compacted,
+        };
+        let testimony = Testimony::weigh(own, &responses);
+        let hexadecimal = |ids: &[u64]| ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>();
+        if testimony.support == Ordering::Less {
+            return Err(Error::Stream {
+                endpoint: member.endpoint().into(),
+                what: format!(
+                    "different from the data of the members {} at revision {revision}",
+                    hexadecimal(&testimony.disagreeing).join(", ")
+                ),
+            });
         }
         let manifest = Manifest {
             format: if seal.is_some() { FORMAT } else { 1 },
@@ -203,15 +235,18 @@ impl BackupJob {
             }),
             started_at,
             taken_at: Timestamp::now(),
+            confirmed_by: hexadecimal(&testimony.agreeing),
+            disputed_by: hexadecimal(&testimony.disagreeing),
             verified: None,
         };
-        Ok((manifest, files))
+        Ok((manifest, files, testimony.support))
     }
 
     /// Verifies the stored artifact, then writes the manifest.
     async fn verify_and_publish(
         &self,
         manifest: &mut Manifest,
+        support: Ordering,
         snapshot: &Path,
         spool: &Spool,
         progress: &(dyn Fn(Progress) + Sync),
@@ -236,7 +271,7 @@ impl BackupJob {
                     compare(store, key, "count of keys in a member", &found.keys, &keys)?;
                 }
             }
-            manifest.verified = Some(Timestamp::now());
+            manifest.verified = (support == Ordering::Greater).then(Timestamp::now);
         }
         let file = spool.path("manifest.json");
         let json = serde_json::to_vec_pretty(manifest).map_err(|error| Error::Tool(format!("manifest: {error}")))?;

@@ -68,10 +68,17 @@ pub struct Run {
     pub keys: u64,
     /// When the stored backup was last checked.
     pub checked: Option<Timestamp>,
-    /// Why its last attempt failed or is blocked, or why it is unusable.
+    /// Why its last attempt failed or is blocked, or why it is unusable or disputed.
     pub problem: Option<String>,
     /// Describes the backups of an earlier cluster that were found beside it.
     pub predecessor: Option<String>,
+}
+
+impl Run {
+    /// It is stored, but the members could not decide whether its data is right.
+    fn is_disputed(&self) -> bool {
+        self.phase == Phase::Completed && !self.verified && self.problem.is_some()
+    }
 }
 
 /// Identifies the content of a backup.
@@ -299,14 +306,14 @@ pub(super) fn one_since(policy: &Policy, state: &ClusterState, since: Timestamp,
     let newest = state
         .backups
         .iter()
-        .filter(|run| run.scheduled >= since && (run.verified || run.phase != Phase::Completed))
+        .filter(|run| run.scheduled >= since && (run.verified || run.is_disputed() || run.phase != Phase::Completed))
         .max_by_key(|run| run.scheduled);
     // Names have minute resolution: skip a minute whose name is in use.
     let taken = |at| state.backups.iter().any(|run| run.name == child_name(&policy.name, at));
     let scheduled = match newest {
         None if taken(since) => since.plus(Duration::from_secs(60)),
         None => since,
-        Some(run) if matches!(run.phase, Phase::Failed | Phase::Unusable) => {
+        Some(run) if run.is_disputed() || matches!(run.phase, Phase::Failed | Phase::Unusable) => {
             let retry = run.scheduled.plus(Duration::from_secs(60));
             if now < retry {
                 return None;
@@ -381,8 +388,8 @@ fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleStat
     }
 }
 
-/// Names of the backups that retention no longer keeps, oldest first; `runs` has the newest first. An unusable backup takes no place
-/// and expires like others, because its key may come back. Failed backups are deleted once they are older than every kept one.
+/// Names of the backups that retention no longer keeps, oldest first; `runs` has the newest first. An unusable or disputed backup
+/// takes no place and expires like others, because it may turn out to be good. Failed backups are deleted once they are older than every kept one.
 fn prune(policy: &Policy, runs: &[&Run], now: Timestamp) -> Vec<String> {
     let verified = || runs.iter().filter(|run| run.phase == Phase::Completed && run.verified);
     // The newest one records that its tick was handled.
@@ -403,7 +410,7 @@ fn prune(policy: &Policy, runs: &[&Run], now: Timestamp) -> Vec<String> {
             true => oldest_kept = Some(run.scheduled),
             false => gone.push(run),
         }
-        newer += u32::from(run.phase == Phase::Completed);
+        newer += u32::from(run.phase == Phase::Completed && !run.is_disputed());
     }
     gone.extend(
         runs.iter()
@@ -557,6 +564,22 @@ mod tests {
             run(6 * HOUR, Phase::Failed, false),
         ];
         assert_eq!(plan(&policy, &runs, None, at(7 * HOUR)).prune, ["nightly-197001010200"]);
+    }
+
+    #[test]
+    fn disputed_backups_displace_none_and_are_taken_again() {
+        let mut state = ClusterState::default();
+        let disputed = |hour| Run {
+            problem: Some("the members disagree".into()),
+            ..run(hour * HOUR, Phase::Completed, false)
+        };
+        state
+            .backups
+            .extend([2, 3].map(|hour| run(hour * HOUR, Phase::Completed, true)));
+        state.backups.extend([4, 5].map(disputed));
+        assert!(plan(&policy(&[]), &state.backups, None, at(7 * HOUR)).prune.is_empty());
+        let next = one_since(&policy(&[]), &state, at(4 * HOUR), at(7 * HOUR));
+        assert_eq!(next.map(|request| request.scheduled), Some(at(5 * HOUR + MINUTE)));
     }
 
     #[test]

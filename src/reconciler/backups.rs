@@ -15,7 +15,7 @@ mod policy;
 mod recorder;
 
 use super::runtime::{Error, Event};
-use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, POD_BLOCKED};
+use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, POD_BLOCKED, RESTORABLE};
 use crate::api::schedule::rfc3339;
 use crate::api::{EtcdBackup, convert, decode};
 use crate::backup::continuous::report::{Known, Report};
@@ -363,7 +363,7 @@ async fn report_blocked(
 ) -> Result<(), Error> {
     let mut status = object.status.clone().unwrap_or_default();
     let (kind, value) = match purpose {
-        Purpose::Check => (lifecycle::RESTORABLE, "Unknown"),
+        Purpose::Check => (RESTORABLE, "Unknown"),
         Purpose::Take | Purpose::Remove | Purpose::Record => ("Ready", "False"),
     };
     status

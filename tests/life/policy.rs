@@ -160,6 +160,8 @@ pub fn manifest(backup: &str, key: &str, (cluster_id, revision): (u64, i64), now
         encryption: None,
         started_at: Some(time(now - 500)),
         taken_at: time(now),
+        confirmed_by: Vec::new(),
+        disputed_by: Vec::new(),
         verified: Some(time(now)),
     }
 }

@@ -160,6 +160,10 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         .and_then(|t| t.parse().ok())
         .map(Timestamp);
     let is_blocked = object.artifact().is_none() && object.pod_problem().is_some();
+    let dispute = object
+        .condition("Verified")
+        .filter(|verified| verified.status == "False");
+    let dispute = dispute.map(|verified| format!("the members disagree on its data: {}", verified.message));
     Some(backup::Run {
         name: object.name_any(),
         policy: object.labels().get(SCHEDULED_BY_LABEL).cloned(),
@@ -183,7 +187,8 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         checked: entry(CHECKED_AT).and_then(|time| parse_rfc3339(time)),
         problem: status
             .message
-            .filter(|_| status.failures > 0 || is_blocked || object.phase() == BackupPhase::Unusable),
+            .filter(|_| status.failures > 0 || is_blocked || object.phase() == BackupPhase::Unusable)
+            .or(dispute),
     })
 }
 

@@ -321,7 +321,7 @@ impl Watcher<'_> {
             .members(job.policy.spec.source)
             .await
             .map_err(Interruption::Other)?;
-        let keys = KeySpace::new(&members[attempt % members.len()])?;
+        let keys = KeySpace::new(&members[attempt % members.len()].member)?;
         let mut probes = pin!(probes(keys.clone(), cluster_id));
         let Some(first) = probes.try_next().await? else {
             return Err(Interruption::Other("the member was not probed".to_owned()));

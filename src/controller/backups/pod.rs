@@ -105,7 +105,8 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
         job.scratch_bytes = job.scratch_bytes.map(|bytes| bytes.saturating_add(TRIAL_LOG_BYTES));
     }
     let timeout = object.spec.timeout.get().unwrap_or(Duration::from_secs(900));
-    let timeout = crate::clock::scaled_to_size(timeout, origin.db_bytes.map_or(0, i64::unsigned_abs));
+    let bytes = origin.db_bytes.max(object.artifact().map(|stored| stored.size_bytes));
+    let timeout = crate::clock::scaled_to_size(timeout, bytes.map_or(0, i64::unsigned_abs));
     job.lifetime = Some(timeout.saturating_add(DEADLINE_GRACE));
     job
 }

@@ -8,7 +8,7 @@
 
 use super::{Attempt, Job, JobState, Purpose, REQUEUE_WAITING};
 use crate::api::EtcdBackup;
-use crate::api::etcd_backup::{BackupPhase, CHECK, CHECKED_AT, DeletionPolicy, EtcdBackupStatus, PRUNE};
+use crate::api::etcd_backup::{BackupPhase, CHECK, CHECKED_AT, DeletionPolicy, EtcdBackupStatus, PRUNE, RESTORABLE};
 use crate::api::schedule::{parse_rfc3339, rfc3339};
 use crate::api::status::Condition;
 use crate::backup::run::Outcome;
@@ -31,8 +31,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(900);
 /// The entry of `status.artifact.store` with the [`Attempt::basis`] of the last check.
 const CHECKED_FOR: &str = "checkedFor";
-/// The condition with the result of the last check.
-pub const RESTORABLE: &str = "Restorable";
 /// The entry of `status.artifact.store` with the end of an Object Lock.
 const LOCKED_UNTIL: &str = "lockedUntil";
 

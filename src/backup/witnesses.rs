@@ -1,0 +1,102 @@
+//! Asks other members whether they have the data of a snapshot. Its source cannot tell, because it may be damaged itself.
+
+use crate::etcd_client::{Error, HashKv, Member};
+use futures_util::future::join_all;
+use std::cmp::Ordering;
+use std::time::Duration;
+
+/// A follower may not have applied the revision yet.
+const ATTEMPTS: u32 = 4;
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// A voting member, and its id.
+#[derive(Clone)]
+pub struct Voter {
+    pub id: u64,
+    pub member: Member,
+}
+
+/// The ids of the members that have responded with a comparable hash.
+#[derive(Debug)]
+pub(super) struct Testimony {
+    pub agreeing: Vec<u64>,
+    pub disagreeing: Vec<u64>,
+    /// How many members have the hash of the snapshot, including its source, against the most that have any other hash.
+    pub support: Ordering,
+}
+
+impl Testimony {
+    /// A hash is comparable only if it covers the same revisions.
+    pub fn weigh(snapshot: HashKv, responses: &[(u64, HashKv)]) -> Testimony {
+        let comparable = responses.iter().filter(|(_, found)| is_comparable(snapshot, *found));
+        let (agreeing, disagreeing): (Vec<_>, Vec<_>) = comparable.partition(|(_, found)| found.hash == snapshot.hash);
+        let votes = |hash| disagreeing.iter().filter(|(_, found)| found.hash == hash).count();
+        let rivals = disagreeing.iter().map(|(_, found)| votes(found.hash)).max();
+        let ids = |members: &[(u64, HashKv)]| members.iter().map(|(id, _)| *id).collect();
+        Testimony {
+            support: (agreeing.len() + 1).cmp(&rivals.unwrap_or(0)),
+            agreeing: ids(&agreeing),
+            disagreeing: ids(&disagreeing),
+        }
+    }
+}
+
+fn is_comparable(a: HashKv, b: HashKv) -> bool {
+    (a.revision, a.compact_revision) == (b.revision, b.compact_revision)
+}
+
+fn is_future_revision(error: &Error) -> bool {
+    error
+        .server_message()
+        .is_some_and(|text| text.contains("future revision"))
+}
+
+/// The hashes of the witnesses at a revision. Those that do not respond are left out.
+pub(super) async fn ask(witnesses: &[Voter], revision: i64) -> Vec<(u64, HashKv)> {
+    let ask_one = async |witness: &Voter| {
+        for attempt in 1..=ATTEMPTS {
+            match witness.member.hash_kv(revision).await {
+                Ok(hash) => return Some((witness.id, hash)),
+                Err(error) if is_future_revision(&error) && attempt < ATTEMPTS => tokio::time::sleep(PAUSE).await,
+                Err(error) => {
+                    tracing::info!(%error, revision, "could not compare the snapshot with another member");
+                    break;
+                }
+            }
+        }
+        None
+    };
+    join_all(witnesses.iter().map(ask_one))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_more_members_with_one_hash_outvote_a_snapshot() {
+        let at = |hash, compact_revision| HashKv {
+            hash,
+            revision: 9,
+            compact_revision,
+        };
+        let weigh = |hashes: &[HashKv]| {
+            let responses: Vec<_> = (1..).zip(hashes.iter().copied()).collect();
+            let testimony = Testimony::weigh(at(7, 2), &responses);
+            (testimony.agreeing, testimony.disagreeing, testimony.support)
+        };
+        let (same, other, third, compacted) = (at(7, 2), at(8, 2), at(9, 2), at(8, 5));
+        assert_eq!(weigh(&[same, other]), (vec![1], vec![2], Ordering::Greater));
+        assert_eq!(weigh(&[other, other]), (vec![], vec![1, 2], Ordering::Less));
+        assert_eq!(weigh(&[other, third]), (vec![], vec![1, 2], Ordering::Equal));
+        assert_eq!(weigh(&[other, compacted]), (vec![], vec![1], Ordering::Equal));
+        assert_eq!(
+            weigh(&[same, other, other, other]),
+            (vec![1], vec![2, 3, 4], Ordering::Less)
+        );
+    }
+}
