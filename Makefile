@@ -131,7 +131,7 @@ chaos: release ## 50 kills, 10 stalls and 10 blackouts under load
 
 bench: ## benchmark etcd and our server in turn, fully optimised
 	e2e/tools/build.sh $(TOOLS) etcd benchmark
-	cargo build --profile dist -p quorate-server -p e2e --bins
+	cargo build --profile dist -p quorate -p quorate-server -p e2e --bins
 	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench
 
 bench-size: ## lists, watchers, defragmentation, restarts and new members with 2 GiB, etcd and our server in turn

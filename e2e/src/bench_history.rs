@@ -4,13 +4,13 @@
 
 use crate::bench::median;
 use crate::harness::local::{self, LocalCluster};
-use crate::harness::process::{Programs, cpu_seconds, peak_memory_mib, run};
+use crate::harness::process::{Programs, cpu_seconds, run};
 use crate::harness::report::Report;
 use crate::harness::servers::Servers;
-use anyhow::{Context, ensure};
+use crate::harness::usage::{Usage, measure};
+use anyhow::ensure;
 use etcd_client::{DeleteOptions, Txn, TxnOp};
 use serde_json::Value;
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
 
@@ -81,29 +81,10 @@ impl<'a> Bench<'a> {
             .sum()
     }
 
-    /// Seconds and peak memory in MiB of one command.
-    async fn measure(&self, arguments: &[&str]) -> anyhow::Result<(f64, f64)> {
+    async fn measure(&self, arguments: &[&str]) -> anyhow::Result<Usage> {
         let mut command = Command::new(&self.programs.quorate);
-        command
-            .args(arguments)
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true);
-        let (start, child, mut peak) = (Instant::now(), command.spawn()?, 0.0_f64);
-        let pid = i32::try_from(child.id().context("it has no pid")?)?;
-        let mut output = std::pin::pin!(child.wait_with_output());
-        loop {
-            peak = peak.max(peak_memory_mib(pid).unwrap_or_default());
-            if let Ok(output) = tokio::time::timeout(Duration::from_millis(5), &mut output).await {
-                let output = output?;
-                ensure!(
-                    output.status.success(),
-                    "{arguments:?}: {}",
-                    String::from_utf8_lossy(&output.stderr)
-                );
-                return Ok((start.elapsed().as_secs_f64(), peak));
-            }
-        }
+        command.args(arguments);
+        measure(command).await
     }
 }
 
@@ -178,13 +159,13 @@ pub async fn suite(programs: &Programs, rounds: usize) -> anyhow::Result<bool> {
         let history = bench
             .measure(&["kubectl", "history", "probe", "--stored", "--dir", &directory])
             .await?;
-        for (name, (seconds, mib)) in [("restore", replay), ("undelete", undelete), ("history", history)] {
+        for (name, usage) in [("restore", replay), ("undelete", undelete), ("history", history)] {
             report.figure(
                 &format!("{name}, {size} revisions"),
-                format!("{seconds:.2} s, {mib:.0} MiB"),
+                format!("{:.2} s, {:.0} MiB", usage.seconds, usage.peak_mib),
             );
         }
-        let (ours, theirs) = (size as f64 / replay.0, api_rate(programs).await?);
+        let (ours, theirs) = (size as f64 / replay.seconds, api_rate(programs).await?);
         report.figure(
             "replay against the API",
             format!("{:.0}x: {ours:.0} and {theirs:.0} revisions/s", ours / theirs),

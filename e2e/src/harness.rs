@@ -9,4 +9,5 @@ pub mod process;
 pub mod report;
 pub mod servers;
 pub mod tmpfs;
+pub mod usage;
 pub mod watcher;

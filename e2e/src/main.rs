@@ -5,6 +5,7 @@
 mod adoption;
 mod bad_input;
 mod bench;
+mod bench_backup;
 mod bench_history;
 mod bench_kubernetes;
 mod bench_size;
@@ -184,11 +185,13 @@ async fn benchmarks(programs: &Programs, options: &bench::Options) -> anyhow::Re
     match options.only.as_deref() {
         Some("kubernetes") => bench_kubernetes::suite(programs, options).await,
         Some("overhead") => bench_kubernetes::overhead(programs, options).await,
+        Some("backup") => bench_backup::suite(programs, options.rounds, options.quick).await,
         Some("continuous") => bench_history::suite(programs, options.rounds).await,
         None if !options.quick && options.output == bench::Output::Table => {
             Ok(bench_kubernetes::suite(programs, options).await?
                 && bench::suite(programs, options).await?
                 && bench_kubernetes::overhead(programs, options).await?
+                && bench_backup::suite(programs, options.rounds, false).await?
                 && bench_history::suite(programs, options.rounds).await?)
         }
         _ => bench::suite(programs, options).await,
