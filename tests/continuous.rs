@@ -446,7 +446,12 @@ async fn cluster_returns_to_a_time_and_survives_the_loss_of_all_data() {
         .unwrap();
     cluster.put("a", "old").await;
     let good = cluster.put("a", "good").await;
+    // The first wait ends when the snapshot with the role exists, so the second one returns a later time.
+    cluster.wait_for_archive(good).await;
     let time = cluster.wait_for_archive(good).await;
+    // This snapshot has the revision of that time, but other roles.
+    client.role_add("later").await.unwrap();
+    cluster.expect("backup db", &[]);
     cluster.wait_for_archive(cluster.put("a", "bad").await).await;
 
     let restore = format!(
@@ -469,6 +474,8 @@ async fn cluster_returns_to_a_time_and_survives_the_loss_of_all_data() {
 
     cluster.expect(&format!("restore db --in-place --yes --at {time}"), &["replayed up to"]);
     cluster.wait_for_value("db", "a", "good").await;
+    let roles = cluster.client_of("db").await.unwrap().role_list().await.unwrap();
+    assert_eq!(roles.roles(), ["reader"]);
     cluster.wait_for_archive(cluster.put("a", "new timeline").await).await;
     cluster.wait_for_status("the cluster was restored").await;
 

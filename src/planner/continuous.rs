@@ -2,7 +2,7 @@
 //!
 //! Invariant: retention keeps a snapshot from which every time of the retention window can be reached.
 
-use super::backup::{Phase, Policy, Request, Run, child_name};
+use super::backup::{Policy, Request, Run, child_name};
 use super::{ClusterId, Timestamp};
 use std::fmt;
 use std::time::Duration;
@@ -220,31 +220,11 @@ pub fn refusal(windows: &[Window], target: Target) -> String {
     }
 }
 
-/// The newest usable backup from which a window can be replayed up to the target.
-pub fn base_for<'a>(window: &Window, target: Target, runs: &'a [Run]) -> Option<&'a Run> {
-    let precedes = |run: &Run| match target {
-        Target::Revision(revision) => run.stored.revision <= revision,
-        // Clocks differ, and the recorder sees a write a little later than a snapshot does.
-        Target::Time(time) => run
-            .completed
-            .is_some_and(|completed| completed.plus(Duration::from_secs(30)) <= time),
-        Target::Latest | Target::AtLeast(_) => true,
-    };
-    let usable = runs
-        .iter()
-        .filter(|run| run.phase == Phase::Completed && run.stored.cluster_id == window.cluster_id);
-    // An idle cluster has backups with the window's first revision from before the timeline, which do not belong to it.
-    let is_inside = |run: &Run| (window.first + 1..=window.last).contains(&run.stored.revision);
-    usable
-        .filter(|run| run.name == window.base || (is_inside(run) && precedes(run)))
-        .max_by_key(|run| run.stored.revision)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    use crate::planner::backup::{self, Retention};
+    use crate::planner::backup::{self, Phase, Retention};
 
     const HOUR: u64 = 3_600_000;
 
@@ -292,31 +272,6 @@ mod tests {
                 runs.len()
             );
         }
-    }
-
-    #[test]
-    fn backup_from_before_the_timeline_is_not_a_base() {
-        let run = |name: &str, hour: u64, revision| Run {
-            name: name.to_owned(),
-            phase: Phase::Completed,
-            completed: Some(Timestamp(hour * HOUR)),
-            stored: backup::Fingerprint {
-                revision,
-                ..backup::Fingerprint::default()
-            },
-            ..Run::default()
-        };
-        let runs = [run("later", 4, 7), run("base", 2, 5), run("before", 1, 5)];
-        let window = Window {
-            first: 5,
-            last: 9,
-            base: "base".to_owned(),
-            ..Window::default()
-        };
-        let base = |target| base_for(&window, target, &runs).map(|run| run.name.as_str());
-        assert_eq!(base(Target::Time(Timestamp(3 * HOUR))), Some("base"));
-        assert_eq!(base(Target::Revision(6)), Some("base"));
-        assert_eq!(base(Target::Revision(8)), Some("later"));
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl<'a> Reader<'a> {
                 let (key, revision) = (timeline.key(segment), segment.after);
                 let mut found = RevisionAt { time, revision };
                 segment::read(self.cloud.segment(self.access, &key)?, timeline.id, segment, &mut found).unwrap();
-                let point = Point::replayed(timeline, &self.catalog.bases, found.revision.max(first));
+                let point = Point::replayed_at(timeline, &self.catalog.bases, found.revision.max(first), time);
                 let mut restored = self.replay(&point.ok_or("no snapshot leads there")?)?;
                 restored.keys.push(key);
                 Ok(restored)

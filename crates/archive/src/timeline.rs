@@ -168,9 +168,9 @@ impl Timeline {
             let is_contradicted = ends[..ending_after]
                 .last()
                 .is_some_and(|(_, to)| to.saturating_add(SKEW) < base.started);
-            is_candidate(base) && is_contained && !is_contradicted
+            is_contained && !is_contradicted
         };
-        let mut bases: Vec<&Base> = all.iter().filter(belongs).collect();
+        let mut bases: Vec<&Base> = all.iter().filter(is_candidate).filter(belongs).collect();
         bases.sort_by_key(|base| (base.revision, base.taken));
         bases
     }
@@ -208,6 +208,18 @@ impl Timeline {
         let current = segments().max_by_key(|segment| (segment.to, segment.from))?.auth;
         let previous = segments().filter(|segment| segment.auth != current);
         previous.map(|segment| segment.to).max()
+    }
+
+    /// Whether the recorder noticed a change of users or roles after the time `from`, and up to `to`.
+    pub fn auth_changed_between(&self, from: u64, to: u64) -> bool {
+        let mut ends = Vec::from_iter(
+            self.segments
+                .iter()
+                .map(|segment| (segment.to, segment.from, segment.auth)),
+        );
+        ends.sort_unstable();
+        let mut pairs = ends.iter().zip(ends.iter().skip(1));
+        pairs.any(|((end, _, before), (.., after))| before != after && from < *end && *end <= to)
     }
 
     /// What can be restored, oldest first. Two windows with a revision in common have no hole between them.

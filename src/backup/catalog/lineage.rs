@@ -68,9 +68,23 @@ pub struct Lineage {
     pub cluster: String,
     /// The one that was written last comes last.
     pub branches: Vec<Branch>,
+    /// Those of all branches.
+    cluster_ids: BTreeSet<u64>,
+    directories: BTreeSet<String>,
+    /// The first and the last time of each EtcdCluster, by its UID.
+    spans: BTreeMap<String, (u64, u64)>,
 }
 
 impl Lineage {
+    fn push(&mut self, branch: Branch) {
+        self.cluster_ids.insert(branch.cluster_id);
+        self.directories.extend(branch.directories.iter().cloned());
+        if let Some(uid) = &branch.uid {
+            self.spans.insert(uid.clone(), self.span(&branch));
+        }
+        self.branches.push(branch);
+    }
+
     /// What the descendants of this lineage record.
     pub fn id(&self) -> String {
         let inherited = self.branches.iter().find_map(|branch| branch.parent.as_ref());
@@ -83,20 +97,17 @@ impl Lineage {
 
     pub fn has_backup(&self, manifest: &Manifest) -> bool {
         let id = ClusterId::parse(&manifest.cluster_id).map_or(0, |id| id.0);
-        manifest.cluster == self.cluster && self.branches.iter().any(|branch| branch.cluster_id == id)
+        manifest.cluster == self.cluster && self.cluster_ids.contains(&id)
     }
 
     pub fn has_timeline(&self, timeline: &Timeline) -> bool {
-        let mut branches = self.branches.iter();
-        branches.any(|branch| branch.directories.contains(&timeline.directory))
+        self.directories.contains(&timeline.directory)
     }
 
     /// The first and the last time of the EtcdCluster that a branch belongs to.
     pub fn span(&self, of: &Branch) -> (u64, u64) {
-        let same = self.branches.iter().filter(|branch| branch.is_of_same_cluster(of));
-        same.fold((of.from, of.to), |(from, to), branch| {
-            (from.min(branch.from), to.max(branch.to))
-        })
+        let known = of.uid.as_ref().and_then(|uid| self.spans.get(uid));
+        known.map_or((of.from, of.to), |(from, to)| (of.from.min(*from), of.to.max(*to)))
     }
 
     /// The branches of the anchor's EtcdCluster, and of those that started after its end.
@@ -170,27 +181,29 @@ pub fn all(contents: &Contents) -> Vec<Lineage> {
     branches.sort_by(|(a, first), (b, second)| (a, first.to).cmp(&(b, second.to)));
     let mut lineages = Vec::new();
     for namesakes in branches.chunk_by(|(a, _), (b, _)| a == b) {
-        let mut groups: Vec<(BTreeSet<String>, Lineage)> = Vec::new();
-        for (cluster, branch) in namesakes {
-            let mut labels: BTreeSet<String> = branch.labels().collect();
+        // Each branch points to a later one of its lineage, and the last one to itself.
+        let mut later: Vec<usize> = (0..namesakes.len()).collect();
+        let mut last_with_label = BTreeMap::new();
+        for (index, (_, branch)) in namesakes.iter().enumerate() {
+            let related = branch.labels().filter_map(|label| last_with_label.insert(label, index));
             // A timeline that says nothing about its origin may continue the branch before it, so it must not be overlooked.
-            if branch.snapshots == 0 && branch.parent.is_none() {
-                labels.extend(groups.last().and_then(|(before, _)| before.first().cloned()));
+            let is_orphan = branch.snapshots == 0 && branch.parent.is_none();
+            for mut earlier in related.chain(index.checked_sub(1).filter(|_| is_orphan)) {
+                while earlier != index {
+                    earlier = std::mem::replace(&mut later[earlier], index);
+                }
             }
-            let related: Vec<_> = groups
-                .extract_if(.., |(known, _)| !known.is_disjoint(&labels))
-                .collect();
-            let mut branches = Vec::new();
-            for (known, lineage) in related {
-                labels.extend(known);
-                branches.extend(lineage.branches);
-            }
-            branches.push(branch.clone());
-            branches.sort_by_key(|branch| branch.to);
-            let cluster = cluster.clone();
-            groups.push((labels, Lineage { cluster, branches }));
         }
-        lineages.extend(groups.into_iter().map(|(_, lineage)| lineage));
+        for index in (0..later.len()).rev() {
+            later[index] = later[later[index]];
+        }
+        let mut groups: BTreeMap<usize, Lineage> = BTreeMap::new();
+        for ((cluster, branch), last) in namesakes.iter().zip(later) {
+            let lineage = groups.entry(last).or_default();
+            lineage.cluster.clone_from(cluster);
+            lineage.push(branch.clone());
+        }
+        lineages.extend(groups.into_values());
     }
     lineages
 }

@@ -49,6 +49,37 @@ impl Point {
             notes: Vec::from_iter(note),
         })
     }
+
+    /// The same for the revision that the cluster had at a time. Users and leases change without a revision, so a later snapshot of
+    /// that revision is used only if no earlier one exists, or if only the later one has the users of that time.
+    pub fn replayed_at(timeline: &Timeline, bases: &[Base], revision: i64, time: u64) -> Option<Point> {
+        let read_at = |base: &Base| if base.started > 0 { base.started } else { base.taken };
+        let own = timeline.bases(bases).into_iter().cloned();
+        let (earlier, later): (Vec<Base>, Vec<Base>) = own.partition(|base| read_at(base) <= time);
+        let earlier = Point::replayed(timeline, &earlier, revision);
+        let is_outdated = |point: &Point| timeline.auth_changed_between(read_at(&point.base), time);
+        if earlier.as_ref().is_some_and(|point| !is_outdated(point)) {
+            return earlier;
+        }
+        let first_later = later
+            .chunks(1)
+            .find_map(|base| Point::replayed(timeline, base, revision));
+        let is_better = |point: &Point| earlier.is_none() || !timeline.auth_changed_between(time, read_at(&point.base));
+        let (mut point, note) = match first_later.filter(is_better) {
+            Some(point) => (
+                point,
+                "users, roles and leases are those of the snapshot, which was taken after the target",
+            ),
+            None => (
+                earlier?,
+                "users and roles are those of the snapshot; they changed before the target",
+            ),
+        };
+        if point.notes.is_empty() {
+            point.notes.push(note.to_owned());
+        }
+        Some(point)
+    }
 }
 
 #[derive(Debug)]
@@ -256,9 +287,9 @@ impl Catalog<'_> {
             let Some(window) = windows.iter().rfind(contains) else {
                 continue;
             };
-            let revision = match target {
+            let point = match target {
                 Target::Time(time) => match timeline.lookup(window, time.0) {
-                    Lookup::Revision(revision) => revision,
+                    Lookup::Revision(revision) => Point::replayed_at(timeline, &self.bases, revision, time.0),
                     Lookup::Read(segment) => {
                         let first = window.first;
                         return Some(Resolution::Read {
@@ -268,10 +299,10 @@ impl Catalog<'_> {
                         });
                     }
                 },
-                Target::Revision(revision) => revision,
-                Target::Latest | Target::AtLeast(_) => return None,
+                Target::Revision(revision) => Point::replayed(timeline, &self.bases, revision),
+                Target::Latest | Target::AtLeast(_) => None,
             };
-            return Point::replayed(timeline, &self.bases, revision).map(Resolution::Point);
+            return point.map(Resolution::Point);
         }
         let is_target = |base: &&Base| {
             may_have(base.cluster_id)
@@ -296,12 +327,51 @@ impl Catalog<'_> {
         // A later snapshot or branch shows that the recorder has missed something.
         let newest = self.line.last()?;
         let is_complete = (newest.cluster_id, newest.last_revision) == (timeline.id.cluster_id, tip.last);
-        let point = Point::replayed(timeline, &self.bases, tip.last);
+        let point = Point::replayed_at(timeline, &self.bases, tip.last, time);
         let mut point = point.filter(|point| is_covered && is_complete && point.base.started <= time)?;
         let since = Timestamp(tip.to).exact();
         point.notes.push(format!(
             "the cluster was idle at {since}, and the archive has no later write"
         ));
         Some(point)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_gets_the_snapshot_with_its_users() {
+        // The revision stays 5, and the users change at the times 20 and 40.
+        let key = |(from, auth)| {
+            let segment = Segment {
+                after: 5,
+                last: 5,
+                from,
+                to: from + 20,
+                auth,
+                ..Segment::default()
+            };
+            format!("db/p.archive/1-0/{}", segment.name())
+        };
+        let keys = [(0, 1), (20, 2), (40, 3)].map(key);
+        let timeline = Timeline::parse(keys.iter().map(String::as_str)).remove(0);
+        let base = |started: &u64| Base {
+            cluster_id: 1,
+            revision: 5,
+            started: *started,
+            taken: started + 1,
+            ..Base::default()
+        };
+        let chosen = |snapshots: &[u64], time| {
+            let point = Point::replayed_at(&timeline, &Vec::from_iter(snapshots.iter().map(base)), 5, time).unwrap();
+            (point.base.started, !point.notes.is_empty())
+        };
+        assert_eq!(chosen(&[5, 25, 45], 15), (5, false));
+        assert_eq!(chosen(&[5, 25, 45], 22), (25, true));
+        assert_eq!(chosen(&[5, 25, 45], 35), (25, false));
+        assert_eq!(chosen(&[5, 45], 35), (5, true));
+        assert_eq!(chosen(&[25, 45], 15), (25, true));
     }
 }

@@ -93,7 +93,7 @@ impl Replay {
                         self.listing.note_defect(&key, error)?;
                     } else {
                         // The snapshot at the start of the window may have a write that the recorder received later.
-                        let point = Point::replayed(timeline, &catalog.bases, found.revision.max(first));
+                        let point = Point::replayed_at(timeline, &catalog.bases, found.revision.max(first), time);
                         return point.ok_or_else(|| self.listing.refuse(&format!("no snapshot leads to {target}")));
                     }
                 }

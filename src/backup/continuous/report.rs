@@ -269,7 +269,11 @@ impl State {
         let end = recorded.map(|(_, end)| end).or_else(tip);
         let activities = self.activities(timelines);
         let deletions = activity::mass_deletions(activities.iter().copied());
-        let proofs = timelines.iter().flat_map(|timeline| &timeline.proofs);
+        let cluster_id = timelines.last().map(|timeline| timeline.id.cluster_id);
+        let current = timelines
+            .iter()
+            .filter(|timeline| Some(timeline.id.cluster_id) == cluster_id);
+        let proofs = current.flat_map(|timeline| &timeline.proofs);
         let segments = timelines.iter().flat_map(Timeline::segments);
         ArchiveStatus {
             revision: end.map(|(revision, _)| revision),

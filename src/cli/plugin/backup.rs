@@ -147,12 +147,18 @@ fn text(outcome: &Outcome) -> String {
     let Some(artifact) = &status.artifact else {
         return format!("{}: {}\n", outcome.name, status.phase.unwrap_or_default());
     };
+    let keys = artifact.store.get("liveKeys").cloned();
+    let dispute = status.conditions.iter().find(|known| known.kind == "Verified");
     let verified = match &status.verified {
         Some(verified) => format!(
             "verified at {} (hash {}, {} keys)",
-            verified.time, verified.hash, verified.keys
+            verified.time,
+            verified.hash,
+            keys.unwrap_or_else(|| verified.keys.to_string())
         ),
-        None => "not verified".to_owned(),
+        None => dispute.map_or("not verified".to_owned(), |known| {
+            format!("not verified: {}", known.message)
+        }),
     };
     format!(
         "{}: revision {}, {} in {}, {verified}\n",

@@ -70,7 +70,7 @@ pub struct Options {
 #[serde(rename_all = "camelCase")]
 struct Plan {
     backup: String,
-    /// Set if `backup` is a policy, because no object describes the snapshot.
+    /// Set if `backup` is a policy.
     #[serde(skip)]
     cluster_id: Option<ClusterId>,
     /// How far the archive is replayed on top of the backup.
@@ -125,7 +125,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     runs.sort_by_key(|run| Reverse((run.completed, run.stored.revision)));
     let (name, point) = match (&options.backup, options.at) {
         (Some(name), _) => (name.clone(), None),
-        (None, Some(at)) => point::find(&objects, &runs, at).map(|(name, point)| (name, Some(point)))?,
+        (None, Some(at)) => point::find(&objects, at).map(|(name, point)| (name, Some(point)))?,
         (None, None) => {
             let name = newest(&runs, lineage, &known.name)?;
             let point = runs
@@ -141,13 +141,15 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         .with_context(|| format!("--backup {name}: {} has no such EtcdBackup", known.name))?;
     let archive = convert::continuous(backup).zip(point);
     let window = archive.as_ref().and_then(|(archive, point)| archive.window_for(*point));
+    // An in-place restore is refused without the check, whose pod may have to wait for a node or an image.
+    let limit = Duration::from_secs(if options.in_place { options.wait.timeout } else { 0 }).max(CHECK_TIMEOUT);
     let (backup, unchecked) = match window {
-        Some(_) => (backup.clone(), None),
-        None => {
-            // An in-place restore is refused without the check, whose pod may have to wait for a node or an image.
-            let limit = Duration::from_secs(if options.in_place { options.wait.timeout } else { 0 });
-            check(&*platform, &known, backup, limit.max(CHECK_TIMEOUT)).await
-        }
+        None => check(&*platform, &known, backup, limit).await,
+        // The restore may start from another snapshot, so this only shows whether the store can be reached.
+        Some(window) => match objects.iter().find(|object| object.name_any() == window.base) {
+            Some(base) => (backup.clone(), check(&*platform, &known, base, limit).await.1),
+            None => (backup.clone(), None),
+        },
     };
     let others = runs.iter().filter(|run| run.name != name);
     let alternatives: Vec<String> = others.take(LISTED_MAX).map(|run| describe(run, lineage)).collect();

@@ -1,4 +1,4 @@
-//! Finds the backup from which the archive leads to a time or a revision, by the windows in the status of the policies.
+//! Finds the policy whose archive has a time or a revision, by the windows in the status. The catalog then chooses the snapshot.
 
 use crate::api::continuous::ARCHIVING;
 use crate::api::{EtcdBackup, convert};
@@ -6,8 +6,8 @@ use crate::planner::backup::Run;
 use crate::planner::continuous::{self, Target, Window};
 use anyhow::{Context, bail};
 
-/// The name of the backup, or of the policy if no object describes the snapshot of the window, and the target.
-pub(super) fn find(objects: &[EtcdBackup], runs: &[Run], target: Target) -> anyhow::Result<(String, Target)> {
+/// The name of the policy, and the target.
+pub(super) fn find(objects: &[EtcdBackup], target: Target) -> anyhow::Result<(String, Target)> {
     let (mut windows, mut open): (Vec<Window>, Option<Window>) = (Vec::new(), None);
     for (policy, archive) in objects
         .iter()
@@ -42,12 +42,11 @@ pub(super) fn find(objects: &[EtcdBackup], runs: &[Run], target: Target) -> anyh
     let window = window.with_context(|| format!("--at: {}", continuous::refusal(&windows, target)))?;
     let is_its_policy =
         |policy: &&EtcdBackup| convert::continuous(policy).is_some_and(|archive| archive.windows.contains(window));
-    let policy = || objects.iter().find(is_its_policy)?.metadata.name.clone();
-    let base = continuous::base_for(window, target, runs).map(|base| base.name.clone());
-    Ok((
-        base.or_else(policy).context("the policy of that window is gone")?,
-        target,
-    ))
+    let policy = objects
+        .iter()
+        .find(is_its_policy)
+        .and_then(|policy| policy.metadata.name.clone());
+    Ok((policy.context("the policy of that window is gone")?, target))
 }
 
 /// The last revision that the archive adds to a backup.
