@@ -451,7 +451,7 @@ async fn cluster_returns_to_a_time_and_survives_the_loss_of_all_data() {
     let time = cluster.wait_for_archive(good).await;
     // This snapshot has the revision of that time, but other roles.
     client.role_add("later").await.unwrap();
-    cluster.expect("backup db", &[]);
+    cluster.expect("backup db --name later", &[]);
     cluster.wait_for_archive(cluster.put("a", "bad").await).await;
 
     let restore = format!(

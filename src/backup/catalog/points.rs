@@ -4,6 +4,7 @@
 
 use super::Catalog;
 use crate::planner::Timestamp;
+use crate::planner::backup::Parent;
 use crate::planner::continuous::{self, Target};
 use archive::recorder::{HEARTBEAT, TOLERANCE};
 use archive::segment::Kind;
@@ -140,7 +141,15 @@ impl Catalog<'_> {
             })?,
             None => {
                 let (time, last) = (Timestamp(newest.from).exact(), newest.last_revision);
-                let remedy = newest.parent.as_ref().map_or_else(
+                // A recovery from a surviving member keeps the parent of the branch before it, which has later states.
+                let is_new = |parent: &&Parent| {
+                    self.line
+                        .iter()
+                        .rev()
+                        .skip(1)
+                        .all(|before| before.parent.as_ref() != Some(*parent))
+                };
+                let remedy = newest.parent.as_ref().filter(is_new).map_or_else(
                     || "Set the target to an earlier time or revision".to_owned(),
                     |parent| {
                         format!(
