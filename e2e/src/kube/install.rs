@@ -25,6 +25,19 @@ const VALUES: [&str; 12] = [
     "statusPage.enabled=true",
 ];
 
+/// Uninstalls the operator, and installs it again.
+pub async fn reinstall(k8s: &Kubernetes) -> anyhow::Result<()> {
+    // Helm would delete its permissions while it still releases its Lease, which `rbac` would report.
+    k8s.kubectl(&["-n", NAMESPACE, "delete", "deployment/quorate", "--cascade=foreground"])
+        .await?;
+    let uninstall = ["uninstall", "quorate", "-n", NAMESPACE, "--wait"];
+    k8s.run_tool("helm", &uninstall, Duration::from_secs(120))
+        .await?
+        .success()?;
+    k8s.delete_namespace(NAMESPACE).await?;
+    chart(k8s).await.map(drop)
+}
+
 /// Runs `helm lint`, and `helm install` into a restricted namespace.
 pub async fn chart(k8s: &Kubernetes) -> anyhow::Result<String> {
     k8s.run_tool("helm", &["lint", "--strict", "charts/quorate"], Duration::from_secs(30))

@@ -2,8 +2,8 @@
 
 use super::cluster::{Cluster, find_condition};
 use super::continuous::wait_for_archive;
+use super::install;
 use super::kubernetes::Kubernetes;
-use super::operator;
 use super::plugin::Plugin;
 use super::s3::{BUCKET, S3Server, create_secrets};
 use anyhow::{Context, ensure};
@@ -35,10 +35,10 @@ fn stream(objects: &[Value]) -> String {
     objects.iter().map(|object| format!("---\n{object}\n")).collect()
 }
 
-/// Waits until an earlier namespace is gone, replaces the operator, and applies the objects.
+/// Waits until an earlier namespace is gone, installs the operator again, and applies the objects.
 async fn apply_anew(k8s: &Kubernetes, objects: &[Value]) -> anyhow::Result<Cluster> {
     k8s.create_restricted_namespace(NAMESPACE).await?;
-    operator::delete_pod(k8s).await?;
+    install::reinstall(k8s).await?;
     create_secrets(k8s, NAMESPACE).await?;
     k8s.apply(NAMESPACE, &stream(objects)).await?;
     let cluster = Cluster::new(k8s, NAMESPACE, "db");
