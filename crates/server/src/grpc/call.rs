@@ -323,10 +323,11 @@ impl Api {
 }
 
 /// Of the KV service, learners serve only serializable ranges, which the range handler checks.
+/// Unlike in etcd, they serve HashKV, so that their data can be compared before a promotion.
 fn is_served_by_learners(method: Method) -> bool {
     matches!(
         method,
-        Method::Range | Method::Status | Method::Snapshot | Method::SetLimits | Method::Statistics
+        Method::Range | Method::Status | Method::Snapshot | Method::HashKv | Method::SetLimits | Method::Statistics
     )
 }
 

@@ -36,6 +36,8 @@ const CHUNKS_BUFFERED: usize = 32;
 
 /// In the errors of the status, where the operator looks for it.
 const DISK_FULL: &str = "the disk is full: writes wait until there is space";
+/// The response metadata of Status with the Unix time at which a scrub last found the database intact.
+const SCRUBBED_KEY: &str = "quorate-scrubbed";
 
 #[tonic::async_trait]
 impl Maintenance for Api {
@@ -51,10 +53,13 @@ impl Maintenance for Api {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        self.unary(Method::Status, request.metadata(), |_| async move {
-            Ok(self.member.status())
-        })
-        .await
+        let status = |_| async move { Ok(self.member.status()) };
+        let mut response = self.unary(Method::Status, request.metadata(), status).await?;
+        let scrubbed = self.member.metrics.database_verified.get();
+        if scrubbed > 0 {
+            response.metadata_mut().insert(SCRUBBED_KEY, scrubbed.into());
+        }
+        Ok(response)
     }
 
     async fn defragment(&self, request: Request<DefragmentRequest>) -> Result<Response<DefragmentResponse>, Status> {
