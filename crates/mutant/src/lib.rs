@@ -111,6 +111,10 @@ bugs! {
         RevokeLeasesAfterStepDown
         ReuseRequestIds
         RejectDatabaseBeforeJoin
+        RetryProposalsBlindly
+        RetryProposalsAfterSnapshot
+        RetryUnboundProposals
+        ForwardBoundProposals
         RequestVotesBeforeSync;
     /// Bugs of the operator.
     OPERATOR:

@@ -50,6 +50,8 @@ pub struct Config {
     pub read_only_option: ReadOnlyOption,
     /// A leader answers the read of a follower without heartbeats if the two are a quorum. The server sets this.
     pub reader_confirms_leader: bool,
+    /// Of several simultaneous pre-candidates, all but one withdraw. The server sets this.
+    pub rank_pre_candidates: bool,
     /// Followers drop proposals instead of forwarding them to the leader.
     pub disable_proposal_forwarding: bool,
     /// The leader accepts a configuration change even if another one is pending. Only for etcd's test scripts.
@@ -63,7 +65,7 @@ pub struct Config {
 
 impl Default for Config {
     /// etcd's defaults: an election timeout of 10 heartbeats, pre-vote and check-quorum, 1 MiB messages, 512 of them in
-    /// flight. `id` must be set. `reader_confirms_leader` and `step_down_on_removal` are off, as in etcd.
+    /// flight. `id` must be set. The options that only the server sets are off.
     fn default() -> Config {
         Config {
             id: NONE,
@@ -80,6 +82,7 @@ impl Default for Config {
             pre_vote: true,
             read_only_option: ReadOnlyOption::Safe,
             reader_confirms_leader: false,
+            rank_pre_candidates: false,
             disable_proposal_forwarding: false,
             disable_conf_change_validation: false,
             step_down_on_removal: false,

@@ -14,6 +14,7 @@ mod leader;
 mod membership;
 mod reads;
 mod replication;
+mod rivals;
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use mutant::Bug;
 use proto::raftpb::{HardState, Message, MessageType, Snapshot};
 
+use self::rivals::Rivals;
 use crate::confchange;
 use crate::config::{Config, ReadOnlyOption};
 use crate::entry::{EntryId, encoded_size_of, payload_size_of};
@@ -95,6 +97,7 @@ pub(crate) struct Raft<S> {
     heartbeat_elapsed: u64,
     randomized_election_timeout: u64,
     random: Random,
+    rivals: Rivals,
 
     max_msg_size: u64,
     max_uncommitted_size: u64,
@@ -106,6 +109,7 @@ pub(crate) struct Raft<S> {
     disable_conf_change_validation: bool,
     step_down_on_removal: bool,
     reader_confirms_leader: bool,
+    rank_pre_candidates: bool,
     logger: Arc<dyn Logger>,
 }
 
@@ -135,6 +139,7 @@ impl<S: Storage> Raft<S> {
             heartbeat_elapsed: 0,
             randomized_election_timeout: 0,
             random: Random::new(config.seed, config.id),
+            rivals: Rivals::default(),
             max_msg_size: config.max_size_per_msg,
             max_uncommitted_size: config.max_uncommitted_entries_size,
             election_timeout: config.election_tick,
@@ -145,6 +150,7 @@ impl<S: Storage> Raft<S> {
             disable_conf_change_validation: config.disable_conf_change_validation,
             step_down_on_removal: config.step_down_on_removal,
             reader_confirms_leader: config.reader_confirms_leader,
+            rank_pre_candidates: config.rank_pre_candidates,
             logger: config.logger,
         };
 
@@ -285,6 +291,7 @@ impl<S: Storage> Raft<S> {
         if self.term != term {
             self.term = term;
             self.vote = NONE;
+            self.rivals = Rivals::default();
         }
         self.lead = NONE;
         self.election_elapsed = 0;

@@ -37,6 +37,8 @@ pub enum Input<D: Disk> {
     Database(DatabaseReport<D>),
     /// Messages to this member were dropped.
     Unreachable(u64),
+    /// This member's process appears to have exited. A wrong report can cause an election, but is safe.
+    PeerGone(u64),
     /// A snapshot was sent to this member, or failed to be.
     SnapshotSent {
         member_id: u64,
@@ -75,6 +77,8 @@ pub enum Output<D: Disk> {
     Defragmented(Result<(), String>),
     /// Results of this member's proposals, by request id.
     Applied(Vec<(u64, Result<Response, Error>)>),
+    /// These proposals were probably lost with a leader. They cannot be retried, because they may have been applied or may still be.
+    OutcomeUnknown(Vec<u64>),
     /// The result of a membership change: all members after it.
     Configured {
         id: u64,

@@ -6,11 +6,13 @@
 //! config     Config, Start, Identity           reads     linearizable reads
 //! io         Input, Output, DatabaseJob        compactor automatic compaction
 //! observer   measures the replica's work       versions  cluster version
+//! proposals  queued and uncommitted writes     forwarding proposals that are bound to a term
 //!
 //! replica    Replica::feed and Replica::poll
 //!   round       the order of a round: decide, then apply     persist    entries on their way to the log
 //!   apply       committed entries into the state             snapshots  commits, .snap files, snapshots to and from peers
 //!   background  what a member proposes by itself                 overload   disks that hang or are too slow
+//!   propose     proposals on their way to the leader         failover   replaces a leader that is gone
 //! ```
 
 mod acks;
@@ -19,9 +21,11 @@ mod compactor;
 mod config;
 mod damage;
 mod error;
+mod forwarding;
 mod ids;
 mod io;
 mod observer;
+mod proposals;
 mod reads;
 mod replica;
 mod versions;
@@ -31,6 +35,7 @@ pub use bootstrap::{has_data, new_cluster, stored_incarnation};
 pub use config::{AutoCompaction, Config, Identity, Incarnation, Start};
 pub use damage::{Damage, Part};
 pub use error::{Fatal, OpenError};
+pub use forwarding::MSG_BOUND_PROPOSAL;
 pub use ids::RequestIds;
 pub use io::{DatabaseJob, DatabaseReport, Input, Output};
 pub use observer::{Observer, Work};

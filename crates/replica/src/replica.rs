@@ -11,8 +11,10 @@
 mod apply;
 mod background;
 mod compaction;
+mod failover;
 mod overload;
 mod persist;
+mod propose;
 mod round;
 mod snapshots;
 
@@ -20,9 +22,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use disk::Disk;
-use proto::raftpb::{ConfState, Entry, HardState, Message, MessageType};
+use proto::raftpb::{ConfState, HardState, Message, MessageType};
 use raft::{MemoryStorage, RawNode, StateType, Storage};
 use state_machine::membership::Member;
 use state_machine::{Error, Response, StateMachine, Uptime};
@@ -39,19 +40,12 @@ use crate::bootstrap::{self, MemberStorage};
 use crate::compactor::Compactor;
 use crate::config::{Config, Identity, Incarnation};
 use crate::error::{Fatal, OpenError};
+use crate::forwarding::{self, MSG_BOUND_PROPOSAL};
 use crate::ids::RequestIds;
 use crate::io::{Input, Output};
+use crate::proposals::{Proposals, Scope};
 use crate::reads::Reads;
 use crate::writer::{LogWriter, PersistJob};
-
-/// A request that raft has not accepted yet.
-#[derive(Debug)]
-struct Proposal {
-    data: Bytes,
-    since: Uptime,
-    /// Only valid while this member leads; must not be forwarded to another leader.
-    leader_only: bool,
-}
 
 pub struct Replica<D: Disk> {
     disk: D,
@@ -67,9 +61,15 @@ pub struct Replica<D: Disk> {
     compactor: Option<Compactor>,
     compaction: CompactionPace,
     reads: Reads,
-    proposals: VecDeque<Proposal>,
+    proposals: Proposals,
     /// Raft refused proposals: retry after a tick or with a new leader.
     proposals_blocked: bool,
+    /// The last term whose leader has announced that it accepts bound proposals.
+    binding_term: u64,
+    /// Since when doubtful proposals have been waiting under the current leader.
+    doubtful_since: Option<Uptime>,
+    /// When each follower last responded to a heartbeat of this leader.
+    responded_at: BTreeMap<u64, Uptime>,
     overload: Overload,
     apply_queue: VecDeque<ApplyTask>,
     /// Jobs given to the log writer, and those it has reported.
@@ -122,6 +122,7 @@ impl<D: Disk> Replica<D> {
             pre_vote: config.pre_vote,
             step_down_on_removal: true,
             reader_confirms_leader: true,
+            rank_pre_candidates: true,
             max_size_per_msg: config.append_bytes,
             seed: config.seed ^ identity.member_id,
             ..raft::Config::default()
@@ -140,8 +141,11 @@ impl<D: Disk> Replica<D> {
             compactor: config.auto_compaction.map(|mode| Compactor::new(mode, now)),
             compaction: CompactionPace::default(),
             reads: Reads::default(),
-            proposals: VecDeque::new(),
+            proposals: Proposals::default(),
             proposals_blocked: false,
+            binding_term: 0,
+            doubtful_since: None,
+            responded_at: BTreeMap::new(),
             overload: Overload::default(),
             apply_queue: VecDeque::new(),
             jobs_created: 0,
@@ -177,7 +181,7 @@ impl<D: Disk> Replica<D> {
         match input {
             Input::Tick => self.tick(now)?,
             Input::Message(message) => self.receive(message, now)?,
-            Input::Propose(data) => self.queue_proposal(data, false, now),
+            Input::Propose(data) => self.proposals.push(data, Scope::Own, now),
             Input::ProposeConfChange(change) => {
                 let id = change.id;
                 if let Err(error) = self.raft.propose_conf_change(change) {
@@ -190,6 +194,7 @@ impl<D: Disk> Replica<D> {
             Input::Persisted(report) => self.persisted(report, now)?,
             Input::Database(report) => self.database_job_done(report, now)?,
             Input::Unreachable(id) => self.raft.report_unreachable(id)?,
+            Input::PeerGone(id) => self.peer_gone(id)?,
             Input::SnapshotSent { member_id, ok } => self.snapshot_sent(member_id, ok, now)?,
             Input::SnapshotReceived { message, path } => self.snapshot_received(*message, &path)?,
             Input::TakeSnapshot => {
@@ -255,55 +260,41 @@ impl<D: Disk> Replica<D> {
         if !self.delays_election() {
             self.raft.tick()?;
         }
+        // A leader steps down when it applies its own removal.
+        if self.state.membership().is_removed(self.leader()) {
+            self.peer_gone(self.leader())?;
+        }
         self.reads.tick(now);
         self.acks.tick(self.raft.term(), &mut self.messages);
         self.proposals_blocked = false;
-        let limit = self.config.request_timeout();
-        // Their clients have timed out.
-        while self
-            .proposals
-            .front()
-            .is_some_and(|proposal| now.saturating_sub(proposal.since) > limit)
-        {
-            self.proposals.pop_front();
-        }
+        self.time_out_proposals(now);
         if self.deferred_commit.is_some() {
             self.create_job(PersistJob::default());
         }
         self.run_background_tasks(now)
     }
 
-    fn queue_proposal(&mut self, data: Bytes, leader_only: bool, now: Uptime) {
-        self.proposals.push_back(Proposal {
-            data,
-            since: now,
-            leader_only,
-        });
-    }
-
     fn receive(&mut self, message: Message, now: Uptime) -> Result<(), Fatal> {
+        if message.r#type == MSG_BOUND_PROPOSAL {
+            self.queue_forwarded(message.entries, Scope::Term(message.term), now);
+            return Ok(());
+        }
         // Peers send snapshots with their database, and storage messages are local.
         let kind = message.r#type();
         if kind == MessageType::MsgSnap || raft::is_local(kind) || raft::is_local_target(message.from) {
             return Ok(());
         }
         if kind == MessageType::MsgProp && message.entries.iter().all(|entry| entry.r#type == 0) {
-            self.queue_forwarded(message.entries, now);
+            self.queue_forwarded(message.entries, Scope::Forwarded, now);
             return Ok(());
         }
+        if forwarding::announces_support(&message) {
+            self.binding_term = self.binding_term.max(message.term);
+        }
+        self.record_response(&message, now);
         match self.ignores_entries(&message) {
             true => Ok(()),
             false => self.step_raft(message),
-        }
-    }
-
-    /// Requests that a peer has forwarded wait like those of this member. Raft drops them during a leadership transfer, and the peer's
-    /// clients would wait for their timeout.
-    fn queue_forwarded(&mut self, entries: Vec<Entry>, now: Uptime) {
-        if !self.is_overloaded() {
-            for entry in entries {
-                self.queue_proposal(entry.data, false, now);
-            }
         }
     }
 

@@ -550,7 +550,7 @@ fn lost_alarm_proposal_does_not_block_clients() {
         let raises_alarm = |entry: &Entry| {
             InternalRaftRequest::decode(entry.data.clone()).is_ok_and(|request| request.alarm.is_some())
         };
-        message.r#type() == MessageType::MsgProp && message.entries.iter().any(raises_alarm)
+        message.r#type == replica::MSG_BOUND_PROPOSAL && message.entries.iter().any(raises_alarm)
     };
     assert_eq!(world.put(full, "k", "v"), None, "waits for the alarm");
     world.ticks(25);

@@ -5,6 +5,7 @@
 //! - Every request that depends on other members is bounded by etcd's request timeout (5 s + 2 election timeouts).
 
 mod command;
+mod departure;
 mod encoded;
 mod error;
 mod reply;
@@ -68,11 +69,18 @@ pub(crate) struct Shared {
     pub status: SharedStatus,
     pub membership: RwLock<Arc<Membership>>,
     pub leadership: watch::Sender<Leadership>,
-    /// This member's disk hangs while another member leads.
+    /// This member's disk hangs while another member leads, or it is being removed.
     pub refuses_clients: watch::Sender<bool>,
     pub peers: Arc<dyn PeerSender>,
     pub snapshot_dir: PathBuf,
     pub metrics: Arc<Metrics>,
+}
+
+impl Shared {
+    pub fn is_active_leader(&self) -> bool {
+        let until = Duration::from_micros(self.status.renews_until_us.load(Ordering::Acquire));
+        self.status.leader.load(Ordering::Acquire) == self.member_id && self.clock.elapsed() < until
+    }
 }
 
 #[derive(Clone)]
@@ -358,16 +366,10 @@ impl Handle {
         self.request(|reply| Command::RenewLease { id, reply }).await
     }
 
-    /// Whether this member is the leader and ticked within the last three heartbeats (etcd etcdserver/server.go
-    /// ensureLeadership). A process that was paused for longer may have lost leadership without noticing, and must
-    /// confirm it first.
+    /// Whether this member is the leader, and has recently ticked and heard from a quorum. Otherwise it may have lost
+    /// its leadership without noticing, and must confirm it first.
     pub fn is_active_leader(&self) -> bool {
-        if self.leader() != self.member_id() {
-            return false;
-        }
-        let last_tick = Duration::from_micros(self.shared.status.last_tick_us.load(Ordering::Acquire));
-        let since_tick = self.shared.clock.elapsed().saturating_sub(last_tick);
-        since_tick <= 3 * self.shared.limits.tick
+        self.shared.is_active_leader()
     }
 
     /// Succeeds if a learner's log is close enough to the leader's for a promotion: match ≥ 90 % (etcd
@@ -413,6 +415,11 @@ impl Handle {
     /// Reports that a peer is unreachable or that messages to it were dropped.
     pub fn report_unreachable(&self, member_id: u64) {
         self.send(Command::Unreachable(member_id)).ok();
+    }
+
+    /// Reports that a peer's process appears to have exited.
+    pub fn report_gone(&self, member_id: u64) {
+        self.send(Command::PeerGone(member_id)).ok();
     }
 
     /// Reports whether a snapshot was sent to a peer.

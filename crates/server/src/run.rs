@@ -8,6 +8,7 @@
 //! - The first fatal error ends the loop. Clients whose requests are pending get the error "server stopped", never a wrong result.
 
 mod commands;
+mod drain;
 mod log_messages;
 mod observer;
 mod outputs;
@@ -26,6 +27,7 @@ use replica::state_machine::quota::Quota;
 use replica::{DatabaseJob, Fatal, Input, LogWriter, PersistJob, Replica};
 use tokio::sync::oneshot;
 
+use self::drain::Drain;
 use self::waiters::Waiters;
 use crate::config::ThreadLayout;
 use crate::handle::{
@@ -97,7 +99,7 @@ pub fn start(
         started: Instant::now(),
         early_election: settings.early_election,
         removed_at: None,
-        new_leader_since: None,
+        drain: Drain::default(),
         replica,
         commands,
         shared,
@@ -198,8 +200,7 @@ struct RunLoop {
     /// An early election is still possible.
     early_election: bool,
     removed_at: Option<Instant>,
-    /// When an entry of the current leader was applied, while proposals from before are pending.
-    new_leader_since: Option<Instant>,
+    drain: Drain,
     last_sweep: Instant,
     /// As last logged.
     stalled: bool,
@@ -293,10 +294,12 @@ impl RunLoop {
         if stalled || is_removed {
             self.waiters.time_out();
         }
-        self.fail_lost_proposals(now);
-        let is_replaced = is_removed || stalled && !self.replica.is_leader() && self.replica.leader() != 0;
+        self.drain.tick(self.waiters.finished_requests());
+        let is_replaced = stalled && !self.replica.is_leader() && self.replica.leader() != 0;
+        let refuses = is_removed || is_replaced || self.drain.is_active(now);
         let refuses_clients = &self.shared.refuses_clients;
-        refuses_clients.send_if_modified(|refuses| std::mem::replace(refuses, is_replaced) != is_replaced);
+        refuses_clients.send_if_modified(|current| std::mem::replace(current, refuses) != refuses);
+        self.publish_renewal_deadline();
         self.elect_early(now)?;
         if now.duration_since(self.last_sweep) > SWEEP_INTERVAL {
             self.last_sweep = now;
@@ -307,19 +310,12 @@ impl RunLoop {
         Ok(())
     }
 
-    /// Fails proposals that a previous leader has dropped, instead of letting their clients wait for the request timeout. Those that are
-    /// still on their way to the new leader get an election timeout from its first entry on.
-    fn fail_lost_proposals(&mut self, now: Instant) {
-        let applied = self.replica.state().applied();
-        if !self.waiters.has_doubtful() || applied.term != self.replica.term() {
-            self.new_leader_since = None;
-            return;
-        }
-        let since = *self.new_leader_since.get_or_insert(now);
-        if now.duration_since(since) >= self.shared.limits.election_timeout && applied.index == self.replica.committed()
-        {
-            self.waiters.fail_doubtful();
-        }
+    /// After a pause of three ticks, a leader must confirm its leadership in any case (etcd etcdserver/server.go ensureLeadership).
+    fn publish_renewal_deadline(&self) {
+        let now = self.settings.clock.elapsed();
+        let until = self.replica.renews_leases_until(now).unwrap_or_default();
+        let until_us = u64::try_from(until.min(now + 3 * self.tick).as_micros()).unwrap_or(u64::MAX);
+        self.shared.status.renews_until_us.store(until_us, Ordering::Release);
     }
 
     /// Shortens the first election timeout after a restart: for a single member completely, for others once two peers are connected
@@ -350,8 +346,6 @@ impl RunLoop {
 
     fn publish_database_size(&self) {
         let status = &self.shared.status;
-        let uptime_us = u64::try_from(self.settings.clock.elapsed().as_micros()).unwrap_or(u64::MAX);
-        status.last_tick_us.store(uptime_us, Ordering::Release);
         let backend = self.replica.state().backend();
         status.db_size.store(backend.size() as i64, Ordering::Relaxed);
         status

@@ -84,6 +84,15 @@ pub struct WorldConfig {
     /// Changes that may wait for the database.
     #[serde(default = "unlimited")]
     pub batch_bytes: u64,
+    /// Whether members notice when a peer's process exits.
+    #[serde(default)]
+    pub detects_exits: bool,
+    /// Whether the leaders of odd terms act like etcd, and do not announce that they accept bound proposals.
+    #[serde(default)]
+    pub upstream_leaders: bool,
+    /// Probability that a forwarded proposal is delayed by up to several elections.
+    #[serde(default)]
+    pub late_proposals: u64,
 }
 
 fn unlimited() -> u64 {
@@ -158,6 +167,9 @@ impl WorldConfig {
             quota,
             backlog_bytes: *random.pick(&[2_000, 50_000, unlimited()]),
             batch_bytes: *random.pick(&[10_000, 100_000, unlimited()]),
+            detects_exits: random.chance(700),
+            upstream_leaders: random.chance(250),
+            late_proposals: *random.pick(&[0, 0, 10, 50]),
         }
     }
 }

@@ -46,6 +46,8 @@ pub enum Fault {
     Backup,
     Scrub,
     MembershipChange,
+    /// Some members wrongly conclude that the process has exited.
+    FalseExitReport,
 }
 
 impl Fault {
@@ -84,6 +86,7 @@ impl Fault {
         Fault::StalePage,
         Fault::MisplacedPage,
         Fault::Scrub,
+        Fault::FalseExitReport,
     ];
 }
 

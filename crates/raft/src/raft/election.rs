@@ -138,41 +138,50 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn campaign(&mut self, campaign: Campaign) -> Result<(), Error> {
-        let (kind, reply_kind, term) = if campaign == Campaign::PreElection {
+        let (reply_kind, term) = if campaign == Campaign::PreElection {
             self.become_pre_candidate();
-            (MessageType::MsgPreVote, MessageType::MsgPreVoteResp, self.term + 1)
+            (MessageType::MsgPreVoteResp, self.term + 1)
         } else {
             self.become_candidate();
-            (MessageType::MsgVote, MessageType::MsgVoteResp, self.term)
+            (MessageType::MsgVoteResp, self.term)
         };
-        let last = self.log.last_entry_id()?;
         for id in self.tracker.config.voters.ids() {
             if id == self.id {
                 // The node's own vote counts once it is durable, like any other.
                 let mut own = message(reply_kind, id);
                 own.term = term;
                 self.send(own);
-                continue;
+            } else {
+                self.request_vote(campaign, id)?;
             }
-            info!(
-                self.logger,
-                "{:x} [logterm: {}, index: {}] sent {} request to {:x} at term {}",
-                self.id,
-                last.term,
-                last.index,
-                kind.as_str_name(),
-                id,
-                self.term
-            );
-            let mut request = message(kind, id);
-            request.term = term;
-            request.index = last.index;
-            request.log_term = last.term;
-            if campaign == Campaign::Transfer {
-                request.context = CAMPAIGN_TRANSFER.into();
-            }
-            self.send(request);
         }
+        Ok(())
+    }
+
+    pub(super) fn request_vote(&mut self, campaign: Campaign, voter: u64) -> Result<(), Error> {
+        let (kind, term) = match campaign {
+            Campaign::PreElection => (MessageType::MsgPreVote, self.term + 1),
+            Campaign::Election | Campaign::Transfer => (MessageType::MsgVote, self.term),
+        };
+        let last = self.log.last_entry_id()?;
+        info!(
+            self.logger,
+            "{:x} [logterm: {}, index: {}] sent {} request to {:x} at term {}",
+            self.id,
+            last.term,
+            last.index,
+            kind.as_str_name(),
+            voter,
+            self.term
+        );
+        let mut request = message(kind, voter);
+        request.term = term;
+        request.index = last.index;
+        request.log_term = last.term;
+        if campaign == Campaign::Transfer {
+            request.context = CAMPAIGN_TRANSFER.into();
+        }
+        self.send(request);
         Ok(())
     }
 
@@ -210,6 +219,9 @@ impl<S: Storage> Raft<S> {
     /// promoted.
     pub(super) fn handle_vote_request(&mut self, kind: MessageType, m: &Message) -> Result<(), Error> {
         let pre_vote = kind == MessageType::MsgPreVote;
+        if pre_vote && self.rank_pre_candidates && !self.yield_to_rival(m)? {
+            return Ok(());
+        }
         let reply_kind = if pre_vote {
             MessageType::MsgPreVoteResp
         } else {

@@ -6,7 +6,7 @@
 
 use proto::raftpb::{Message, MessageType, Snapshot};
 
-use super::{Raft, StateType, membership};
+use super::{Raft, Rivals, StateType, membership};
 use crate::confchange;
 use crate::config::ReadOnlyOption;
 use crate::entry::EntryId;
@@ -122,6 +122,7 @@ impl<S: Storage> Raft<S> {
     fn record_leader_contact(&mut self, id: u64) {
         self.election_elapsed = 0;
         self.lead = id;
+        self.rivals = Rivals::default();
     }
 
     fn handle_append_entries(&mut self, m: Message) -> Result<(), Error> {

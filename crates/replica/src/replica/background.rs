@@ -23,6 +23,7 @@ use state_machine::{Action, Error, Response, Uptime};
 use super::Replica;
 use crate::error::Fatal;
 use crate::io::Output;
+use crate::proposals::Scope;
 use crate::reads::Reads;
 use crate::versions;
 
@@ -41,7 +42,7 @@ const INTERNAL_PROPOSALS_MAX: usize = 10_000;
 pub(super) enum InternalProposal {
     Publish,
     NoSpaceAlarm,
-    /// Nothing follows: if it is lost or refused, the next check proposes it again.
+    /// A leader's decision. Nothing follows: if it is lost or refused, the next check proposes it again.
     Other,
 }
 
@@ -235,8 +236,15 @@ impl<D: Disk> Replica<D> {
         while self.internal_proposals.len() > INTERNAL_PROPOSALS_MAX {
             self.internal_proposals.pop_first();
         }
-        let leader_only = request.lease_revoke.is_some() || request.lease_checkpoint.is_some();
-        self.queue_proposal(Bytes::from(request.encode_to_vec()), leader_only, now);
+        let scope = match proposal {
+            InternalProposal::Publish | InternalProposal::NoSpaceAlarm => Scope::Own,
+            _ if mutant::planted(Bug::RevokeLeasesAfterPause) || mutant::planted(Bug::RevokeLeasesAfterStepDown) => {
+                Scope::Forwarded
+            }
+            // The next leader decides for itself: it may have renewed a lease that expired here (etcd #15247).
+            InternalProposal::Other => Scope::Term(self.term()),
+        };
+        self.proposals.push(Bytes::from(request.encode_to_vec()), scope, now);
     }
 
     pub(super) fn internal_proposal_done(&mut self, proposal: InternalProposal, result: &Result<Response, Error>) {

@@ -48,7 +48,7 @@ impl<D: Disk> Replica<D> {
 
     /// Whether new proposals of this member should be refused: those that wait already use up their memory.
     pub fn is_overloaded(&self) -> bool {
-        let waiting = || -> u64 { self.proposals.iter().map(|proposal| proposal.data.len() as u64).sum() };
+        let waiting = || -> u64 { self.proposals.queued().map(|data| data.len() as u64).sum() };
         self.holds_proposals() && waiting() >= self.config.backlog_bytes
     }
 

@@ -21,9 +21,10 @@ use proto::raftpb::{Message, MessageType};
 use raft::StateType;
 use state_machine::Uptime;
 
+use super::Replica;
 use super::apply::ApplyTask;
-use super::{Replica, ignore_rejection};
 use crate::error::Fatal;
+use crate::forwarding;
 use crate::io::Output;
 use crate::writer::PersistJob;
 
@@ -69,12 +70,17 @@ impl<D: Disk> Replica<D> {
             || self.raft.has_ready()
             || (!self.apply_queue.is_empty() && !self.state.backend().is_full())
             || self.reads.has_request()
-            || (self.may_propose() && !self.proposals.is_empty())
+            || self.can_propose()
             || self.raft.leader() != self.leader
             || self.raft.term() != self.term
     }
 
     fn decide(&mut self, now: Uptime) -> Result<(), Fatal> {
+        // Before proposing, so that only proposals to a previous leader become doubtful.
+        if (self.raft.leader(), self.raft.term()) != (self.leader, self.term) {
+            self.proposals.observe_leader_loss();
+            self.doubtful_since = None;
+        }
         self.propose()?;
         let ids = &self.ids;
         if let Some(context) = self.reads.next_request(now, || ids.next()) {
@@ -100,41 +106,16 @@ impl<D: Disk> Replica<D> {
         self.commit_if_due(now)
     }
 
-    fn may_propose(&self) -> bool {
-        let is_held = self.proposals_blocked || self.holds_proposals() || self.doubts_leadership();
-        !is_held && self.raft.leader() != raft::NONE
-    }
-
-    /// Passes all waiting requests to raft at once: one append, one write, one message per peer.
-    fn propose(&mut self) -> Result<(), Fatal> {
-        // A lease that expired here may have been renewed by the new leader (etcd #15247).
-        let keeps_leader_proposals = self.is_leader()
-            || mutant::planted(Bug::RevokeLeasesAfterPause)
-            || mutant::planted(Bug::RevokeLeasesAfterStepDown);
-        if !keeps_leader_proposals {
-            self.proposals.retain(|proposal| !proposal.leader_only);
-        }
-        if self.proposals.is_empty() || !self.may_propose() {
-            return Ok(());
-        }
-        let data = self.proposals.iter().map(|proposal| proposal.data.clone());
-        match self.raft.propose_all(data) {
-            Ok(()) => self.proposals.clear(),
-            Err(error) => {
-                ignore_rejection(Err(error))?;
-                // Leadership is being transferred, for example: they wait as they do without a leader.
-                self.proposals_blocked = true;
-            }
-        }
-        Ok(())
-    }
-
     fn handle_ready(&mut self, now: Uptime) -> Result<(), Fatal> {
         let ready = self.raft.ready()?;
         for read in &ready.read_states {
             self.reads.confirm(&read.request_ctx, read.index);
             self.background.leadership_reads.confirm(&read.request_ctx, read.index);
         }
+        if ready.snapshot.is_some() {
+            self.proposals.observe_snapshot();
+        }
+        self.proposals.observe_committed(&ready.committed_entries);
         let mut changes_members = false;
         let mut vote_requests: Vec<Message> = Vec::new();
         for message in ready.messages {
@@ -178,6 +159,7 @@ impl<D: Disk> Replica<D> {
                 self.proposals_blocked = false;
                 self.publish_if_needed(now);
             }
+            self.responded_at.clear();
             (self.leader, self.term) = (leader, term);
             self.outputs.push_back(Output::Leader { leader, term });
         }
@@ -187,6 +169,7 @@ impl<D: Disk> Replica<D> {
         let cluster = self.state.membership();
         let mut messages = std::mem::take(&mut self.messages);
         messages.retain(|message| message.to != self.identity.member_id && !cluster.is_removed(message.to));
+        messages.iter_mut().for_each(forwarding::announce_support);
         self.acks.apply(&mut messages);
         if !messages.is_empty() {
             self.outputs.push_back(Output::Send(messages));

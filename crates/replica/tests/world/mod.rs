@@ -34,6 +34,8 @@ pub struct Running {
     pub commits: VecDeque<DatabaseJob<MemoryDisk>>,
     pub results: BTreeMap<u64, ProposalResult>,
     pub configured: BTreeMap<u64, Result<Vec<Member>, Error>>,
+    /// Proposals whose outcome is unknown.
+    pub unknown: Vec<u64>,
     pub reads_ready: u64,
     pub restored: usize,
     reads: u64,
@@ -48,11 +50,14 @@ pub struct World {
     pub slow: BTreeSet<u64>,
     /// Members whose log hangs.
     pub hung: BTreeSet<u64>,
-    queue: VecDeque<Message>,
+    /// Messages in transit.
+    pub queue: VecDeque<Message>,
     configure: fn(&mut Config),
     pub snapshots_sent: usize,
     /// Selects messages that are lost.
     pub drops: fn(&Message) -> bool,
+    /// Changes messages in transit.
+    pub rewrites: fn(&mut Message),
 }
 
 /// Feeds an input and runs the replica until it has no more work.
@@ -94,6 +99,7 @@ impl World {
             configure,
             snapshots_sent: 0,
             drops: |_| false,
+            rewrites: |_| {},
         };
         let (_, all) = replica::new_cluster(&members, "world");
         for (n, member) in all.iter().enumerate() {
@@ -149,6 +155,7 @@ impl World {
             commits: VecDeque::new(),
             results: BTreeMap::new(),
             configured: BTreeMap::new(),
+            unknown: Vec::new(),
             reads_ready: 0,
             restored: 0,
             reads: 0,
@@ -227,6 +234,7 @@ impl World {
             Output::Configured { id: change, result } => {
                 self.node(id).configured.insert(change, result);
             }
+            Output::OutcomeUnknown(ids) => self.node(id).unknown.extend(ids),
             Output::ReadsReady(number) => self.node(id).reads_ready = number,
             Output::Published => self.nodes.get_mut(&id).unwrap().published = true,
             Output::Restored => self.node(id).restored += 1,
@@ -304,7 +312,8 @@ impl World {
                     self.feed(id, Input::Persisted(report));
                 }
             }
-            while let Some(message) = self.queue.pop_front() {
+            while let Some(mut message) = self.queue.pop_front() {
+                (self.rewrites)(&mut message);
                 idle = false;
                 if (self.drops)(&message) {
                     continue;

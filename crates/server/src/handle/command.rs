@@ -41,6 +41,11 @@ pub enum Command {
     },
     Deliver(Message),
     Unreachable(u64),
+    PeerGone(u64),
+    /// Refuses clients, and replies once their requests are finished.
+    Drain {
+        reply: oneshot::Sender<Result<(), Error>>,
+    },
     SnapshotSent {
         member_id: u64,
         ok: bool,

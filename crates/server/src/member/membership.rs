@@ -18,6 +18,10 @@ use crate::peer::PeerClient;
 /// How long a peer must have been connected to count as healthy (etcd HealthInterval).
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
+/// A member that takes longer to drain its clients is removed anyway. This is less than the grace period of its connections, one of which
+/// may carry the request for the removal.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
 fn quorum(members: usize) -> usize {
     members / 2 + 1
 }
@@ -55,8 +59,32 @@ impl Member {
     /// Removes a member. Returns the remaining ones.
     pub async fn remove_member(&self, id: u64) -> Result<Vec<PbMember>, Error> {
         self.check_remove(id)?;
+        let drained = tokio::time::timeout(DRAIN_TIMEOUT, self.drain_member(id)).await;
+        if let Err(error) = drained.unwrap_or(Err(Error::Timeout)) {
+            tracing::info!(member = format!("{id:x}"), %error, "removing a member that has not drained its clients");
+        }
+        // Other members may have failed or been removed meanwhile.
+        self.check_remove(id)?;
         self.propose_change(ConfChangeType::ConfChangeRemoveNode, id, String::new())
             .await
+    }
+
+    /// Lets a voter finish its requests while its peers still accept its messages.
+    async fn drain_member(&self, id: u64) -> Result<(), Error> {
+        let voters = self.voters();
+        let Some(member) = voters.iter().find(|voter| voter.id == id && voters.len() > 1) else {
+            return Ok(());
+        };
+        let is_local = id == self.handle.member_id();
+        if self.leader() == 0 || !is_local && self.handle.active_since(id).is_none() {
+            return Ok(());
+        }
+        match is_local {
+            true => self.handle.drain().await?,
+            false => self.transport.client().drain(&member.peer_ur_ls, id).await?,
+        }
+        // The leadership may have moved, and a new leader ignores membership changes until it has applied its log.
+        self.handle.read_barrier().await
     }
 
     /// Replaces a member's peer URLs. Returns all members.

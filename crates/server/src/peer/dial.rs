@@ -76,7 +76,7 @@ pub(super) async fn open(url: &Url, proxies: &Proxies, timeout: Duration) -> io:
             connector
                 .call(proxy.uri().clone())
                 .await
-                .map_err(|error| failed(&to, &error))?
+                .map_err(|error| proxy_failed(&to, &error))?
         }
         Some(proxy) => {
             let mut tunnel = Tunnel::new(proxy.uri().clone(), connector);
@@ -84,7 +84,7 @@ pub(super) async fn open(url: &Url, proxies: &Proxies, timeout: Duration) -> io:
                 tunnel = tunnel.with_auth(credentials.clone());
             }
             let to = format!("{} through proxy {}", url.address, proxy.uri());
-            tunnel.call(target).await.map_err(|error| failed(&to, &error))?
+            tunnel.call(target).await.map_err(|error| proxy_failed(&to, &error))?
         }
     };
     let stream = stream.into_inner();
@@ -102,6 +102,11 @@ fn failed(to: &str, error: &(dyn Error + 'static)) -> io::Error {
     }
     let text = ::tls::describe(error);
     io::Error::new(kind, format!("cannot connect to {to}: {text}"))
+}
+
+/// Hides the kind of the error, because a proxy that refuses connections does not show that the peer is gone.
+fn proxy_failed(to: &str, error: &(dyn Error + 'static)) -> io::Error {
+    io::Error::other(failed(to, error).to_string())
 }
 
 /// The name that the certificate of a peer must be valid for.

@@ -11,6 +11,7 @@
 
 mod pipeline;
 mod probe;
+mod redial;
 mod state;
 mod stream;
 
@@ -56,7 +57,8 @@ impl Link {
     pub fn new(shared: Arc<Shared>, peer_id: u64, urls: Vec<String>) -> Link {
         let mut link = Link::without_streams(shared, peer_id, urls);
         for kind in [StreamKind::Message, StreamKind::MsgApp] {
-            link.tasks.spawn(stream::run(link.state.clone(), kind));
+            let outgoing = link.message_queue.clone();
+            link.tasks.spawn(stream::run(link.state.clone(), kind, outgoing));
         }
         link.tasks.spawn(probe::run(link.state.clone()));
         link

@@ -32,6 +32,9 @@ pub const CONSUMPTION_PATH: &str = "/quorate/consumption";
 /// Like `/raft/snapshot`, with a compressed database. A GET shows whether a peer knows it.
 pub const COMPRESSED_SNAPSHOT_PATH: &str = "/quorate/snapshot";
 
+/// Makes a member drain its clients before it is removed. etcd does not know this path.
+pub const DRAIN_PATH: &str = "/quorate/drain";
+
 /// Lease IDs in the request, and their TTLs in the response.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Numbers {

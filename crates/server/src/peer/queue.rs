@@ -105,12 +105,10 @@ impl SendQueue {
         }
     }
 
-    /// Ends the attached connection, because the peer was removed.
+    /// Ends the attached connection, because the peer was removed. Queued messages are sent first: they inform it of that.
     pub fn close(&self) {
         let mut state = self.lock();
-        state.generation += 1;
         state.attached = false;
-        state.messages.clear();
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }
@@ -139,7 +137,8 @@ impl Body for StreamBody {
         let this = self.get_mut();
         {
             let mut state = this.queue.lock();
-            if state.generation != this.generation {
+            let is_closed = !state.attached && state.messages.is_empty();
+            if is_closed || state.generation != this.generation {
                 return Poll::Ready(None);
             }
             while this.buffer.len() < FRAME_BYTES {

@@ -14,7 +14,8 @@ use serde_json::Value;
 
 use super::client::PeerClient;
 use super::protocol::{
-    CLUSTER_ID_HEADER, COMPRESSED_SNAPSHOT_PATH, CONSUMPTION_PATH, LEASE_RENEWALS_PATH, Numbers, id_header,
+    CLUSTER_ID_HEADER, COMPRESSED_SNAPSHOT_PATH, CONSUMPTION_PATH, DRAIN_PATH, LEASE_RENEWALS_PATH, Numbers, TO_HEADER,
+    id_header,
 };
 use super::{incarnations, members};
 use crate::handle::Error;
@@ -156,6 +157,18 @@ impl PeerClient {
     pub async fn share_consumption(&self, urls: &[String], consumption: &Consumption) {
         if let Err(error) = self.post(urls, CONSUMPTION_PATH, consumption.encode_to_vec()).await {
             tracing::debug!(%error, "cannot report client usage to a peer");
+        }
+    }
+
+    /// Makes a member drain its clients, and waits until it has.
+    pub async fn drain(&self, urls: &[String], id: u64) -> Result<(), Error> {
+        let to = format!("{id:x}");
+        let response = self
+            .call_any(urls, Method::POST, DRAIN_PATH, &[(TO_HEADER, &to)], Bytes::new())
+            .await;
+        match response.map_err(internal)?.status() {
+            StatusCode::NO_CONTENT => Ok(()),
+            status => Err(Error::Internal(format!("drain: the member returned {status}"))),
         }
     }
 

@@ -20,9 +20,9 @@ use hyper::body::Incoming;
 use self::response::{HttpError, Response};
 use super::incarnations::{self, Incarnations};
 use super::protocol::{
-    CLUSTER_ID_HEADER, COMPRESSED_SNAPSHOT_PATH, CONSUMPTION_PATH, EXPECTED_INCARNATION_HEADER, FROM_HEADER,
-    INCARNATION_HEADER, LEASE_RENEWALS_PATH, MIN_CLUSTER_VERSION, MIN_CLUSTER_VERSION_HEADER, SERVER_VERSION_HEADER,
-    header, id_header,
+    CLUSTER_ID_HEADER, COMPRESSED_SNAPSHOT_PATH, CONSUMPTION_PATH, DRAIN_PATH, EXPECTED_INCARNATION_HEADER,
+    FROM_HEADER, INCARNATION_HEADER, LEASE_RENEWALS_PATH, MIN_CLUSTER_VERSION, MIN_CLUSTER_VERSION_HEADER,
+    SERVER_VERSION_HEADER, header, id_header,
 };
 use super::transport::Transport;
 use crate::config::VERSION;
@@ -68,6 +68,11 @@ impl Transport {
                 expect(Method::POST)?;
                 self.check_sender(request.headers())?;
                 self.consumption(request).await
+            }
+            DRAIN_PATH => {
+                expect(Method::POST)?;
+                self.check_sender(request.headers())?;
+                self.drain(request.headers()).await
             }
             "/raft/probing" => Ok(response::probing()),
             "/members" => {

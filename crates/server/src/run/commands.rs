@@ -53,6 +53,12 @@ impl RunLoop {
             }
             Command::Deliver(message) => self.feed(Input::Message(message)),
             Command::Unreachable(id) => self.feed(Input::Unreachable(id)),
+            Command::PeerGone(id) => self.feed(Input::PeerGone(id)),
+            Command::Drain { reply } => {
+                let until = Instant::now() + self.shared.limits.request_timeout;
+                self.drain.start(until, reply);
+                Ok(())
+            }
             Command::SnapshotSent { member_id, ok } => self.feed(Input::SnapshotSent { member_id, ok }),
             Command::SnapshotReceived { message, path, reply } => {
                 self.feed(Input::SnapshotReceived { message, path })?;
@@ -60,9 +66,9 @@ impl RunLoop {
                 Ok(())
             }
             Command::TransferLeader { target } => self.feed(Input::TransferLeader(target)),
-            // After a pause another member may lead already, so a quorum must confirm the leadership first (etcd
+            // Another member may lead already, so a quorum must confirm the leadership first (etcd
             // etcdserver/v3_server.go, ensureLeadership).
-            Command::RenewLease { id, reply } if self.replica.is_leader() && self.was_paused() => {
+            Command::RenewLease { id, reply } if self.replica.is_leader() && !self.shared.is_active_leader() => {
                 let number = self.waiters.add_unconfirmed_renewal(id, reply);
                 self.feed(Input::Read(number))
             }
@@ -88,10 +94,6 @@ impl RunLoop {
             Command::Database(result) => self.feed(Input::Database(result?)),
             Command::Stop => Ok(()),
         }
-    }
-
-    fn was_paused(&self) -> bool {
-        Instant::now().saturating_duration_since(self.next_tick) > 2 * self.tick
     }
 
     fn check_learner_ready(&self, id: u64) -> Result<(), Error> {

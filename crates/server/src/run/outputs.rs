@@ -47,6 +47,7 @@ impl RunLoop {
                     self.waiters.proposal_applied(id, result);
                 }
             }
+            Output::OutcomeUnknown(ids) => self.waiters.fail_lost(&ids),
             Output::Configured { id, result } => {
                 self.waiters
                     .conf_change_applied(id, result.map(|members| to_proto(&members)));
@@ -81,9 +82,6 @@ impl RunLoop {
         let previous = status.leader.swap(leader, Ordering::AcqRel);
         if leader == previous {
             return;
-        }
-        if previous != 0 {
-            self.waiters.leader_lost();
         }
         if leader != 0 {
             status.leader_changes.fetch_add(1, Ordering::Relaxed);

@@ -23,8 +23,7 @@ pub(super) struct Waiters {
     proposals: HashMap<u64, Reply<Response>>,
     /// Proposals for the audit log, and since when they wait. They outlive their clients.
     tickets: HashMap<u64, (Ticket, Instant)>,
-    /// Proposals that a previous leader may have dropped.
-    doubtful: Vec<u64>,
+    proposals_created: u64,
     conf_changes: HashMap<u64, Sender<Vec<Member>>>,
     reads: VecDeque<(u64, Reply<()>)>,
     reads_created: u64,
@@ -56,6 +55,7 @@ impl Waiters {
     }
 
     pub fn add_proposal(&mut self, id: u64, reply: Reply<Response>, ticket: Option<Ticket>) {
+        self.proposals_created += 1;
         self.proposals.insert(id, reply);
         self.tickets.extend(ticket.map(|ticket| (id, (ticket, Instant::now()))));
     }
@@ -75,19 +75,15 @@ impl Waiters {
         }
     }
 
-    /// The leader that has got all pending proposals leads no more.
-    pub fn leader_lost(&mut self) {
-        self.doubtful = self.proposals.keys().copied().collect();
+    /// The number of writes and reads so far, if all of them are finished.
+    pub fn finished_requests(&self) -> Option<u64> {
+        (self.proposals.is_empty() && self.reads.is_empty()).then_some(self.proposals_created + self.reads_created)
     }
 
-    pub fn has_doubtful(&self) -> bool {
-        !self.doubtful.is_empty()
-    }
-
-    /// Fails the proposals from before the leader was lost.
-    pub fn fail_doubtful(&mut self) {
-        for id in std::mem::take(&mut self.doubtful) {
-            if let Some(reply) = self.proposals.remove(&id) {
+    /// Fails proposals that were probably lost with a leader.
+    pub fn fail_lost(&mut self, ids: &[u64]) {
+        for id in ids {
+            if let Some(reply) = self.proposals.remove(id) {
                 self.reply(reply, Err(Error::TimeoutLeaderFailure));
             }
         }
@@ -254,18 +250,15 @@ mod tests {
         let ((first, mut lost), (second, mut applied), (third, mut later)) = (channel(), channel(), channel());
         waiters.add_proposal(1, Reply::Task(first), None);
         waiters.add_proposal(2, Reply::Task(second), None);
-        waiters.leader_lost();
         waiters.add_proposal(3, Reply::Task(third), None);
         waiters.proposal_applied(2, Err(state_machine::Error::NoSpace));
-        assert!(waiters.has_doubtful());
-        waiters.fail_doubtful();
+        waiters.fail_lost(&[1, 2]);
         assert_eq!(lost.try_recv().unwrap(), Err(Error::TimeoutLeaderFailure));
         assert_eq!(
             applied.try_recv().unwrap(),
             Err(Error::Refused(state_machine::Error::NoSpace))
         );
         assert!(later.try_recv().is_err(), "the next leader gets it");
-        assert!(!waiters.has_doubtful());
     }
 
     #[test]

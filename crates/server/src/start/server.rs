@@ -16,7 +16,6 @@ use crate::member::Member;
 use crate::run::ExitReason;
 use crate::tls::Tls;
 
-const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limit for requests in flight after the stop signal.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
@@ -116,7 +115,7 @@ impl Server {
     pub async fn stop(mut self) -> ExitReason {
         let member = self.member.clone();
         tracing::info!(name = member.config.name, "closing etcd server");
-        transfer_leadership(&member).await;
+        member.handle.hand_over_leadership().await;
         self.stop.send_replace(true);
         self.monitors.shutdown().await;
         while self.client_tasks.join_next().await.is_some() {}
@@ -136,27 +135,5 @@ impl Server {
         }
         tracing::info!(name = member.config.name, cancelled, "closed etcd server");
         ended
-    }
-}
-
-/// Transfers leadership to the voter that has been connected for longest (etcd server/etcdserver/server.go,
-/// TryTransferLeadershipOnShutdown).
-async fn transfer_leadership(member: &Member) {
-    let handle = &member.handle;
-    if handle.leader() != handle.member_id() {
-        return;
-    }
-    let voters = handle
-        .members()
-        .into_iter()
-        .filter(|other| other.id != handle.member_id() && !other.is_learner);
-    let connected = voters.filter_map(|voter| Some((handle.active_since(voter.id)?, voter.id)));
-    let Some((_, to)) = connected.min() else {
-        return;
-    };
-    match tokio::time::timeout(LEADER_TRANSFER_TIMEOUT, handle.transfer_leader(to)).await {
-        Ok(Ok(())) => tracing::info!(to = format!("{to:x}"), "leadership transfer succeeded"),
-        Ok(Err(error)) => tracing::warn!(%error, to = format!("{to:x}"), "leadership transfer failed"),
-        Err(_) => tracing::warn!(to = format!("{to:x}"), "leadership transfer timed out"),
     }
 }

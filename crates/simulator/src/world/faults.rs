@@ -208,6 +208,13 @@ impl World {
             }
             Fault::Defragmentation => self.feed(self.process_id(target), Input::Defragment),
             Fault::Backup => self.feed(self.process_id(target), Input::TakeSnapshot),
+            Fault::FalseExitReport => {
+                for other in others {
+                    if random.chance(800) {
+                        self.feed_soon(random.within(0, MS), self.process_id(other), Input::PeerGone(target));
+                    }
+                }
+            }
             Fault::Scrub => self.scrub(target),
             Fault::MembershipChange => self.maintenance.requested_changes.push(target),
         }

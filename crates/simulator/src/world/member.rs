@@ -351,6 +351,7 @@ impl World {
         member.paused_until = 0;
         drop(process);
         member.disk.kill();
+        self.report_exit(id);
     }
 
     /// Stops a removed member for good.

@@ -1,13 +1,13 @@
 //! The network between members: messages are delayed, lost, duplicated and, depending on the configuration, reordered.
 
 use proto::raftpb::{Message, MessageType};
-use replica::Input;
+use replica::{Input, MSG_BOUND_PROPOSAL};
 
 use super::faults::Recovery;
 use super::{Event, MS, ProcessId, Time, World};
 
 impl World {
-    pub(super) fn send(&mut self, from: ProcessId, message: Message) {
+    pub(super) fn send(&mut self, from: ProcessId, mut message: Message) {
         if !self.is_running(from) {
             return;
         }
@@ -31,13 +31,21 @@ impl World {
         if !self.faults_over && self.random.chance(self.config.drop) {
             return self.lose(from, message.to, 200);
         }
+        if self.config.upstream_leaders && message.term % 2 == 1 {
+            message.vote = 0;
+        }
+        let is_proposal = kind == MessageType::MsgProp || message.r#type == MSG_BOUND_PROPOSAL;
+        let may_be_late = is_proposal && !self.faults_over && self.config.late_proposals > 0;
+        if may_be_late && self.random.chance(self.config.late_proposals) {
+            let delay = self.random.within(0, 4 * self.config.election_timeout());
+            return self.schedule(delay, Event::Message(Box::new(message)));
+        }
         let latency = self.config.latency;
         let delay = self.random.around(latency) + 1 + self.slow_links.get(&link).copied().unwrap_or(0);
         let at = self.arrival_time(link, self.now + delay);
         // A connection never repeats a message, and a forwarded proposal that arrived twice would be applied twice. Other messages may
         // arrive again from an older connection.
-        let may_repeat = kind != MessageType::MsgProp;
-        if !self.faults_over && may_repeat && self.random.chance(self.config.duplicate) {
+        if !self.faults_over && !is_proposal && self.random.chance(self.config.duplicate) {
             self.stats.duplicated += 1;
             let mut later = at + self.random.around(latency * 4 + MS);
             // Some wait long in the buffers of a stalled connection.
@@ -47,6 +55,16 @@ impl World {
             self.schedule_at(later, Event::Message(Box::new(message.clone())));
         }
         self.schedule_at(at, Event::Message(Box::new(message)));
+    }
+
+    /// The machine of a process that has exited refuses connections, which the members that reach it notice.
+    pub(super) fn report_exit(&mut self, id: u64) {
+        for other in self.running_members() {
+            if self.config.detects_exits && !self.blocked_links.contains(&(id, other)) {
+                let delay = self.config.tick / 2 + self.random.around(self.config.latency);
+                self.feed_soon(delay, self.process_id(other), Input::PeerGone(id));
+            }
+        }
     }
 
     fn lose(&mut self, from: ProcessId, to: u64, report_chance: u64) {

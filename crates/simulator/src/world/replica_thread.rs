@@ -132,6 +132,14 @@ impl World {
                     self.reply_to_proposal(pid, request, result);
                 }
             }
+            Output::OutcomeUnknown(requests) => {
+                for request in requests {
+                    let waiting = self.process(id).and_then(|process| process.proposals.remove(&request));
+                    if let Some((client, turn)) = waiting {
+                        self.request_timed_out(client, turn);
+                    }
+                }
+            }
             Output::Configured { id: change, result } => {
                 let name = self.name(id);
                 self.trace.log(self.now, || match &result {

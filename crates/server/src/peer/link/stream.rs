@@ -1,8 +1,9 @@
 //! Reads the streams of a peer and passes their messages to the run loop.
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use http::{Method, StatusCode};
@@ -11,32 +12,40 @@ use hyper::body::Incoming;
 use proto::raftpb::Message;
 use tokio::time::{sleep, timeout};
 
+use super::redial::Redial;
 use super::state::LinkState;
 use crate::handle::Error;
 use crate::peer::codec::{Decoder, StreamKind};
 use crate::peer::incarnations;
 use crate::peer::protocol::{TO_HEADER, full_body, set_header};
+use crate::peer::queue::SendQueue;
 
 /// A stream without data for this long has ended (etcd's ConnReadTimeout); the peer sends a heartbeat every third of
 /// it.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Keeps a stream open by dialling it again whenever it ends.
-pub(super) async fn run(state: Arc<LinkState>, kind: StreamKind) {
+/// Keeps a stream open by dialling it again whenever it ends. `outgoing` is the queue of a stream that the peer dials.
+pub(super) async fn run(state: Arc<LinkState>, kind: StreamKind, outgoing: SendQueue) {
+    let mut redial = Redial::default();
     loop {
-        if let Err(error) = dial_and_read(&state, kind).await {
-            tracing::debug!(peer = format!("{:x}", state.peer_id), stream = kind.path(), %error, "stream ended");
-            state.set_inactive(&error);
+        let Err(error) = match dial(&state, kind).await {
+            Ok(body) => {
+                state.set_active();
+                redial = Redial::after_stream();
+                read(&state, kind, body).await
+            }
+            Err(error) => Err(error),
+        };
+        tracing::debug!(peer = format!("{:x}", state.peer_id), stream = kind.path(), %error, "stream ended");
+        state.set_inactive(&error);
+        let is_absent = error.kind() == io::ErrorKind::ConnectionRefused && !outgoing.is_attached();
+        if let Some(handle) = state.shared.handle.get()
+            && redial.failed(is_absent, Instant::now(), handle.limits().tick)
+        {
+            handle.report_gone(state.peer_id);
         }
-        sleep(RETRY_INTERVAL).await;
+        sleep(redial.next_pause()).await;
     }
-}
-
-async fn dial_and_read(state: &LinkState, kind: StreamKind) -> io::Result<()> {
-    let body = dial(state, kind).await?;
-    state.set_active();
-    read(state, kind, body).await
 }
 
 async fn dial(state: &LinkState, kind: StreamKind) -> io::Result<Incoming> {
@@ -71,7 +80,7 @@ async fn dial(state: &LinkState, kind: StreamKind) -> io::Result<Incoming> {
     }
 }
 
-async fn read(state: &LinkState, kind: StreamKind, mut body: Incoming) -> io::Result<()> {
+async fn read(state: &LinkState, kind: StreamKind, mut body: Incoming) -> io::Result<Infallible> {
     let mut decoder = Decoder::new(kind, state.shared.client.identity().member_id, state.peer_id);
     let mut input = BytesMut::new();
     loop {

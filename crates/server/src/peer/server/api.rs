@@ -8,11 +8,15 @@ use prost::Message as _;
 use proto::etcdserverpb::LeaseKeepAliveRequest;
 use proto::leasepb::LeaseInternalRequest;
 
-use super::response::{HttpError, Response, bad_request, internal, json, not_started, protobuf, read_body, text};
+use super::response::{
+    HttpError, Response, bad_request, empty, internal, json, not_started, protobuf, read_body, text,
+};
 use crate::handle::Error;
 use crate::peer::handler::RequestHandler;
 use crate::peer::members;
-use crate::peer::protocol::{CLUSTER_ID_HEADER, LEASE_RENEWALS_PATH, Numbers, header};
+use crate::peer::protocol::{
+    CLUSTER_ID_HEADER, FROM_HEADER, LEASE_RENEWALS_PATH, Numbers, TO_HEADER, header, id_header,
+};
 use crate::peer::transport::Transport;
 
 /// etcd's maxLeaseHTTPRequestSize.
@@ -36,6 +40,17 @@ impl Transport {
         let enabled = self.started_handler()?.downgrade_enabled().await;
         let enabled = enabled.map_err(|error| internal(&error))?;
         Ok(text(StatusCode::OK, if enabled { "true" } else { "false" }))
+    }
+
+    pub(super) async fn drain(&self, headers: &HeaderMap) -> Result<Response, HttpError> {
+        let handle = self.handle().ok_or_else(not_started)?;
+        let is_from_member = id_header(headers, FROM_HEADER).is_some_and(|from| self.link(from).is_some());
+        // The member that is being removed may have had this address before.
+        if !is_from_member || id_header(headers, TO_HEADER) != Some(handle.member_id()) {
+            return Err(HttpError(StatusCode::PRECONDITION_FAILED, "member ID mismatch".into()));
+        }
+        handle.drain().await.map_err(|error| internal(&error))?;
+        Ok(empty(StatusCode::NO_CONTENT))
     }
 
     pub(super) async fn promote(&self, id: &str, headers: &HeaderMap) -> Result<Response, HttpError> {

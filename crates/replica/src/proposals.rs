@@ -1,0 +1,171 @@
+//! Proposals from their arrival until they are committed.
+//!
+//! Invariants:
+//! - At most one copy of a proposal can commit. It is sent again only if it was bound to a term, and every committed entry up to one of a
+//!   later term was seen without it. Terms never decrease along the log, so the first copy can then never commit.
+//! - Retried proposals keep their order, and later ones do not overtake them.
+//! - No proposal is sent after its client has timed out.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use mutant::Bug;
+use prost::Message as _;
+use proto::raftpb::Entry;
+use state_machine::Uptime;
+
+/// Where a proposal may be appended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// By any leader. This member awaits the result, and retries the proposal if that is safe.
+    Own,
+    /// By any leader. A peer has forwarded it in etcd's way.
+    Forwarded,
+    /// Only by this member, while it leads this term.
+    Term(u64),
+}
+
+#[derive(Debug)]
+struct Proposal {
+    data: Bytes,
+    scope: Scope,
+    since: Uptime,
+    /// The order of arrival.
+    number: u64,
+}
+
+/// One of this member's proposals that a leader may have received.
+#[derive(Debug)]
+struct InFlight {
+    proposal: Proposal,
+    /// The only term in which it can be appended. `None` if it must not be retried.
+    bound_to: Option<u64>,
+    /// This member has lost its leader since it sent the proposal.
+    is_doubtful: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Proposals {
+    queued: VecDeque<Proposal>,
+    /// By request id.
+    in_flight: BTreeMap<u64, InFlight>,
+    created: u64,
+    /// The term of the last committed entry that was seen.
+    committed_term: u64,
+}
+
+impl Proposals {
+    pub fn push(&mut self, data: Bytes, scope: Scope, now: Uptime) {
+        self.created += 1;
+        self.queued.push_back(Proposal {
+            data,
+            scope,
+            since: now,
+            number: self.created,
+        });
+    }
+
+    pub fn queued(&self) -> impl Iterator<Item = &Bytes> {
+        self.queued.iter().map(|proposal| &proposal.data)
+    }
+
+    /// Whether proposals are queued, and none of an earlier term may have to be retried before them.
+    pub fn are_due(&self, term: u64) -> bool {
+        let is_undecided = |sent: &InFlight| sent.bound_to.is_some_and(|bound_to| bound_to < term);
+        !self.queued.is_empty() && (self.committed_term == term || !self.in_flight.values().any(is_undecided))
+    }
+
+    /// Drops the proposals for other terms than the one that this member leads.
+    pub fn drop_stale(&mut self, leads: Option<u64>) {
+        self.queued.retain(|proposal| match proposal.scope {
+            Scope::Term(term) => leads == Some(term),
+            Scope::Own | Scope::Forwarded => true,
+        });
+    }
+
+    /// Records that all queued proposals were appended or sent to the leader.
+    pub fn mark_sent(&mut self, bound_to: Option<u64>) {
+        for proposal in self.queued.drain(..).filter(|proposal| proposal.scope == Scope::Own) {
+            if let Some(id) = request_id(&proposal.data) {
+                let sent = InFlight {
+                    proposal,
+                    bound_to,
+                    is_doubtful: false,
+                };
+                self.in_flight.insert(id, sent);
+            }
+        }
+    }
+
+    /// Takes the next committed entries, and queues the proposals again that they prove to be lost.
+    pub fn observe_committed(&mut self, entries: &[Entry]) {
+        for entry in entries.iter().filter(|entry| entry.r#type == 0) {
+            if !self.in_flight.is_empty()
+                && let Some(id) = request_id(&entry.data)
+            {
+                self.in_flight.remove(&id);
+            }
+        }
+        if let Some(last) = entries.last().filter(|last| last.term > self.committed_term) {
+            self.committed_term = last.term;
+            self.retry_before(last.term);
+        }
+    }
+
+    fn retry_before(&mut self, term: u64) {
+        let is_lost = |_: &u64, sent: &mut InFlight| sent.bound_to.is_some_and(|bound_to| bound_to < term);
+        let lost = self.in_flight.extract_if(.., is_lost);
+        self.queued.extend(lost.map(|(_, sent)| sent.proposal));
+        self.queued.make_contiguous().sort_by_key(|proposal| proposal.number);
+    }
+
+    /// A snapshot replaces entries that were not seen, and any proposal in flight may be among them.
+    pub fn observe_snapshot(&mut self) {
+        if mutant::planted(Bug::RetryProposalsAfterSnapshot) {
+            return;
+        }
+        for sent in self.in_flight.values_mut() {
+            (sent.bound_to, sent.is_doubtful) = (None, true);
+        }
+    }
+
+    pub fn observe_leader_loss(&mut self) {
+        if mutant::planted(Bug::RetryProposalsBlindly) {
+            self.retry_before(u64::MAX);
+        }
+        for sent in self.in_flight.values_mut() {
+            sent.is_doubtful = true;
+        }
+    }
+
+    pub fn has_doubtful(&self) -> bool {
+        self.in_flight.values().any(|sent| sent.is_doubtful)
+    }
+
+    /// Stops tracking the doubtful proposals, and returns their request ids.
+    pub fn abandon_doubtful(&mut self) -> Vec<u64> {
+        let doubtful = self.in_flight.extract_if(.., |_, sent| sent.is_doubtful);
+        doubtful.map(|(id, _)| id).collect()
+    }
+
+    /// Drops the proposals that arrived before this time.
+    pub fn expire(&mut self, before: Uptime) {
+        self.queued.retain(|proposal| proposal.since >= before);
+        self.in_flight.retain(|_, sent| sent.proposal.since >= before);
+    }
+}
+
+/// Reads `header.ID` of an encoded `InternalRaftRequest`, and skips all other fields.
+fn request_id(data: &[u8]) -> Option<u64> {
+    #[derive(prost::Message)]
+    struct Request {
+        #[prost(message, optional, tag = "100")]
+        header: Option<Header>,
+    }
+    #[derive(prost::Message)]
+    struct Header {
+        #[prost(uint64, tag = "1")]
+        id: u64,
+    }
+    Some(Request::decode(data).ok()?.header?.id)
+}

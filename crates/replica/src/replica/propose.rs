@@ -1,0 +1,78 @@
+//! Passes proposals to the leader, and accepts those that peers forward.
+//!
+//! Invariant: proposals wait while there is no leader that can append them.
+
+use disk::Disk;
+use mutant::Bug;
+use proto::raftpb::Entry;
+use state_machine::Uptime;
+
+use super::{Replica, ignore_rejection};
+use crate::error::Fatal;
+use crate::forwarding;
+use crate::io::Output;
+use crate::proposals::Scope;
+
+impl<D: Disk> Replica<D> {
+    /// Forwarded requests wait like those of this member, because raft would drop them during a leadership transfer.
+    pub(super) fn queue_forwarded(&mut self, entries: Vec<Entry>, scope: Scope, now: Uptime) {
+        let scope = match mutant::planted(Bug::ForwardBoundProposals) {
+            true => Scope::Forwarded,
+            false => scope,
+        };
+        if !self.is_overloaded() {
+            for entry in entries {
+                self.proposals.push(entry.data, scope, now);
+            }
+        }
+    }
+
+    pub(super) fn can_propose(&self) -> bool {
+        let is_held = self.proposals_blocked || self.holds_proposals() || self.doubts_leadership();
+        !is_held && self.leader() != raft::NONE && self.proposals.are_due(self.term())
+    }
+
+    /// Proposes all waiting requests at once: one append, one write, one message per peer.
+    pub(super) fn propose(&mut self) -> Result<(), Fatal> {
+        let (term, is_leader) = (self.term(), self.is_leader());
+        self.proposals.drop_stale(is_leader.then_some(term));
+        if !self.can_propose() {
+            return Ok(());
+        }
+        let data = self.proposals.queued().cloned();
+        if !is_leader && self.binding_term == term {
+            let message = forwarding::bound_proposal(self.identity.member_id, self.leader(), term, data);
+            self.messages.push(message);
+            self.proposals.mark_sent(Some(term));
+            return Ok(());
+        }
+        match self.raft.propose_all(data) {
+            Ok(()) => {
+                let is_bound = is_leader || mutant::planted(Bug::RetryUnboundProposals);
+                self.proposals.mark_sent(is_bound.then_some(term));
+            }
+            Err(error) => {
+                ignore_rejection(Err(error))?;
+                // Leadership is being transferred, for example: they wait as they do without a leader.
+                self.proposals_blocked = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs on every tick. Reports proposals that were probably lost but cannot be retried, so that their clients do not wait for the
+    /// request timeout. They may still be on their way to the new leader, so they get an election timeout from its first entry on.
+    pub(super) fn time_out_proposals(&mut self, now: Uptime) {
+        self.proposals.expire(now.saturating_sub(self.config.request_timeout()));
+        let is_following = self.leader() != raft::NONE && self.state.applied().term == self.term();
+        if !is_following || !self.proposals.has_doubtful() {
+            self.doubtful_since = None;
+            return;
+        }
+        let since = *self.doubtful_since.get_or_insert(now);
+        if now.saturating_sub(since) >= self.config.election_timeout() {
+            let ids = self.proposals.abandon_doubtful();
+            self.outputs.push_back(Output::OutcomeUnknown(ids));
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Writes during a leader change, and the replacement of a leader that is gone.
+
+mod world;
+
+use proto::raftpb::{ConfChangeType, MessageType};
+use replica::{Config, Input};
+use world::World;
+
+/// Ticks of an election timeout.
+const TIMEOUT: usize = 10;
+
+fn defaults(_: &mut Config) {}
+
+/// Returns the leader and its followers.
+fn elect(world: &mut World) -> (u64, Vec<u64>) {
+    let leader = world.elect();
+    (leader, world.ids().into_iter().filter(|id| *id != leader).collect())
+}
+
+fn report_gone(world: &mut World, observers: &[u64], gone: u64) {
+    for id in observers {
+        world.feed(*id, Input::PeerGone(gone));
+    }
+    world.pump();
+}
+
+/// How often the key `k` was written.
+fn version(world: &mut World, at: u64) -> i64 {
+    let view = world.node(at).replica.state().reader().view();
+    view.get(b"k").unwrap().map_or(0, |kv| kv.version)
+}
+
+#[test]
+fn retries_lost_writes_in_order() {
+    let mut world = World::new(3, 1, defaults);
+    let (leader, followers) = elect(&mut world);
+    let at = followers[0];
+    world.crash(leader);
+    let lost = world.propose_put(at, "k", "lost");
+    report_gone(&mut world, &[at], leader);
+    let held = world.propose_put(at, "k", "held");
+    report_gone(&mut world, &followers, leader);
+    assert!([lost, held].iter().all(|id| world.node(at).results[id].is_ok()));
+    assert_eq!(world.get(at, "k").unwrap(), "held");
+    assert_eq!(version(&mut world, at), 2);
+}
+
+#[test]
+fn does_not_retry_a_write_that_the_next_leader_commits() {
+    let mut world = World::new(3, 1, defaults);
+    let (leader, followers) = elect(&mut world);
+    world.drops = |message| message.r#type() == MessageType::MsgAppResp;
+    assert!(world.put(followers[0], "k", "v").is_none());
+    world.crash(leader);
+    world.drops = |_| false;
+    world.elect();
+    assert_eq!(version(&mut world, followers[0]), 1);
+}
+
+#[test]
+fn deposed_leader_retries_its_own_writes() {
+    let mut world = World::new(3, 1, defaults);
+    let leader = world.elect();
+    world.cut.insert(leader);
+    let id = world.propose_put(leader, "k", "v");
+    world.elect();
+    world.cut.clear();
+    world.ticks(3);
+    assert!(world.node(leader).results[&id].is_ok());
+    assert_eq!(version(&mut world, leader), 1);
+}
+
+#[test]
+fn drops_a_proposal_that_arrives_after_its_term() {
+    let mut world = World::new(3, 1, defaults);
+    let (leader, followers) = elect(&mut world);
+    world.propose_put(followers[0], "k", "v");
+    let delayed = world.queue.pop_back().unwrap();
+    for next in [followers[1], leader] {
+        world.feed(leader, Input::TransferLeader(next));
+        assert_eq!(world.elect(), next);
+        world.feed(leader, Input::Message(delayed.clone()));
+        world.ticks(2);
+        assert_eq!(version(&mut world, leader), 1);
+    }
+}
+
+#[test]
+fn does_not_retry_a_write_sent_to_an_upstream_leader() {
+    let mut world = World::new(3, 1, defaults);
+    world.rewrites = |message| message.vote = 0;
+    let (leader, followers) = elect(&mut world);
+    let id = world.propose_put(followers[0], "k", "v");
+    let delayed = world.queue.pop_back().unwrap();
+    assert_eq!((delayed.r#type(), delayed.term), (MessageType::MsgProp, 0));
+    world.feed(leader, Input::TransferLeader(followers[1]));
+    world.ticks(2 * TIMEOUT);
+    assert_eq!(world.node(followers[0]).unknown, [id]);
+    world.feed(leader, Input::Message(delayed));
+    world.pump();
+    assert_eq!(version(&mut world, leader), 1);
+}
+
+#[test]
+fn does_not_retry_a_write_that_a_snapshot_may_contain() {
+    let mut world = World::new(3, 1, |config| {
+        (config.memory_interval, config.catch_up_entries) = (5, 2)
+    });
+    let (leader, followers) = elect(&mut world);
+    let at = followers[0];
+    let id = world.propose_put(at, "k", "v");
+    let proposal = world.queue.pop_back().unwrap();
+    world.cut.insert(at);
+    world.feed(leader, Input::Message(proposal));
+    for _ in 0..20 {
+        world.must_put(leader, "other", "v");
+    }
+    world.cut.clear();
+    world.ticks(3);
+    assert_eq!(world.node(at).restored, 1);
+    world.feed(leader, Input::TransferLeader(followers[1]));
+    world.ticks(2 * TIMEOUT);
+    assert_eq!(version(&mut world, at), 1);
+    assert_eq!(world.node(at).unknown, [id]);
+}
+
+#[test]
+fn replaces_a_dead_leader_in_one_term_without_a_tick() {
+    for size in [3, 5] {
+        // Any follower may lag, and followers notice the exit alone or in groups.
+        for (lagging, group) in (0..size).flat_map(|lagging| (1..size).map(move |group| (lagging, group))) {
+            let mut world = World::new(size, 1, defaults);
+            let (leader, followers) = elect(&mut world);
+            let term = world.node(leader).replica.term();
+            world.cut.extend(followers.get(lagging));
+            world.must_put(leader, "k", "v");
+            world.crash(leader);
+            world.cut.clear();
+            for observers in followers.chunks(group) {
+                report_gone(&mut world, observers, leader);
+            }
+            let elected_in = world.leader().map(|next| world.node(next).replica.term());
+            assert_eq!(
+                elected_in,
+                Some(term + 1),
+                "size {size}, lagging {lagging}, group {group}"
+            );
+        }
+    }
+}
+
+#[test]
+fn minority_does_not_depose_a_healthy_leader() {
+    let configurations: [fn(&mut Config); 2] = [defaults, |config| config.pre_vote = false];
+    for (size, configure) in [3, 5].into_iter().flat_map(|size| configurations.map(|c| (size, c))) {
+        let mut world = World::new(size, 1, configure);
+        let (leader, followers) = elect(&mut world);
+        let term = world.node(leader).replica.term();
+        for _ in 0..3 * TIMEOUT {
+            report_gone(&mut world, &followers[..size / 2], leader);
+            world.tick();
+        }
+        assert_eq!(world.leader(), Some(leader));
+        assert_eq!(world.node(leader).replica.term(), term);
+    }
+}
+
+#[test]
+fn replaces_a_removed_leader_before_the_election_timeout() {
+    let mut world = World::new(3, 1, defaults);
+    let (leader, followers) = elect(&mut world);
+    let kind = ConfChangeType::ConfChangeRemoveNode;
+    world.change(followers[0], kind, leader, String::new()).unwrap();
+    assert!(world.leader().is_some());
+}
+
+#[test]
+fn isolated_leader_stops_renewing_leases_before_it_steps_down() {
+    let mut world = World::new(3, 1, defaults);
+    let (leader, followers) = elect(&mut world);
+    for (follower, may_renew) in followers.into_iter().zip([true, false]) {
+        world.cut.insert(follower);
+        world.ticks(TIMEOUT / 2 + 1);
+        let now = world.now;
+        let until = world.node(leader).replica.renews_leases_until(now).unwrap();
+        assert_eq!(now < until, may_renew);
+    }
+}

@@ -1,0 +1,38 @@
+//! What a member does before it stops or is removed, so that clients do not notice.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::{Command, Error, Handle};
+
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Handle {
+    /// Transfers leadership to the voter that has been connected for longest (etcd server/etcdserver/server.go,
+    /// TryTransferLeadershipOnShutdown).
+    pub async fn hand_over_leadership(&self) {
+        if self.leader() != self.member_id() {
+            return;
+        }
+        let members = self.members().into_iter();
+        let voters = members.filter(|other| other.id != self.member_id() && !other.is_learner);
+        let connected = voters.filter_map(|voter| Some((self.active_since(voter.id)?, voter.id)));
+        let Some((_, to)) = connected.min() else {
+            return;
+        };
+        match timeout(LEADER_TRANSFER_TIMEOUT, self.transfer_leader(to)).await {
+            Ok(Ok(())) => tracing::info!(to = format!("{to:x}"), "leadership transfer succeeded"),
+            Ok(Err(error)) => tracing::warn!(%error, to = format!("{to:x}"), "leadership transfer failed"),
+            Err(_) => tracing::warn!(to = format!("{to:x}"), "leadership transfer timed out"),
+        }
+    }
+
+    /// Hands over the leadership, sends clients to other members, and waits until their requests are finished. Clients are accepted
+    /// again after the request timeout.
+    pub async fn drain(&self) -> Result<(), Error> {
+        tracing::info!("draining clients before this member is removed");
+        self.hand_over_leadership().await;
+        self.request(|reply| Command::Drain { reply }).await
+    }
+}
