@@ -23,7 +23,7 @@ pub struct Options {
     /// Few requests, 1 and 100 clients, one round
     #[arg(long)]
     pub quick: bool,
-    /// Only workloads whose name contains this. `kubernetes`, `overhead` (of statistics and the audit log), `backup` (needs zstd) and `continuous` (backup) select those parts
+    /// Only workloads whose name contains this. `kubernetes`, `disruption` (failed and removed members), `operations` (by the operator), `overhead` (of statistics and the audit log), `backup` (needs zstd) and `continuous` (backup) select those parts
     #[arg(long)]
     pub only: Option<String>,
     /// Comma-separated numbers of clients [default: 1,100,1000]

@@ -6,6 +6,7 @@ mod adoption;
 mod bad_input;
 mod bench;
 mod bench_backup;
+mod bench_disruption;
 mod bench_history;
 mod bench_kubernetes;
 mod bench_size;
@@ -184,12 +185,16 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
 async fn benchmarks(programs: &Programs, options: &bench::Options) -> anyhow::Result<bool> {
     match options.only.as_deref() {
         Some("kubernetes") => bench_kubernetes::suite(programs, options).await,
+        Some("disruption") => bench_disruption::members(programs, options).await,
+        Some("operations") => bench_disruption::operator(programs, options).await,
         Some("overhead") => bench_kubernetes::overhead(programs, options).await,
         Some("backup") => bench_backup::suite(programs, options.rounds, options.quick).await,
         Some("continuous") => bench_history::suite(programs, options.rounds).await,
         None if !options.quick && options.output == bench::Output::Table => {
             Ok(bench_kubernetes::suite(programs, options).await?
                 && bench::suite(programs, options).await?
+                && bench_disruption::members(programs, options).await?
+                && bench_disruption::operator(programs, options).await?
                 && bench_kubernetes::overhead(programs, options).await?
                 && bench_backup::suite(programs, options.rounds, false).await?
                 && bench_history::suite(programs, options.rounds).await?)

@@ -4,7 +4,7 @@
 # Targets (default: etcd):
 #   etcd        etcd, etcdctl, etcdutl
 #   suite       etcd's own tests as bin/common.test and bin/e2e.test; DIR/etcd-fixtures names the directory of their certificates
-#   benchmark   etcd's benchmark tool
+#   benchmark   etcd's benchmark tool, and paced, the client that measures disruptions
 #   previous    the servers of etcd's previous minor versions, as bin/etcd-3.6 and bin/etcd-3.5
 #   kube        Kubernetes with kubeadm, CoreDNS and local-path-provisioner. KUBERNETES selects the version: oldest (the default) or
 #               newest of those that Quorate supports, or one such as 1.34.3
@@ -91,9 +91,12 @@ build_suite() {
 }
 
 build_benchmark() {
-  up_to_date benchmark "$BENCHMARK" && return
+  local versions
+  versions="$BENCHMARK $(cat "$here"/etcd/go.* "$here"/etcd/paced/* | sha256sum)"
+  up_to_date benchmark "$versions" && return
+  go build -C "$here/etcd" -trimpath -buildvcs=false -ldflags '-s -w' -o "$bin/paced" ./paced
   program benchmark go.etcd.io/etcd/v3/tools/benchmark "go.etcd.io/etcd/v3@$BENCHMARK"
-  finished benchmark "$BENCHMARK"
+  finished benchmark "$versions"
 }
 
 build_previous() {
