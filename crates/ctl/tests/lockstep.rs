@@ -139,7 +139,7 @@ fn replayed_log_results_in_the_same_database() {
     assert_eq!(machine.leases().len(), 2);
     let info = machine.leases().info(i64::from_str_radix(&other, 16).unwrap()).unwrap();
     assert_eq!(
-        (info.granted_ttl, info.keys.len()),
+        (info.granted_ttl, machine.leases().attached_keys(info.id).unwrap().len()),
         (900, ttl["keys"].as_array().unwrap().len())
     );
 

@@ -2,13 +2,17 @@
 //!
 //! Invariants:
 //! - Nothing here is replicated or changes how an entry is applied, so members of etcd can be in the same cluster.
-//! - Nothing here makes a request wait.
+//! - A request waits here only for a limit of its own client.
 
+pub mod account;
 pub mod audit;
 mod bucket;
+pub mod demand;
 pub mod limits;
 pub mod operations;
 pub mod statistics;
+mod storage;
+mod throttle;
 
 use std::io;
 use std::path::Path;

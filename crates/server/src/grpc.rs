@@ -17,6 +17,7 @@ mod generator;
 mod health;
 mod kv;
 mod lease;
+mod limits;
 mod lock;
 mod maintenance;
 pub(crate) mod method;
@@ -27,12 +28,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use http::{HeaderValue, Request, Response};
+use proto::codec::Codec;
+use proto::etcdserverpb::WatchRequest;
 use proto::etcdserverpb::auth_server::AuthServer;
 use proto::etcdserverpb::cluster_server::ClusterServer;
 use proto::etcdserverpb::kv_server::KvServer;
 use proto::etcdserverpb::lease_server::LeaseServer;
 use proto::etcdserverpb::maintenance_server::MaintenanceServer;
-use proto::etcdserverpb::watch_server::WatchServer;
 use proto::health::health_server::HealthServer;
 use proto::quoratepb::clients_server::ClientsServer;
 use proto::v3electionpb::election_server::ElectionServer;
@@ -51,6 +53,7 @@ use crate::member::Member;
 
 /// By how much a message may exceed `--max-request-bytes`: the envelope around the request.
 const OVERHEAD_BYTES: usize = 512 * 1024;
+const SEND_BYTES_MAX: usize = i32::MAX as usize;
 
 /// The services of one connection.
 #[derive(Clone)]
@@ -58,7 +61,6 @@ pub struct Grpc {
     api: Arc<Api>,
     message_bytes_max: usize,
     kv: KvServer<Api>,
-    watch: WatchServer<Api>,
     lease: LeaseServer<Api>,
     cluster: ClusterServer<Api>,
     maintenance: MaintenanceServer<Api>,
@@ -96,7 +98,6 @@ impl Grpc {
         let receive_max = usize::try_from(member.config.max_request_bytes)
             .unwrap_or(usize::MAX)
             .saturating_add(OVERHEAD_BYTES);
-        let send_max = i32::MAX as usize;
         let queue = member.admission.connection();
         let api = Arc::new(Api {
             client: ClientName::of_connection(&connection),
@@ -109,14 +110,13 @@ impl Grpc {
                 $server::from_arc(api.clone())
                     .accept_compressed(CompressionEncoding::Gzip)
                     .max_decoding_message_size(receive_max)
-                    .max_encoding_message_size(send_max)
+                    .max_encoding_message_size(SEND_BYTES_MAX)
             };
         }
         Grpc {
             api: api.clone(),
             message_bytes_max: receive_max,
             kv: limited!(KvServer),
-            watch: limited!(WatchServer),
             lease: limited!(LeaseServer),
             cluster: limited!(ClusterServer),
             maintenance: limited!(MaintenanceServer),
@@ -161,7 +161,19 @@ impl Grpc {
         }
         let result: Result<Response<Body>, Infallible> = match service {
             "etcdserverpb.KV" => call!(kv),
-            "etcdserverpb.Watch" => call!(watch),
+            "etcdserverpb.Watch" => {
+                // The generated server cannot send responses that are encoded already.
+                let mut server = tonic::server::Grpc::new(Codec::<watch::WatchMessage, WatchRequest>::default())
+                    .accept_compressed(CompressionEncoding::Gzip)
+                    .max_decoding_message_size(self.message_bytes_max)
+                    .max_encoding_message_size(SEND_BYTES_MAX);
+                if compresses {
+                    server = server.send_compressed(CompressionEncoding::Gzip);
+                }
+                let api = self.api.clone();
+                let service = tower::service_fn(move |request| watch::serve(api.clone(), request));
+                Ok(server.streaming(service, request).await)
+            }
             "etcdserverpb.Lease" => call!(lease),
             "etcdserverpb.Cluster" => call!(cluster),
             "etcdserverpb.Maintenance" => call!(maintenance),

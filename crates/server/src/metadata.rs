@@ -2,6 +2,8 @@
 //!
 //! Invariant: all paths of a call read its metadata here, so they agree on it. Of several values, the first one counts.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use http2::RequestHead;
 use tonic::metadata::MetadataMap;
@@ -15,6 +17,8 @@ pub struct Metadata {
     pub token: Option<Bytes>,
     /// The call was translated from JSON by a gateway.
     pub is_from_gateway: bool,
+    /// How long the client waits for the response.
+    pub timeout: Option<Duration>,
 }
 
 impl Metadata {
@@ -25,6 +29,7 @@ impl Metadata {
             // gRPC clients send `token`, the JSON gateway passes on `authorization`.
             token: get("token").or_else(|| get("authorization")),
             is_from_gateway: get("grpcgateway-accept").is_some(),
+            timeout: get("grpc-timeout").and_then(|value| parse_timeout(&value)),
         }
     }
 
@@ -34,6 +39,20 @@ impl Metadata {
         let text = std::str::from_utf8(token).ok()?;
         Some(text.strip_prefix("Bearer ").unwrap_or(text))
     }
+}
+
+fn parse_timeout(value: &[u8]) -> Option<Duration> {
+    let (unit, number) = value.split_last()?;
+    let unit = match unit {
+        b'H' => Duration::from_secs(3600),
+        b'M' => Duration::from_secs(60),
+        b'S' => Duration::from_secs(1),
+        b'm' => Duration::from_millis(1),
+        b'u' => Duration::from_micros(1),
+        b'n' => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(std::str::from_utf8(number).ok()?.parse().ok()?)
 }
 
 impl From<&MetadataMap> for Metadata {

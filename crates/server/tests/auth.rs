@@ -491,7 +491,19 @@ async fn watches_require_permission_for_the_whole_range() {
             .unwrap();
         assert_eq!((response.canceled, response.cancel_reason.as_str()), (true, reason));
     }
-    // As in etcd, an existing watch continues after its permission is revoked.
+    // A watch outlives its token, but not its permission.
+    let change = AuthUserChangePasswordRequest {
+        name: "user".into(),
+        password: "new".into(),
+        ..Default::default()
+    };
+    member
+        .auth()
+        .user_change_password(with_token(&member.root, change))
+        .await
+        .unwrap();
+    member.kv().put(with_token(&member.root, put("u0"))).await.unwrap();
+    assert_eq!(stream.message().await.unwrap().unwrap().events.len(), 1);
     let revoke = AuthUserRevokeRoleRequest {
         name: "user".into(),
         role: "own".into(),
@@ -501,8 +513,11 @@ async fn watches_require_permission_for_the_whole_range() {
         .user_revoke_role(with_token(&member.root, revoke))
         .await
         .unwrap();
-    member.kv().put(with_token(&member.root, put("u1"))).await.unwrap();
-    assert_eq!(stream.message().await.unwrap().unwrap().events.len(), 1);
+    let response = stream.message().await.unwrap().unwrap();
+    assert_eq!(
+        (response.canceled, response.watch_id, response.cancel_reason.as_str()),
+        (true, 0, denied)
+    );
     member.inner.stop().await;
 }
 

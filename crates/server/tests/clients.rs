@@ -247,10 +247,20 @@ async fn a_client_beyond_its_rates_on_one_member_is_limited_on_all_but_can_delet
         let mut kv = KvClient::new(cluster.channel(n));
         assert_eq!(kv.put(put("/a/1", 1)).await.unwrap_err().message(), TOO_MANY);
         let one = RangeRequest {
-            key: "/a/1".into(),
+            key: "/a/large".into(),
             ..RangeRequest::default()
         };
         assert_eq!(kv.range(one.clone()).await.unwrap_err().message(), TOO_MANY);
+        let health = RangeRequest {
+            key: "/a/health".into(),
+            ..RangeRequest::default()
+        };
+        kv.range(health).await.unwrap();
+        let disguised = TxnRequest {
+            success: ops([Op::RequestDeleteRange(delete("/a/none")), Op::RequestRange(one.clone())]),
+            ..TxnRequest::default()
+        };
+        assert_eq!(kv.txn(disguised).await.unwrap_err().message(), TOO_MANY);
         // As Kubernetes deletes.
         let txn = TxnRequest {
             success: ops([Op::RequestDeleteRange(delete(&format!("/a/{n}")))]),
@@ -321,8 +331,28 @@ async fn the_audit_log_has_every_change_and_no_secret() {
         .member_add(learner)
         .await
         .unwrap();
-    let [_, app] = enable_auth(&member).await;
+    let [root, app] = enable_auth(&member).await;
     kv.put(with_token(&app, put("denied", 1))).await.unwrap_err();
+    kv.range(with_token(&app, list("/other/"))).await.unwrap_err();
+    let login = AuthenticateRequest {
+        name: "app".into(),
+        password: "secret-but-wrong".into(),
+    };
+    AuthClient::new(member.channel.clone())
+        .authenticate(login)
+        .await
+        .unwrap_err();
+    let mut maintenance = maintenance_client::MaintenanceClient::new(member.channel.clone());
+    maintenance
+        .defragment(with_token(&app, DefragmentRequest {}))
+        .await
+        .unwrap_err();
+    maintenance
+        .defragment(with_token(&root, DefragmentRequest {}))
+        .await
+        .unwrap();
+    maintenance.status(with_token(&root, StatusRequest {})).await.unwrap();
+    let denied = "etcdserver: permission denied";
     member.stop().await;
 
     let text = std::fs::read_to_string(&path).unwrap();
@@ -355,7 +385,11 @@ async fn the_audit_log_has_every_change_and_no_secret() {
         {"operation": "AuthEnable"},
         {"operation": "Authenticate", "user": "root"},
         {"operation": "Authenticate", "user": "app"},
-        {"operation": "Put", "client": "app", "key": "denied", "outcome": "rejected", "error": "etcdserver: permission denied"},
+        {"operation": "Put", "client": "app", "key": "denied", "outcome": "rejected", "error": denied},
+        {"operation": "Range", "client": "app", "key": "/other/", "rangeEnd": "/other/~", "outcome": "rejected", "error": denied},
+        {"operation": "Authenticate", "user": "app", "outcome": "rejected", "error": "etcdserver: authentication failed, invalid user ID or password"},
+        {"operation": "Defragment", "client": "app", "outcome": "rejected", "error": denied},
+        {"operation": "Defragment", "client": "root"},
         {"operation": "Stop"},
     ]);
     assert_eq!(lines.collect::<Value>(), expected);
@@ -383,4 +417,210 @@ async fn a_change_is_audited_after_its_client_has_given_up() {
     })
     .await;
     assert!(line["revision"].is_i64() || line["outcome"] == "unknown", "{line}");
+}
+
+fn storage(storage_bytes: u64) -> ClientLimits {
+    ClientLimits {
+        storage_bytes,
+        prefixes: vec!["/a/".into()],
+        ..ClientLimits::default()
+    }
+}
+
+fn watch_requests(request: WatchCreateRequest, count: usize) -> impl tokio_stream::Stream<Item = WatchRequest> {
+    let request_union = Some(watch_request::RequestUnion::CreateRequest(request));
+    tokio_stream::iter(std::iter::repeat_n(WatchRequest { request_union }, count))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn storage_counts_small_growth_concurrent_writes_and_freed_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = TestMember::start(dir.path(), |_| {}).await;
+    let used = async || set_limits(member.channel.clone(), storage(1000)).await.storage_bytes;
+    used().await;
+    let mut kv = member.kv();
+    for size in (900..1200).step_by(5) {
+        kv.put(put("/a/k", size)).await.ok();
+    }
+    assert!((1090..=1100).contains(&used().await));
+    let rename = ops([Op::RequestDeleteRange(delete("/a/k")), Op::RequestPut(put("/a/l", 900))]);
+    kv.txn(TxnRequest {
+        compare: Vec::new(),
+        success: rename.clone(),
+        failure: rename,
+    })
+    .await
+    .unwrap();
+    kv.delete_range(delete("/a/l")).await.unwrap();
+    let puts = (0..50).map(async |n| member.kv().put(put(&format!("/a/{n}"), 300)).await);
+    futures_util::future::join_all(puts).await;
+    assert!((300..=1000).contains(&used().await));
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_may_exceed_the_storage_limit_but_does_not_fill_the_quota() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = TestMember::start(dir.path(), |config| config.quota_backend_bytes = 16 << 20).await;
+    set_limits(member.channel.clone(), storage(200_000)).await;
+    let (mut kv, mut revision) = (member.kv(), 0);
+    while let Ok(response) = kv.put(put("/a/hot", 100_000)).await {
+        revision = response.into_inner().header.unwrap().revision;
+    }
+    assert!((100..150).contains(&revision), "{revision}");
+    assert!(member.server.member().alarms().is_empty());
+    kv.compact(CompactionRequest {
+        revision,
+        physical: true,
+    })
+    .await
+    .unwrap();
+    assert_eq!(
+        set_limits(member.channel.clone(), storage(200_000)).await.history_bytes,
+        0
+    );
+    kv.put(put("/a/hot", 100_000)).await.unwrap();
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leases_and_watchers_are_bounded_by_the_storage_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = TestMember::start(dir.path(), |_| {}).await;
+    let clients = [ADDRESS, "app"]
+        .map(|name| ClientLimits {
+            name: name.into(),
+            ..storage(128)
+        })
+        .into();
+    ClientsClient::new(member.channel.clone())
+        .set_limits(Limits { clients })
+        .await
+        .unwrap();
+    let requests = watch_requests(WatchCreateRequest::default(), 10_001);
+    let mut watch = WatchClient::new(member.channel.clone())
+        .watch(requests)
+        .await
+        .unwrap()
+        .into_inner();
+    for _ in 0..10_000 {
+        assert!(!watch.message().await.unwrap().unwrap().canceled);
+    }
+    assert!(
+        watch
+            .message()
+            .await
+            .unwrap()
+            .unwrap()
+            .cancel_reason
+            .ends_with(TOO_MANY)
+    );
+    let [_, app] = enable_auth(&member).await;
+    assert!(
+        watch
+            .message()
+            .await
+            .unwrap()
+            .unwrap()
+            .cancel_reason
+            .ends_with("permission denied")
+    );
+    drop(watch);
+
+    let mut leases = LeaseClient::new(member.channel.clone());
+    let grant = |id| with_token(&app, LeaseGrantRequest { id, ttl: 600 });
+    for id in [1, 2] {
+        leases.lease_grant(grant(id)).await.unwrap();
+    }
+    assert_eq!(leases.lease_grant(grant(3)).await.unwrap_err().message(), NO_SPACE);
+    leases
+        .lease_revoke(with_token(&app, LeaseRevokeRequest { id: 1 }))
+        .await
+        .unwrap();
+    leases.lease_grant(grant(3)).await.unwrap();
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn burst_is_delayed_and_scanned_bytes_are_charged() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = TestMember::start(dir.path(), |_| {}).await;
+    let limits = ClientLimits {
+        writes_per_second: 20,
+        read_bytes_per_second: 2000,
+        ..ClientLimits::default()
+    };
+    set_limits(member.channel.clone(), limits).await;
+    let puts = (0..30).map(async |n| {
+        let mut request = tonic::Request::new(put(&format!("/a/{n}"), 10_000));
+        request.set_timeout(Duration::from_secs(60));
+        member.kv().put(request).await.unwrap();
+    });
+    futures_util::future::join_all(puts).await;
+    let smallest = RangeRequest {
+        sort_order: range_request::SortOrder::Ascend.into(),
+        sort_target: range_request::SortTarget::Value.into(),
+        keys_only: true,
+        limit: 1,
+        ..list("/a/")
+    };
+    member.kv().range(smallest.clone()).await.unwrap();
+    assert_eq!(member.kv().range(smallest).await.unwrap_err().message(), TOO_MANY);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_deletion_is_complete_in_its_response_events_and_audit_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit.log");
+    let member = TestMember::start(&dir.path().join("data"), |config| {
+        config.audit_log_output = path.display().to_string()
+    })
+    .await;
+    let RangeRequest { key, range_end, .. } = list("/a/");
+    // A compressed request does not take the direct path.
+    for mut kv in [member.kv(), member.kv().send_compressed(CompressionEncoding::Gzip)] {
+        for batch in 0..20 {
+            let success = ops((0..100).map(|n| Op::RequestPut(put(&format!("/a/{batch}/{n}"), 200))));
+            member
+                .kv()
+                .txn(TxnRequest {
+                    success,
+                    ..TxnRequest::default()
+                })
+                .await
+                .unwrap();
+        }
+        let create = WatchCreateRequest {
+            key: key.clone(),
+            range_end: range_end.clone(),
+            ..WatchCreateRequest::default()
+        };
+        let mut watch = WatchClient::new(member.channel.clone())
+            .watch(watch_requests(create, 1))
+            .await
+            .unwrap()
+            .into_inner();
+        assert!(watch.message().await.unwrap().unwrap().created);
+        let request = DeleteRangeRequest {
+            key: key.clone(),
+            range_end: range_end.clone(),
+            prev_kv: true,
+        };
+        let response = kv.delete_range(request).await.unwrap().into_inner();
+        let events = watch.message().await.unwrap().unwrap();
+        assert_eq!(
+            (response.deleted, response.prev_kvs.len(), events.events.len()),
+            (2000, 2000, 2000)
+        );
+        assert_eq!(response.header, events.header);
+    }
+    member.stop().await;
+    assert_eq!(
+        std::fs::read_to_string(&path)
+            .unwrap()
+            .matches(r#""deleted":2000"#)
+            .count(),
+        2
+    );
 }

@@ -2,7 +2,9 @@
 
 mod fixture;
 
+use fixture::cluster::Cluster;
 use fixture::member::{TestMember, assert_status};
+use fixture::process::quorate;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
@@ -251,4 +253,63 @@ async fn downgrades_by_one_minor_version() {
     // Cancelling without a downgrade is not an error.
     maintenance.downgrade(request(Cancel, "")).await.unwrap();
     member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn candidate_whose_lease_has_ended_does_not_win() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = TestMember::start(dir.path(), |_| {}).await;
+    let campaign = async |lease| {
+        let request = CampaignRequest {
+            name: "e".into(),
+            lease,
+            value: "v".into(),
+        };
+        ElectionClient::new(member.channel.clone()).campaign(request).await
+    };
+    let (first, second) = (grant_lease(&member.channel).await, grant_lease(&member.channel).await);
+    campaign(first).await.unwrap();
+    let end_leases = async {
+        let key = RangeRequest {
+            key: format!("e/{second:x}").into(),
+            ..RangeRequest::default()
+        };
+        eventually("the candidate waits", async || {
+            member.kv().range(key.clone()).await.unwrap().get_ref().count == 1
+        })
+        .await;
+        for id in [second, first] {
+            LeaseClient::new(member.channel.clone())
+                .lease_revoke(LeaseRevokeRequest { id })
+                .await
+                .unwrap();
+        }
+    };
+    let (result, ()) = tokio::join!(campaign(second), end_leases);
+    assert_status(&result.unwrap_err(), Code::Unknown, "election: session is expired");
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lease_is_not_renewed_after_another_member_confirmed_its_revocation() {
+    let mut cluster = Cluster::new([quorate(), quorate(), quorate()]);
+    (0..3).for_each(|n| cluster.start(n, &[]));
+    for n in 0..3 {
+        cluster.put(n, "ready", b"").await.unwrap();
+    }
+    let mut clients = [0, 1, 2].map(|n| LeaseClient::new(cluster.channel(n)));
+    for round in 0..90 {
+        let id = round as i64 + 1;
+        let revoker = &mut clients[round % 3];
+        // An election on a loaded machine may fail a request.
+        if revoker.lease_grant(LeaseGrantRequest { id, ttl: 600 }).await.is_ok()
+            && revoker.lease_revoke(LeaseRevokeRequest { id }).await.is_ok()
+            && let Ok(renewal) = clients[(round + 1) % 3]
+                .lease_keep_alive(tokio_stream::once(LeaseKeepAliveRequest { id }))
+                .await
+            && let Ok(Some(response)) = renewal.into_inner().message().await
+        {
+            assert_eq!(response.ttl, 0);
+        }
+    }
 }

@@ -11,14 +11,18 @@ mod backend;
 mod capped;
 mod conf_change;
 mod corrupt;
+mod keys;
 mod nested;
 pub mod request;
 mod response;
+mod steps;
 mod v2;
 
 pub use conf_change::ConfChangeOutcome;
 pub use request::{DecodedRequest, Request};
 pub use response::Response;
+pub use steps::ApplyStep;
+pub(crate) use steps::Applying;
 
 use crate::error::Error;
 use crate::membership::{ConfChangeError, UnknownMember};

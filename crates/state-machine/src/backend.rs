@@ -216,6 +216,13 @@ impl<D: Disk> Backend<D> {
         self.writes = wanted.then_some(0);
     }
 
+    pub(crate) fn without_hashing<R>(&mut self, write: impl FnOnce(&mut Self) -> R) -> R {
+        let hash = self.writes.take();
+        let result = write(self);
+        self.writes = hash;
+        result
+    }
+
     /// Returns the hash of the writes since the last call; 0 if disabled.
     pub(crate) fn take_writes_hash(&mut self) -> u64 {
         self.writes.as_mut().map_or(0, std::mem::take)

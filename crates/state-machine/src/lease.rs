@@ -7,8 +7,10 @@
 //! - As in etcd (etcd server/lease/lessor.go), TTLs below the minimum of this member are raised to it, both when a
 //!   lease is granted and when it is loaded. Ids may be negative, but not 0.
 //! - An expired lease exists until its revocation is applied, but it cannot be renewed.
+//! - The user who granted a lease is its owner. etcd's format does not store that, so loaded leases have none.
 
 mod lessor;
+mod overdue;
 mod shared;
 
 use std::time::Duration;
@@ -63,8 +65,6 @@ pub struct LeaseInfo {
     pub granted_ttl: i64,
     /// `None` if this member is not the primary.
     pub expiry: Option<Uptime>,
-    /// Sorted.
-    pub keys: Vec<Bytes>,
 }
 
 impl LeaseInfo {

@@ -19,7 +19,7 @@ use proto::etcdserverpb::{self, LeaseCheckpoint};
 use proto::raftpb::{ConfState, Entry};
 
 use crate::alarm::Alarms;
-use crate::apply::{ApplyError, ApplyOutcome, DecodedRequest, EntryError};
+use crate::apply::{ApplyError, Applying, EntryError};
 use crate::auth::Auth;
 use crate::backend::{Backend, CommitJob, CommitResult, Options};
 use crate::conf_state::conf_state_to_json;
@@ -49,6 +49,8 @@ pub struct Config {
     /// This server's version, in etcd's numbering. Data of a newer version is rejected.
     pub server_version: Version,
     pub backend: Options,
+    /// The work of one [`StateMachine::apply_step`], in keys. At least 1.
+    pub step_work: usize,
     /// Record an [`Audit`] for every entry until [`StateMachine::take_audits`]; the simulator compares members with
     /// them.
     pub audit: bool,
@@ -65,6 +67,7 @@ impl Default for Config {
             token_ttl: crate::auth::TOKEN_TTL,
             server_version: Version::SERVER,
             backend: Options::default(),
+            step_work: crate::txn::STEP_WORK,
             audit: false,
         }
     }
@@ -156,6 +159,8 @@ pub struct StateMachine<D: Disk> {
     pub(crate) auth: Auth,
     pub(crate) alarms: Alarms,
     pub(crate) cluster: Membership,
+    /// The entry after `position`, if it needs more steps.
+    pub(crate) applying: Option<Applying>,
     position: Position,
     /// Whether `position` is newer than the one in the database.
     position_moved: bool,
@@ -193,6 +198,7 @@ impl<D: Disk> StateMachine<D> {
             auth,
             alarms: tables.alarms,
             cluster: tables.cluster,
+            applying: None,
             position: tables.position,
             position_moved: false,
             conf_state: tables.conf_state,
@@ -219,6 +225,10 @@ impl<D: Disk> StateMachine<D> {
     /// See [`OpenError`]. The state machine must not be used after an error.
     pub fn restore(&mut self, loaded: LoadedDatabase<D>) -> Result<(), OpenError> {
         let LoadedDatabase { backend, tables, store } = loaded;
+        // Permissions come first, so that watchers get no events of the snapshot that they may no longer read.
+        if !mutant::planted(Bug::RestoreSnapshotWithoutAuth) {
+            tables.auth.recover(&self.auth)?;
+        }
         let leased = self.store.restore(store);
         let leases = if mutant::planted(Bug::RestoreSnapshotWithoutLeases) {
             Vec::new()
@@ -226,9 +236,9 @@ impl<D: Disk> StateMachine<D> {
             tables.leases
         };
         self.leases.recover(leases, leased);
-        if !mutant::planted(Bug::RestoreSnapshotWithoutAuth) {
-            tables.auth.recover(&self.auth)?;
-        }
+        self.store.watch_hub().wake_consumers();
+        self.applying = None;
+        self.store.set_applying(false);
         self.backend = backend;
         self.alarms = tables.alarms;
         self.cluster = tables.cluster;
@@ -247,35 +257,6 @@ impl<D: Disk> StateMachine<D> {
             .write()
             .initialize(&mut |bucket, key, value| backend.put(bucket, key, value.unwrap_or_default()));
         self.align_storage_version()
-    }
-
-    /// Applies a normal entry. Does nothing if the entry has been applied already.
-    ///
-    /// # Errors
-    /// [`ApplyError`]: the member must stop.
-    pub fn apply(&mut self, entry: &Entry, now: Uptime) -> Result<ApplyOutcome, ApplyError> {
-        let mut applied = ApplyOutcome {
-            index: entry.index,
-            term: entry.term,
-            id: 0,
-            kind: "",
-            result: None,
-            actions: Vec::new(),
-        };
-        if !self.should_apply(entry)? {
-            return Ok(applied);
-        }
-        // Exclude what compactions wrote since the last entry.
-        self.backend.take_writes_hash();
-        if !entry.data.is_empty() {
-            let decoded = DecodedRequest::read(&entry.data).map_err(|reason| self.entry_error(entry, reason))?;
-            applied.id = decoded.id;
-            applied.kind = decoded.request.kind();
-            let result = self.apply_request(decoded, entry, now, &mut applied.actions)?;
-            applied.result = Some(result);
-        }
-        self.advance(entry);
-        Ok(applied)
     }
 
     /// Whether an entry is the next to apply; false if it has been applied already.
@@ -348,9 +329,9 @@ impl<D: Disk> StateMachine<D> {
     }
 
     /// Returns a job that writes all pending changes, together with the index of the last applied entry; it can run on
-    /// any thread. `None` if nothing is pending or a commit is running.
+    /// any thread. `None` if nothing is pending, a commit is running, or an entry is partly applied.
     pub fn freeze(&mut self) -> Option<CommitJob<D>> {
-        if self.backend.is_committing() {
+        if self.backend.is_committing() || self.is_applying() {
             return None;
         }
         self.write_position();
@@ -363,10 +344,14 @@ impl<D: Disk> StateMachine<D> {
     }
 
     /// Commits on the current thread, for shutdown and before a snapshot. No other commit may be running.
+    /// Does nothing while an entry is partly applied.
     ///
     /// # Errors
     /// [`Error::Storage`], fatal.
     pub fn commit(&mut self) -> Result<(), Error> {
+        if self.is_applying() {
+            return Ok(());
+        }
         self.write_position();
         self.backend.commit()
     }
@@ -428,7 +413,9 @@ impl<D: Disk> StateMachine<D> {
 
     /// Applies the result of [`StateMachine::compact_job`].
     pub fn compact_finish(&mut self, result: CompactResult) -> CompactionStatus {
-        self.store.compact_finish(&mut self.backend, result)
+        // This may run between the steps of an entry, whose audit must not include it.
+        self.backend
+            .without_hashing(|backend| self.store.compact_finish(backend, result))
     }
 
     /// Returns a key-value reader that can be used from any thread.

@@ -9,6 +9,7 @@
 //!   view.
 
 pub mod compact;
+pub mod cost;
 pub mod counts;
 pub mod hash;
 pub mod index;
@@ -20,9 +21,10 @@ pub mod watch;
 pub mod write;
 
 pub use compact::{CompactJob, CompactResult, CompactionStatus};
+pub use cost::ReadCost;
 pub use counts::Counts;
 pub use hash::HashKv;
-pub use index::KeyRange;
+pub use index::{KeyRange, Totals};
 pub use listing::{Listing, Records};
 pub use read::{KvReader, RangeStream, ReadView};
 pub use revision::Revision;

@@ -3,28 +3,62 @@
 //! Invariants:
 //! - A transaction is planned and checked against the previous state before it is executed. It therefore cannot fail
 //!   halfway, and a rejected transaction does not change the revision.
-//! - The result depends only on the state, not on the client, so it is the same on every member (etcd #18667).
+//! - The writes depend only on the state, not on the client, so they are the same on every member (etcd #18667).
 //! - Servers validate requests with the functions in [`check`]; execution also handles requests that were not
 //!   validated.
 
 mod check;
+mod compare;
+mod cost;
+mod deferred;
+mod execution;
 mod plan;
 
 use disk::Disk;
-use proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, ResponseHeader, TxnRequest, TxnResponse,
-};
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::response_op::Response;
+use proto::etcdserverpb::{PutRequest, PutResponse, ResponseHeader, ResponseOp, TxnRequest, TxnResponse};
 
 pub use check::{
     check_delete_range, check_put, check_range, check_range_stream, check_txn, is_read_only, is_serializable,
 };
+pub use cost::read_cost;
+pub use deferred::Deferred;
+pub(crate) use execution::Execution;
 
+use crate::apply;
 use crate::error::Error;
-use crate::mvcc::{KeyRange, ReadView, WriteTxn};
-use plan::Plan;
+use crate::mvcc::cost::work;
+use crate::mvcc::{ReadView, WriteTxn};
+use plan::{Plan, Step};
 
 /// Returns whether a lease exists.
 pub type LeaseExists<'a> = &'a dyn Fn(i64) -> bool;
+
+/// The work that one step may do, in keys. This takes a few milliseconds.
+pub const STEP_WORK: usize = 1024;
+
+/// The work that is left in a step.
+#[derive(Debug)]
+pub struct Budget(usize);
+
+impl Budget {
+    pub fn new(work: usize) -> Budget {
+        Budget(work)
+    }
+
+    pub fn left(&self) -> usize {
+        self.0
+    }
+
+    pub fn is_spent(&self) -> bool {
+        self.0 == 0
+    }
+
+    pub fn spend(&mut self, work: usize) {
+        self.0 = self.0.saturating_sub(work);
+    }
+}
 
 /// Executes a put.
 ///
@@ -34,15 +68,20 @@ pub fn put<D: Disk>(
     write: &mut WriteTxn<'_, D>,
     request: &PutRequest,
     leases: LeaseExists<'_>,
+    budget: &mut Budget,
 ) -> Result<PutResponse, Error> {
     // Fast path: most puts need no view.
     if request.lease != 0 || request.ignore_value || request.ignore_lease {
         plan::check_put(&write.view(), request, leases)?;
     }
-    execute_put(write, request)
+    execute_put(write, request, budget)
 }
 
-fn execute_put<D: Disk>(write: &mut WriteTxn<'_, D>, request: &PutRequest) -> Result<PutResponse, Error> {
+fn execute_put<D: Disk>(
+    write: &mut WriteTxn<'_, D>,
+    request: &PutRequest,
+    budget: &mut Budget,
+) -> Result<PutResponse, Error> {
     let previous = match request.ignore_value || request.ignore_lease || request.prev_kv {
         true => write.get(&request.key)?,
         false => None,
@@ -55,6 +94,10 @@ fn execute_put<D: Disk>(write: &mut WriteTxn<'_, D>, request: &PutRequest) -> Re
     if request.ignore_lease {
         lease = previous.as_ref().map(|kv| kv.lease).unwrap_or_default();
     }
+    budget.spend(work(
+        1,
+        (value.len() + previous.as_ref().map_or(0, |kv| kv.value.len())) as u64,
+    ));
     let revision = write.put(request.key.clone(), value, lease);
     Ok(PutResponse {
         header: header(revision),
@@ -62,29 +105,7 @@ fn execute_put<D: Disk>(write: &mut WriteTxn<'_, D>, request: &PutRequest) -> Re
     })
 }
 
-/// Executes a deletion. If no key is deleted, the revision does not change.
-///
-/// # Errors
-/// [`Error::Storage`].
-pub fn delete_range<D: Disk>(
-    write: &mut WriteTxn<'_, D>,
-    request: &DeleteRangeRequest,
-) -> Result<DeleteRangeResponse, Error> {
-    let range = KeyRange::new(&request.key, &request.range_end);
-    let prev_kvs = if request.prev_kv {
-        write.read().all(range)?
-    } else {
-        Vec::new()
-    };
-    let deleted = write.delete_range(range) as i64;
-    Ok(DeleteRangeResponse {
-        header: header(write.revision()),
-        deleted,
-        prev_kvs,
-    })
-}
-
-/// Executes a transaction.
+/// Executes a whole transaction, including its reads.
 ///
 /// # Errors
 /// [`Error::Compacted`], [`Error::FutureRevision`], [`Error::LeaseNotFound`], [`Error::KeyNotFound`]: nothing has
@@ -94,13 +115,15 @@ pub fn txn<D: Disk>(
     request: &TxnRequest,
     leases: LeaseExists<'_>,
 ) -> Result<TxnResponse, Error> {
-    let view = write.view();
-    let plan = Plan::new(&view, request)?;
-    plan.check(&view, leases)?;
-    drop(view);
-    let mut response = plan.execute(write)?;
-    response.header = header(write.revision());
-    Ok(response)
+    let mut execution = Execution::new(Request::RequestTxn(request.clone()), true);
+    loop {
+        if let Some(response) = execution.advance(write, leases, &mut Budget::new(STEP_WORK))? {
+            match response.complete()? {
+                apply::Response::Txn(response) => return Ok(response),
+                other => unreachable!("a transaction returned {other:?}"),
+            }
+        }
+    }
 }
 
 /// Executes a read-only transaction on a consistent view.
@@ -109,9 +132,20 @@ pub fn txn<D: Disk>(
 /// [`Error::Compacted`], [`Error::FutureRevision`], [`Error::Storage`]; [`Error::Other`] if the transaction would
 /// write.
 pub fn read_only<D: Disk>(view: &ReadView<D>, request: &TxnRequest) -> Result<TxnResponse, Error> {
-    let plan = Plan::new(view, request)?;
-    plan.check(view, &|_| false)?;
-    let mut response = plan.read(view)?;
+    let mut plan = Plan::new(Request::RequestTxn(request.clone()));
+    while !plan.is_complete() {
+        plan.advance(view, &|_| false, &mut Budget::new(STEP_WORK))?;
+    }
+    let mut response = TxnResponse::default();
+    for (position, step) in plan.steps.iter().enumerate() {
+        match step {
+            Step::Txn { succeeded, .. } if position == 0 => response.succeeded = *succeeded,
+            Step::Range(range) => response.responses.push(ResponseOp {
+                response: Some(Response::ResponseRange(view.range(range)?)),
+            }),
+            _ => return Err(Error::Other("a transaction with writes must go through the log".into())),
+        }
+    }
     response.header = header(view.current_revision());
     Ok(response)
 }

@@ -95,7 +95,7 @@ fn records_and_hashes_match_etcd() {
         etcd.txn(&text);
         let mut write = store.write(&mut backend);
         txn::txn(&mut write, &request, &|_| false).unwrap();
-        let current = write.end().revision;
+        let current = write.end();
         if rng.chance(12) {
             let at = current - rng.below(8) as i64;
             if at > store.compact_revision().max(1) {

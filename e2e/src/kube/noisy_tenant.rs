@@ -164,6 +164,7 @@ pub async fn limits(k8s: &Kubernetes) -> anyhow::Result<String> {
     let audited = logs
         .lines()
         .filter(|line| line.contains(r#""operation":"Put","key":"/noisy/configmaps/default/flood-"#))
+        .filter(|line| !line.contains(r#""outcome":"rejected""#))
         .count();
     ensure!(
         audited == created,

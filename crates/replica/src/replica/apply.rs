@@ -2,12 +2,15 @@
 
 use disk::Disk;
 use proto::raftpb::{Entry, Message};
-use state_machine::{Error, Uptime};
+use state_machine::{ApplyOutcome, Error, Uptime};
 
 use super::Replica;
 use crate::error::Fatal;
 use crate::io::Output;
 use crate::observer::Work;
+
+/// The work after which a round applies no further entry.
+const ROUND_WORK: usize = 4 * state_machine::txn::STEP_WORK;
 
 /// Committed entries, and raft's messages to itself for when they are applied.
 #[derive(Debug)]
@@ -26,9 +29,10 @@ impl ApplyTask {
 }
 
 impl<D: Disk> Replica<D> {
-    /// Applies up to `budget` entries, fewer if the database cannot keep up. `usize::MAX` applies all of them in any case.
+    /// Applies up to `budget` entries, fewer if they need much work or the database cannot keep up. A long entry takes several calls.
+    /// `usize::MAX` applies all of them in any case.
     pub(super) fn apply_entries(&mut self, budget: usize, now: Uptime) -> Result<(), Fatal> {
-        let mut left = budget;
+        let (mut left, mut work) = (budget, 0);
         while let Some(task) = self.apply_queue.front_mut() {
             if task.entries.len() == 0 {
                 let responses = std::mem::take(&mut task.responses);
@@ -38,39 +42,58 @@ impl<D: Disk> Replica<D> {
                 }
                 continue;
             }
-            if left == 0 || (budget != usize::MAX && self.state.backend().is_full()) {
+            // The database cannot commit a partly applied entry, so that one continues even if the database is full.
+            let continues = self.state.is_applying();
+            let must_wait = work >= ROUND_WORK || (!continues && self.state.backend().is_full());
+            if budget != usize::MAX && (left == 0 || must_wait) {
                 break;
             }
-            left -= 1;
-            match task.entries.next() {
-                Some(entry) if entry.r#type == 0 => self.apply_normal(&entry, now)?,
-                Some(entry) => self.apply_conf_change(&entry)?,
-                None => {}
+            let entry = task.entries.as_slice()[0].clone();
+            match entry.r#type {
+                0 => work += self.apply_normal(&entry, now)?,
+                _ => self.apply_conf_change(&entry)?,
             }
+            if !self.state.is_applying() {
+                self.apply_queue[0].entries.next();
+            }
+            // The last step of a long entry ends the round too, so that a commit can start before the next one.
+            left = if continues || self.state.is_applying() {
+                0
+            } else {
+                left.saturating_sub(1)
+            };
         }
         self.compact_memory_log(now)
     }
 
-    fn apply_normal(&mut self, entry: &Entry, now: Uptime) -> Result<(), Fatal> {
-        let applied = match &self.config.observer {
-            None => self.state.apply(entry, now)?,
-            Some(observer) => {
-                observer.started(Work::Apply);
-                let applied = self.state.apply(entry, now)?;
-                if let Some(result) = &applied.result {
-                    observer.applied(applied.kind, result.is_ok());
-                }
-                observer.finished(Work::Apply);
-                applied
+    /// Runs one step of an entry, and returns its work.
+    fn apply_normal(&mut self, entry: &Entry, now: Uptime) -> Result<usize, Fatal> {
+        if let Some(observer) = &self.config.observer
+            && !self.state.is_applying()
+        {
+            observer.started(Work::Apply);
+        }
+        let step = self.state.apply_step(entry, now, |id| self.ids.is_own(id))?;
+        if let Some(applied) = step.outcome {
+            self.entry_applied(entry, applied, now);
+        }
+        Ok(step.work)
+    }
+
+    fn entry_applied(&mut self, entry: &Entry, applied: ApplyOutcome, now: Uptime) {
+        if let Some(observer) = &self.config.observer {
+            if let Some(result) = &applied.result {
+                observer.applied(applied.kind, result.is_ok());
             }
-        };
+            observer.finished(Work::Apply);
+        }
         if entry.data.is_empty() {
             self.first_commit_in_term(entry.term, now);
         }
         self.handle_actions(&applied.actions, now);
-        let Some(result) = applied.result else { return Ok(()) };
+        let Some(result) = applied.result else { return };
         if !self.ids.is_own(applied.id) {
-            return Ok(());
+            return;
         }
         match self.internal_proposals.remove(&applied.id) {
             Some(proposal) => self.internal_proposal_done(proposal, &result),
@@ -80,7 +103,6 @@ impl<D: Disk> Replica<D> {
             }
             None => self.results.push((applied.id, result)),
         }
-        Ok(())
     }
 
     fn apply_conf_change(&mut self, entry: &Entry) -> Result<(), Fatal> {

@@ -86,7 +86,7 @@ impl<D: Disk> Replica<D> {
         let log_moves = self.jobs_persisted == self.jobs_created || self.jobs_persisted > overload.persisted;
         overload.persisted = self.jobs_persisted;
         overload.log_hangs = if log_moves { 0 } else { overload.log_hangs + 1 };
-        let apply_moves = !applies_slowly || applied > overload.applied;
+        let apply_moves = !applies_slowly || applied > overload.applied || self.state.is_applying();
         overload.applied = applied;
         overload.apply_hangs = if apply_moves { 0 } else { overload.apply_hangs + 1 };
         if log_moves {

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Invariants:
-//! - A round decides first and applies then. Everything that was decided is carried out before entries are applied here: applying may take
-//!   seconds, and followers that do not hear from their leader for that long elect another.
+//! - A round decides first and applies then. Everything that was decided is carried out before entries are applied here: followers that do not
+//!   hear from their leader elect another. For the same reason, a long entry is applied over several rounds.
 //! - A member that does not lead applies a membership change before it sends anything that was decided after it, so that votes are counted
 //!   in the right configuration.
 //! - Within a round, outputs come in this order: jobs for the log, changes of members and leader, messages; then, after applying, reads,
@@ -68,6 +68,7 @@ impl<D: Disk> Replica<D> {
             || !self.results.is_empty()
             || !self.messages.is_empty()
             || self.raft.has_ready()
+            || self.state.is_applying()
             || (!self.apply_queue.is_empty() && !self.state.backend().is_full())
             || self.reads.has_request()
             || self.can_propose()

@@ -100,7 +100,7 @@ impl<D: Disk> Replica<D> {
     /// Starts a commit if enough entries wait, if the interval has passed, or if a snapshot needs one.
     pub(super) fn commit_if_due(&mut self, now: Uptime) -> Result<(), Fatal> {
         self.snapshots.to_send.truncate(TO_SEND_MAX);
-        if self.snapshots.committing || self.snapshots.pending.is_some() {
+        if self.snapshots.committing || self.snapshots.pending.is_some() || self.state.is_applying() {
             return Ok(());
         }
         let record = self.snapshots.force || self.applied() - self.snapshots.own_index > self.config.snapshot_count;

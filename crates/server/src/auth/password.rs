@@ -3,9 +3,11 @@
 //! Invariants:
 //! - Hashing is slow by design. It never runs on the async threads, and at most one hash per processor runs at a time,
 //!   so a flood of logins cannot starve other requests.
+//! - Users take turns: each has at most one login in the queue for a CPU.
 //! - Hashes are bcrypt's `$2a$`, as written by Go, so etcd and this server can verify each other's.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -25,6 +27,8 @@ const BYTES_MAX: usize = 72;
 pub struct Passwords {
     cost: u32,
     permits: Arc<Semaphore>,
+    /// The queue of each user, by password hash.
+    turns: Mutex<HashMap<Vec<u8>, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl Passwords {
@@ -47,6 +51,7 @@ impl Passwords {
         Passwords {
             cost,
             permits: Arc::new(Semaphore::new(processors)),
+            turns: Mutex::default(),
         }
     }
 
@@ -56,7 +61,7 @@ impl Passwords {
             return Err(Error::Internal("bcrypt: password length exceeds 72 bytes".into()));
         }
         let cost = self.cost;
-        self.run_blocking(move || {
+        self.run_blocking(Vec::new(), move || {
             let salt: [u8; 16] = rand::random();
             bcrypt::hash_with_salt(password, cost, salt)
                 .map(|hash| STANDARD.encode(hash.format_for_version(Version::TwoA)))
@@ -66,7 +71,7 @@ impl Passwords {
     }
 
     pub async fn verify(&self, password: String, hash: Vec<u8>) -> Result<bool, Error> {
-        self.run_blocking(move || {
+        self.run_blocking(hash.clone(), move || {
             let hash = String::from_utf8(hash).unwrap_or_default();
             // No password matches a malformed hash.
             bcrypt::verify(password, &hash).unwrap_or(false)
@@ -74,8 +79,19 @@ impl Passwords {
         .await
     }
 
-    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        user: Vec<u8>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let queue = {
+            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            turns.retain(|_, queue| Arc::strong_count(queue) > 1);
+            turns.entry(user).or_default().clone()
+        };
+        let turn = queue.lock().await;
         let permit = self.permits.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
+        drop(turn);
         // The thread holds the permit: hashing continues if the client cancels the request.
         let result = tokio::task::spawn_blocking(move || {
             let _permit = permit;
@@ -105,6 +121,23 @@ mod tests {
         assert!(passwords.verify("allmine".into(), go_hash).await.unwrap());
         let error = passwords.hash("x".repeat(73)).await.unwrap_err();
         assert_eq!(error.to_string(), "bcrypt: password length exceeds 72 bytes");
+    }
+
+    #[tokio::test]
+    async fn users_take_turns() {
+        let passwords = Passwords {
+            permits: Arc::new(Semaphore::new(0)),
+            ..Passwords::new(4)
+        };
+        let (served, order) = std::sync::mpsc::channel();
+        let logins = ["a", "a", "a", "b"].map(|user| {
+            let served = served.clone();
+            passwords.run_blocking(user.into(), move || served.send(user).unwrap())
+        });
+        tokio::join!(futures_util::future::join_all(logins), async {
+            passwords.permits.add_permits(1)
+        });
+        assert_eq!(order.try_iter().collect::<String>(), "abaa");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The permission that each method requires, for gRPC and the JSON gateway alike.
+//! The permission that each method requires, when it is audited and how it is charged, for gRPC and the JSON gateway alike.
 //!
 //! Invariants:
 //! - The match below has no wildcard, and a test compares the methods with those in the `.proto` files, so no method is
@@ -23,55 +23,88 @@ pub enum Rule {
     OnApply,
 }
 
+/// The calls that leave a line in the audit log, besides the changes that they make and their reads of audited keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audit {
+    Always,
+    /// The method changes something, so every failure is logged.
+    Changes,
+    /// Calls that lack credentials or permissions, or exceed a limit.
+    Refusals,
+}
+
+/// How a call counts against the limits of its client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Charged {
+    /// Probes, renewals, and calls that only root may make.
+    Never,
+    /// As a log entry, before the handler runs.
+    AsEntry,
+    /// The cost depends on the request, which the handler passes to the limits.
+    ByHandler,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Policy {
+    pub rule: Rule,
+    pub audit: Audit,
+    pub charged: Charged,
+}
+
 /// The rules are etcd's (server/etcdserver/api/v3rpc, v3_server.go, apply/auth.go).
-pub fn rule(method: Method) -> Rule {
-    match method {
-        Method::Authenticate | Method::HealthCheck | Method::HealthWatch => Rule::Open,
-        Method::AuthStatus
-        | Method::AuthDisable
+pub fn of(method: Method) -> Policy {
+    let (rule, audit, charged) = match method {
+        Method::Authenticate => (Rule::Open, Audit::Always, Charged::ByHandler),
+        Method::HealthCheck | Method::HealthWatch => (Rule::Open, Audit::Refusals, Charged::Never),
+        Method::AuthDisable
         | Method::AuthEnable
         | Method::RoleAdd
         | Method::RoleDelete
-        | Method::RoleGet
         | Method::RoleGrantPermission
-        | Method::RoleList
         | Method::RoleRevokePermission
         | Method::UserAdd
         | Method::UserChangePassword
         | Method::UserDelete
-        | Method::UserGet
         | Method::UserGrantRole
-        | Method::UserList
-        | Method::UserRevokeRole => Rule::OnApply,
-        Method::MemberAdd | Method::MemberPromote | Method::MemberRemove | Method::MemberUpdate => Rule::Root,
-        // Any user may read alarms, only root may change them: the handler checks the action.
-        Method::MemberList | Method::Status | Method::Alarm => Rule::User,
-        Method::Compact
+        | Method::UserRevokeRole => (Rule::OnApply, Audit::Always, Charged::AsEntry),
+        Method::AuthStatus | Method::RoleGet | Method::RoleList | Method::UserGet | Method::UserList => {
+            (Rule::OnApply, Audit::Refusals, Charged::AsEntry)
+        }
+        Method::MemberAdd
+        | Method::MemberPromote
+        | Method::MemberRemove
+        | Method::MemberUpdate
+        | Method::Compact
         | Method::Defragment
         | Method::Downgrade
         | Method::Hash
         | Method::HashKv
         | Method::MoveLeader
-        | Method::Snapshot => Rule::Root,
-        Method::SetLimits | Method::Statistics => Rule::Root,
-
-        Method::LeaseGrant | Method::LeaseRevoke | Method::LeaseTimeToLive => Rule::User,
+        | Method::Snapshot => (Rule::Root, Audit::Always, Charged::Never),
+        Method::SetLimits => (Rule::Root, Audit::Changes, Charged::Never),
+        Method::Statistics => (Rule::Root, Audit::Refusals, Charged::Never),
+        Method::MemberList | Method::Status => (Rule::User, Audit::Refusals, Charged::Never),
+        // Any user may read alarms, only root may change them: the handler checks the action.
+        Method::Alarm => (Rule::User, Audit::Refusals, Charged::AsEntry),
+        Method::LeaseGrant | Method::LeaseRevoke => (Rule::User, Audit::Changes, Charged::ByHandler),
+        Method::LeaseTimeToLive => (Rule::User, Audit::Refusals, Charged::ByHandler),
+        Method::LeaseKeepAlive => (Rule::Keys, Audit::Refusals, Charged::Never),
         Method::DeleteRange
         | Method::Put
-        | Method::Range
-        | Method::RangeStream
         | Method::Txn
-        | Method::LeaseKeepAlive
-        | Method::LeaseLeases
-        | Method::Watch
         | Method::Lock
         | Method::Unlock
         | Method::Campaign
-        | Method::Leader
-        | Method::Observe
         | Method::Proclaim
-        | Method::Resign => Rule::Keys,
-    }
+        | Method::Resign => (Rule::Keys, Audit::Changes, Charged::ByHandler),
+        Method::Range
+        | Method::RangeStream
+        | Method::LeaseLeases
+        | Method::Watch
+        | Method::Leader
+        | Method::Observe => (Rule::Keys, Audit::Refusals, Charged::ByHandler),
+    };
+    Policy { rule, audit, charged }
 }
 
 #[cfg(test)]
@@ -108,7 +141,7 @@ mod tests {
 
     #[test]
     fn only_login_and_health_checks_are_open() {
-        let methods = Method::ALL.iter().filter(|method| rule(**method) == Rule::Open);
+        let methods = Method::ALL.iter().filter(|method| of(**method).rule == Rule::Open);
         let open: Vec<_> = methods.map(|method| method.name()).collect();
         assert_eq!(open, ["Authenticate", "Check", "Watch"]);
     }

@@ -1,4 +1,5 @@
-//! The audit log: one JSON line for each change that was requested from this member, and for reads under configured prefixes.
+//! The audit log: one JSON line for each change that was requested from this member, for refusals and administrative calls,
+//! and for reads under configured prefixes.
 //!
 //! Invariants:
 //! - A change is logged when it is applied, even if its client has disconnected. If the member does not learn the result, the outcome is logged as unknown.
@@ -6,6 +7,7 @@
 //! - Requests only append to a buffer. If that is full, or the output fails, lines are dropped, counted, and marked by another line.
 
 mod lines;
+mod record;
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -23,6 +25,7 @@ use replica::state_machine::{Error as Refusal, Response};
 
 pub use self::lines::Line;
 use self::lines::Outcome;
+pub use self::record::{CallRecord, EndedCall};
 use super::ClientName;
 use super::operations::Operation;
 use crate::config::Config;
@@ -172,11 +175,18 @@ pub struct Origin {
     pub log: Arc<AuditLog>,
     pub client: ClientName,
     pub address: Option<SocketAddr>,
+    pub record: Arc<CallRecord>,
 }
 
 impl Origin {
-    fn add(&self, line: &Line<'_>) {
+    pub fn add(&self, line: &Line<'_>) {
+        self.record.note(line);
         self.log.add(Some(self), line);
+    }
+
+    /// Logs a watcher that was rejected or cancelled while its stream continues.
+    pub fn watch_rejected(&self, key: &[u8], range_end: &[u8], error: &Error) {
+        self.add(&Line::of_range("Watch", key, range_end).with(&Outcome::of_error(error)));
     }
 
     /// Logs a read or a watch that was permitted, if its range is audited.
@@ -207,8 +217,7 @@ impl Origin {
         let result = change.await;
         let outcome = match &result {
             Ok(_) => Outcome::Applied,
-            Err(error) if error.is_timeout() || *error == Error::Stopped => Outcome::Unknown,
-            Err(error) => Outcome::Rejected(error.to_string()),
+            Err(error) => Outcome::of_error(error),
         };
         pending.1 = std::mem::take(&mut pending.1).with(&outcome);
         result
@@ -233,6 +242,7 @@ pub struct Ticket {
 impl Ticket {
     pub fn applied(mut self, result: &Result<Response, Refusal>) {
         match result {
+            Ok(Response::Deferred(deferred)) => self.log(Some(&deferred.partial()), &Outcome::Applied),
             Ok(response) => self.log(Some(response), &Outcome::Applied),
             Err(error) => self.log(None, &Outcome::Rejected(error.to_string())),
         }

@@ -1,6 +1,6 @@
 //! A token bucket that can be in debt, because the size of a response is known only afterwards.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The bucket holds this many seconds of its rate.
 const BURST_SECONDS: f64 = 1.0;
@@ -44,9 +44,11 @@ impl Bucket {
         };
     }
 
-    pub fn is_empty(&mut self, now: Instant) -> bool {
+    /// The time until the bucket has more than `amount`; `None` if it has now.
+    pub fn time_until(&mut self, now: Instant, amount: u64) -> Option<Duration> {
         self.refill(now);
-        self.tokens <= 0.0
+        let missing = amount as f64 - self.tokens;
+        (missing >= 0.0).then(|| Duration::try_from_secs_f64(missing / self.rate as f64).unwrap_or(Duration::MAX))
     }
 
     /// Takes what was used at this member.
@@ -73,8 +75,6 @@ impl Bucket {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
@@ -88,7 +88,7 @@ mod tests {
         for millisecond in 0..60_000 {
             now = start + Duration::from_millis(millisecond);
             for member in &mut members {
-                if !member.is_empty(now) {
+                if member.time_until(now, 0).is_none() {
                     member.take(now, 1);
                     admitted += 1;
                 }
@@ -112,7 +112,7 @@ mod tests {
             ..Bucket::new(start)
         };
         bucket.take(start, u64::MAX);
-        assert!(bucket.is_empty(start + Duration::from_secs(59)));
-        assert!(!bucket.is_empty(start + Duration::from_secs(61)));
+        assert!(bucket.time_until(start + Duration::from_secs(59), 0).is_some());
+        assert!(bucket.time_until(start + Duration::from_secs(61), 0).is_none());
     }
 }

@@ -48,18 +48,20 @@ impl<'a> Operation<'a> {
         let (mut written, mut read, mut written_bytes) = (None, None, 0);
         self.for_each(&mut |op| match op {
             Operation::Put(put) => {
-                written.get_or_insert(&put.key);
+                written.get_or_insert((&put.key, None));
                 written_bytes += put.key.len() + put.value.len();
             }
             Operation::Delete(delete) => {
-                written.get_or_insert(&delete.key);
+                written.get_or_insert((&delete.key, Some(&delete.range_end)));
                 written_bytes += delete.key.len();
             }
-            Operation::Range(range) => read = read.or(Some(&range.key)),
+            Operation::Range(range) => read = read.or(Some((&range.key, Some(&range.range_end)))),
             Operation::Txn(_) => {}
         });
+        let (key, range_end) = written.or(read).unzip();
         Subject {
-            key: written.or(read).cloned().unwrap_or_default(),
+            key: key.cloned().unwrap_or_default(),
+            range_end: range_end.flatten().cloned().unwrap_or_default(),
             written_bytes: written.map(|_| written_bytes as u64),
         }
     }
@@ -70,6 +72,7 @@ impl<'a> Operation<'a> {
 pub struct Subject {
     /// Empty for calls without a key.
     pub key: Bytes,
+    pub range_end: Bytes,
     /// `None` unless it writes.
     pub written_bytes: Option<u64>,
 }

@@ -60,7 +60,7 @@ gates! {
     lease_checkpoint "LeaseCheckpoint" Alpha "Replicate the remaining time of leases.",
     lease_checkpoint_persist "LeaseCheckpointPersist" Alpha "Store the remaining time of leases.",
     set_member_local_addr "SetMemberLocalAddr" Alpha "No effect: use the advertised address for connections to peers.",
-    fast_lease_keep_alive "FastLeaseKeepAlive" Beta "Renew a known lease without waiting for the applied index.",
+    fast_lease_keep_alive "FastLeaseKeepAlive" Beta "Renew a known lease without confirming the leadership with a quorum.",
     priority_request "PriorityRequest" Alpha "Exempt lease revocations from the limit of unapplied entries.",
 }
 

@@ -138,10 +138,6 @@ fn ignored_settings(config: &Config) -> Vec<&'static str> {
             config.features.set_member_local_addr,
         ),
         (
-            "--feature-gates=FastLeaseKeepAlive=false",
-            !config.features.fast_lease_keep_alive,
-        ),
-        (
             "--feature-gates=TxnModeWriteWithSharedBuffer=false",
             !config.features.txn_write_shared_buffer,
         ),

@@ -5,6 +5,8 @@
 //! - A login is valid for the auth revision at which the password was verified: if the revision changes meanwhile, it
 //!   is verified again.
 
+use std::time::Duration;
+
 use proto::etcdserverpb::auth_server::Auth;
 use proto::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest,
@@ -17,13 +19,15 @@ use proto::etcdserverpb::{
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, InternalAuthenticateRequest,
     InternalRaftRequest,
 };
-use replica::state_machine::Error as Refusal;
+use replica::state_machine::{AuthInfo, Error as Refusal};
 use tonic::{Request, Response, Status};
 
 use super::Api;
+use super::call::current_record;
 use super::method::Method;
 use super::propose::{propose, unexpected};
 use crate::auth::Caller;
+use crate::clients::demand::Demand;
 use crate::handle::{Error, Response as Applied};
 
 /// A method that only proposes its request.
@@ -177,6 +181,12 @@ impl Api {
     async fn log_in(&self, mut request: AuthenticateRequest) -> Result<AuthenticateResponse, Error> {
         let member = &self.member;
         let auth = &member.auth;
+        current_record().set_user(&request.name);
+        let claimed = Caller::User(AuthInfo {
+            username: request.name.clone(),
+            revision: 0,
+        });
+        self.admit(&claimed, Demand::Login, Duration::MAX).await?;
         member.handle.read_barrier().await?;
         let password = std::mem::take(&mut request.password);
         loop {

@@ -1,4 +1,4 @@
-//! The checks, metrics and errors that all methods share (etcd server/etcdserver/api/v3rpc/interceptor.go).
+//! The checks, limits, audit lines, metrics and errors that all methods share (etcd server/etcdserver/api/v3rpc/interceptor.go).
 //!
 //! Invariant: every started call is counted as handled exactly once, a cancelled one as `Canceled`.
 
@@ -12,9 +12,12 @@ use tonic::{Code, Response, Status};
 
 use super::Api;
 use super::method::{Method, MethodType};
-use crate::auth::policy::{self, Rule};
+use crate::auth::policy::{self, Charged, Rule};
 use crate::auth::{Caller, Credentials};
 use crate::clients::ClientName;
+use crate::clients::account::{Charge, Receipt};
+use crate::clients::audit::{CallRecord, EndedCall, Origin};
+use crate::clients::demand::Demand;
 use crate::clients::operations::Subject;
 use crate::clients::statistics::LARGE_LIST_BYTES;
 use crate::handle::{Error, Handle};
@@ -25,6 +28,16 @@ use crate::metrics::MethodMetrics;
 
 /// Election timeouts without a leader after which streams that require one are closed.
 const NO_LEADER_TIMEOUTS: u32 = 3;
+
+tokio::task_local! {
+    /// The audit record of the unary call whose handler is running.
+    static RECORD: Option<Arc<CallRecord>>;
+}
+
+/// Outside of a unary handler, this is a new record.
+pub(super) fn current_record() -> Arc<CallRecord> {
+    RECORD.try_with(Clone::clone).ok().flatten().unwrap_or_default()
+}
 
 pub(super) fn status(error: Error) -> Status {
     Status::new(Code::from_i32(error.code().number()), error.to_string())
@@ -53,6 +66,12 @@ pub(super) struct Call {
     /// The name of the connection until the caller is known.
     pub client: ClientName,
     pub subject: Subject,
+    /// `None` without an audit log.
+    pub origin: Option<Origin>,
+    /// Settled with the response.
+    pub charge: Option<Charge>,
+    /// Why the call has ended, for the audit log.
+    pub error: Option<Error>,
     /// What statistics count when the call ends, besides the request itself.
     counts: Counts,
     /// The client wants the stream closed if the cluster loses its leader.
@@ -68,6 +87,9 @@ impl Call {
             finished: false,
             client: api.client.clone(),
             subject: Subject::default(),
+            origin: api.origin(&Caller::Anonymous),
+            charge: None,
+            error: None,
             counts: Counts::default(),
             requires_leader: false,
         };
@@ -105,10 +127,17 @@ impl Call {
         self.method.method_type() == MethodType::BidiStream
     }
 
-    /// Counts the size of a response with keys.
-    pub fn read(&mut self, bytes: usize) {
-        self.counts.read_bytes += bytes as u64;
-        self.member.clients.limits.count_read(&self.client, bytes as u64);
+    /// Counts a response with keys.
+    pub fn read(&mut self, receipt: Receipt) {
+        self.counts.read_bytes += receipt.response_bytes as u64;
+        if let Some(charge) = self.charge.take() {
+            charge.settle(Some(receipt));
+        }
+    }
+
+    /// Runs a handler so that the audit lines it writes count for this call.
+    pub fn scope<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> + use<F> {
+        RECORD.scope(self.origin.as_ref().map(|origin| origin.record.clone()), handler)
     }
 
     fn count(&self, now: Instant, counts: &Counts) {
@@ -119,6 +148,15 @@ impl Call {
 
     fn end(&mut self, code: Code) -> Duration {
         self.finished = true;
+        if let Some(mut origin) = self.origin.take() {
+            origin.client = self.client.clone();
+            origin.end_call(&EndedCall {
+                method: self.method,
+                subject: &self.subject,
+                code,
+                error: self.error.as_ref(),
+            });
+        }
         let now = Instant::now();
         let duration = now.saturating_duration_since(self.started);
         self.metrics().handled(code as i32, duration);
@@ -142,6 +180,10 @@ impl Call {
             self.counts.limited = 1;
             self.member.metrics.limited_requests.with(&[limit.name()]).inc();
         }
+        if let Some(charge) = self.charge.take() {
+            charge.settle(None);
+        }
+        self.error = Some(error.clone());
         status(error)
     }
 
@@ -180,7 +222,7 @@ impl Api {
         handler: impl FnOnce(Caller) -> H,
     ) -> Result<Response<T>, Status> {
         let (call, caller) = self.start_unary(method, &metadata.into(), Subject::default()).await?;
-        match handler(caller).await {
+        match call.scope(handler(caller)).await {
             Ok(response) => {
                 self.finish_unary(call);
                 Ok(Response::new(response))
@@ -199,11 +241,8 @@ impl Api {
         let mut call = Call::start(self, method);
         call.subject = subject;
         call.received();
-        match self.check(method, metadata, "unary").await {
-            Ok(caller) => {
-                call.client = self.client(&caller);
-                Ok((call, caller))
-            }
+        match self.check(&mut call, metadata, "unary").await {
+            Ok(caller) => Ok((call, caller)),
             Err(error) => Err(self.fail_unary(call, error)),
         }
     }
@@ -243,31 +282,35 @@ impl Api {
         let metadata = metadata.into();
         let mut call = Call::start(self, method);
         call.requires_leader = metadata.requires_leader;
-        match self.check(method, &metadata, "stream").await {
-            Ok(caller) => {
-                call.client = self.client(&caller);
-                Ok((call, caller))
-            }
+        match self.check(&mut call, &metadata, "stream").await {
+            Ok(caller) => Ok((call, caller)),
             Err(error) => Err(call.fail(error)),
         }
     }
 
     /// Makes the checks that all methods share, and returns the caller.
-    async fn check(&self, method: Method, metadata: &Metadata, kind: &str) -> Result<Caller, Error> {
-        let version = self.check_client(method, metadata)?;
+    async fn check(&self, call: &mut Call, metadata: &Metadata, kind: &str) -> Result<Caller, Error> {
+        let version = self.check_client(call.method, metadata)?;
         self.member.metrics.client_requests.with(&[kind, version]).inc();
         self.check_leader(metadata)?;
-        match policy::rule(method) {
-            Rule::Open => Ok(Caller::AuthDisabled),
-            rule => self.authorize(rule, self.caller(metadata).await),
+        let policy = policy::of(call.method);
+        if policy.rule == Rule::Open {
+            return Ok(Caller::AuthDisabled);
         }
+        let caller = self.caller(metadata).await;
+        call.client = self.client(&caller);
+        let caller = self.authorize(policy.rule, caller)?;
+        if policy.charged == Charged::AsEntry {
+            self.admit(&caller, Demand::Entry, Duration::MAX).await?;
+        }
+        Ok(caller)
     }
 
     /// The same checks without waiting, counting or logging. `None` if one fails, or if the token is not known here yet.
     pub(super) fn check_now(&self, method: Method, metadata: &Metadata) -> Option<Caller> {
         self.check_client(method, metadata).ok()?;
         self.check_leader(metadata).ok()?;
-        self.authorize(policy::rule(method), self.caller_now(metadata)?).ok()
+        self.authorize(policy::of(method).rule, self.caller_now(metadata)?).ok()
     }
 
     /// Returns the client's version.
@@ -314,7 +357,7 @@ impl Api {
         (!matches!(caller, Caller::InvalidToken)).then_some(caller)
     }
 
-    fn credentials<'a>(&'a self, metadata: &'a Metadata) -> Credentials<'a> {
+    pub(super) fn credentials<'a>(&'a self, metadata: &'a Metadata) -> Credentials<'a> {
         Credentials {
             metadata,
             connection: &self.connection,

@@ -7,6 +7,7 @@ use proto::quoratepb::{Limits, LimitsResponse, StatisticsRequest, StatisticsResp
 use tonic::{Request, Response, Status};
 
 use super::Api;
+use super::call::current_record;
 use super::method::Method;
 use crate::auth::Caller;
 use crate::clients::ClientName;
@@ -27,18 +28,24 @@ impl Clients for Api {
     async fn set_limits(&self, request: Request<Limits>) -> Result<Response<LimitsResponse>, Status> {
         let (metadata, _, limits) = request.into_parts();
         let member = self.member.clone();
-        let set = move || {
+        let set = move |origin: Option<Origin>| {
             let result = member.clients.limits.set(limits);
-            result.map_err(|error| {
+            let has_changed = result.map_err(|error| {
                 Error::Internal(format!(
                     "the limits apply until a restart, but cannot be stored: {error}"
                 ))
             })?;
-            let clients = member.clients.limits.usage(&member.kv);
+            if let Some(origin) = origin.filter(|_| has_changed) {
+                origin.add(&Line::new("SetLimits"));
+            }
+            let clients = member.clients.limits.usage(&member);
             Ok(LimitsResponse { clients })
         };
-        self.unary(Method::SetLimits, &metadata, |_| async move {
-            tokio::task::spawn_blocking(set).await.map_err(|_| Error::Stopped)?
+        self.unary(Method::SetLimits, &metadata, |caller| async move {
+            let origin = self.origin(&caller);
+            tokio::task::spawn_blocking(move || set(origin))
+                .await
+                .map_err(|_| Error::Stopped)?
         })
         .await
     }
@@ -55,6 +62,7 @@ impl Api {
             log: self.member.clients.audit.clone()?,
             client: self.client(caller),
             address: self.connection.remote,
+            record: current_record(),
         })
     }
 

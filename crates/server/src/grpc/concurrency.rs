@@ -9,7 +9,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::RealDisk;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Op;
@@ -20,11 +19,13 @@ use proto::etcdserverpb::{
 };
 use proto::range::prefix_end;
 use replica::state_machine::Error as Refusal;
-use replica::state_machine::mvcc::{Delivery, Event, Notify, StreamOptions, WatchStream};
+use replica::state_machine::mvcc::{Delivery, Event, StreamOptions};
 use tonic::metadata::MetadataMap;
 
 use super::Api;
+use super::watch::ClientWatchers;
 use crate::auth::Caller;
+use crate::clients::demand::Demand;
 use crate::handle::Error;
 use crate::metadata::Metadata;
 
@@ -59,17 +60,22 @@ impl LocalClient {
             ttl: LEASE_TTL,
             ..LeaseGrantRequest::default()
         };
-        let granted = self.api.do_lease_grant(&self.caller().await, request).await?;
+        let caller = self.caller().await;
+        let grant = self.api.do_lease_grant(&caller, request);
+        let granted = self.api.charged(&caller, &self.metadata, Demand::Lease, grant).await?;
         Ok(granted.id)
     }
 
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        let listing = self.api.execute(&self.caller().await, request.clone()).await?;
+        let listing = self
+            .api
+            .execute(self.caller().await, &self.metadata, request.clone())
+            .await?;
         self.api.member.read_all(listing).await
     }
 
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
-        self.api.execute(&self.caller().await, request).await
+        self.api.execute(self.caller().await, &self.metadata, request).await
     }
 
     pub async fn delete(&self, key: Bytes) -> Result<DeleteRangeResponse, Error> {
@@ -77,29 +83,44 @@ impl LocalClient {
             key,
             ..DeleteRangeRequest::default()
         };
-        self.api.execute(&self.caller().await, request).await
+        self.api.execute(self.caller().await, &self.metadata, request).await
     }
 
     /// Watches a key or a range from a revision on.
     pub async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Result<Watcher, Error> {
-        let member = &self.api.member;
-        let info = self.caller().await.info()?;
-        member.auth.table.check_read(&info, &key, &range_end)?;
-        let notifier = Arc::new(Notifier::default());
-        let stream = member
-            .watches
-            .open(StreamOptions::default(), notifier.clone(), member.uptime());
-        stream.create(&WatchCreateRequest {
-            key,
-            range_end,
-            start_revision,
-            ..WatchCreateRequest::default()
-        });
-        Ok(Watcher { stream, notifier })
+        let mut watchers = ClientWatchers::open(&self.api, self.metadata.clone(), StreamOptions::default());
+        watchers
+            .create(&WatchCreateRequest {
+                key,
+                range_end,
+                start_revision,
+                ..WatchCreateRequest::default()
+            })
+            .await?;
+        Ok(Watcher(watchers))
+    }
+
+    /// Waits until the key that was created at `revision` is the oldest one with the prefix. Returns the read that
+    /// proves it, or `None` if the key was deleted meanwhile, as when its lease has ended.
+    pub async fn wait_for_turn(
+        &self,
+        prefix: &Bytes,
+        key: &Bytes,
+        revision: i64,
+    ) -> Result<Option<RangeResponse>, Error> {
+        self.wait_deletes(prefix, revision - 1).await?;
+        let own = self
+            .range(&RangeRequest {
+                key: key.clone(),
+                ..RangeRequest::default()
+            })
+            .await?;
+        // A key that was created again is at the end of the queue.
+        Ok(own.kvs.iter().any(|kv| kv.create_revision == revision).then_some(own))
     }
 
     /// Waits until all keys with the prefix that were created at or before a revision are deleted.
-    pub async fn wait_deletes(&self, prefix: &Bytes, max_create_revision: i64) -> Result<(), Error> {
+    async fn wait_deletes(&self, prefix: &Bytes, max_create_revision: i64) -> Result<(), Error> {
         loop {
             let request = RangeRequest {
                 max_create_revision,
@@ -195,33 +216,26 @@ pub(super) fn client_error(error: Error) -> Error {
     Error::Internal(error.to_string())
 }
 
-#[derive(Debug, Default)]
-struct Notifier(tokio::sync::Notify);
-
-impl Notify for Notifier {
-    fn notify(&self) {
-        self.0.notify_one();
-    }
-}
-
-pub(super) struct Watcher {
-    stream: WatchStream<RealDisk>,
-    notifier: Arc<Notifier>,
-}
+pub(super) struct Watcher(ClientWatchers);
 
 impl Watcher {
     /// The next events, and the store's revision.
     ///
     /// # Errors
-    /// The start revision is compacted, or the watch is rejected.
+    /// The start revision is compacted, or the watch is rejected or its permission revoked.
     pub async fn next(&mut self) -> Result<(i64, Vec<Arc<Event>>), Error> {
         loop {
-            match self.stream.pop() {
-                Some(Delivery::Events { revision, events, .. }) => return Ok((revision, events)),
-                Some(Delivery::Compacted { .. }) => return Err(Error::Refused(Refusal::Compacted)),
-                Some(Delivery::Refused { reason, .. }) => return Err(Error::Internal(reason)),
-                Some(Delivery::Created { .. } | Delivery::Canceled { .. } | Delivery::Progress { .. }) => {}
-                None => self.notifier.0.notified().await,
+            match self.0.next().await {
+                Delivery::Events { revision, events, .. } => {
+                    self.0
+                        .pace(events.iter().map(|event| event.kv.value.len()).sum())
+                        .await?;
+                    return Ok((revision, events));
+                }
+                Delivery::Compacted { .. } => return Err(Error::Refused(Refusal::Compacted)),
+                Delivery::Refused { reason, .. } => return Err(Error::Internal(reason)),
+                Delivery::Canceled { .. } => return Err(Error::Refused(Refusal::PermissionDenied)),
+                Delivery::Created { .. } | Delivery::Progress { .. } => {}
             }
         }
     }

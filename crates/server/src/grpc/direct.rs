@@ -30,6 +30,7 @@ use self::write::{Unary, Write};
 use super::Api;
 use super::call::{Call, status};
 use super::kv::KvRequest;
+use super::limits::Billable;
 use super::method::Method;
 use crate::auth::Caller;
 use crate::clients::ClientName;
@@ -149,14 +150,16 @@ impl DirectCalls {
         let encoded = self.api.member.handle.encode(header, W::FIELD, message);
         let request = decode::<W>(encoded.message())?;
         let client = self.api.client(&caller);
+        let origin = self.api.origin(&caller);
         // A transaction that needs no permit is a read.
         if request.needs_permit()
             && request.check(&self.api.member).is_ok()
             && let Some(permit) = self.api.queue.try_acquire(message.len())
-            && self.api.admit(&client, &request).is_ok()
-            && let Some(id) = self.pending.propose(self.api.origin(&caller), encoded)
+            && let Ok(charge) = self.api.admit_now(&client, request.operation())
+            && let Some(id) = self.pending.propose(origin.clone(), encoded)
         {
-            let call = self.start_call(metadata, client, &request);
+            let mut call = self.start_call(metadata, client, &request);
+            (call.origin, call.charge) = (origin, charge);
             self.pending.add_write(id, PendingCall { stream, call, permit });
         } else {
             self.pass_on(stream, metadata, request);
@@ -172,15 +175,22 @@ impl DirectCalls {
             return Ok(());
         };
         let client = self.api.client(&caller);
-        if self.api.admit(&client, &request).is_err() {
-            self.pass_on(stream, metadata, request);
-        } else if request.serializable {
-            let call = self.start_call(metadata, client, &request);
-            self.range(stream, call, &caller, &request, http);
-        } else if let Some(permit) = self.api.queue.try_acquire(message.len()) {
-            let call = self.start_call(metadata, client, &request);
-            let call = PendingCall { stream, call, permit };
-            self.pending.add_read(PendingRead { call, caller, request });
+        let permit = request
+            .needs_permit()
+            .then(|| self.api.queue.try_acquire(message.len()))
+            .flatten();
+        if (request.serializable || permit.is_some())
+            && let Ok(charge) = self.api.admit_now(&client, request.operation())
+        {
+            let mut call = self.start_call(metadata, client, &request);
+            call.charge = charge;
+            match permit {
+                Some(permit) => {
+                    let call = PendingCall { stream, call, permit };
+                    self.pending.add_read(PendingRead { call, caller, request });
+                }
+                None => self.range(stream, call, &caller, &request, http),
+            }
         } else {
             self.pass_on(stream, metadata, request);
         }
@@ -199,9 +209,10 @@ impl DirectCalls {
         }
     }
 
-    fn respond(&self, stream: u32, mut call: Call, message: &impl Message, http: &mut Connection) {
-        let len = message.encoded_len();
-        call.read(len);
+    fn respond(&self, stream: u32, mut call: Call, message: &(impl Message + Billable), http: &mut Connection) {
+        let receipt = message.receipt();
+        let len = receipt.response_bytes;
+        call.read(receipt);
         self.api.finish_unary(call);
         let write = |output: &mut BytesMut| {
             write_prefix(len, output);

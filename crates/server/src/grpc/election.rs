@@ -32,6 +32,7 @@ use crate::handle::Error;
 
 const MISSING_LEADER: &str = "\"leader\" field must be provided";
 const NOT_LEADER: &str = "election: not leader";
+const EXPIRED: &str = "election: session is expired";
 const NO_LEADER: &str = "election: no leader";
 
 #[tonic::async_trait]
@@ -77,7 +78,7 @@ impl Election for Api {
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let (call, _) = self.stream(Method::Observe, request.metadata()).await?;
+        let (mut call, _) = self.stream(Method::Observe, request.metadata()).await?;
         call.received();
         let (metadata, _, request) = request.into_parts();
         let client = LocalClient::new(self, &metadata);
@@ -87,7 +88,10 @@ impl Election for Api {
         tokio::spawn(async move {
             let code = tokio::select! {
                 // As in etcd, errors end the stream without a status.
-                _ = observe(&client, &prefix, &responses, &call) => Code::Ok,
+                result = observe(&client, &prefix, &responses, &call) => {
+                    call.error = result.err();
+                    Code::Ok
+                }
                 error = close_reason(member, call.requires_leader) => {
                     let status = status(error);
                     let code = status.code();
@@ -151,8 +155,9 @@ async fn campaign(client: &LocalClient, request: CampaignRequest) -> Result<Camp
     if existing.is_some_and(|kv| kv.value != request.value) {
         proclaim(client, &leader, request.value).await?;
     }
-    client.wait_deletes(&prefix, leader.rev - 1).await?;
+    let current = client.wait_for_turn(&prefix, &key, leader.rev).await?;
     guard.disarm();
+    current.ok_or_else(|| Error::Internal(EXPIRED.into()))?;
     // As in etcd, this is the header of the first transaction even if a value was proclaimed afterwards.
     Ok(CampaignResponse {
         header: txn.header,

@@ -1,32 +1,28 @@
 //! KV service (etcd server/etcdserver/api/v3rpc/key.go).
 
 mod checks;
-
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
+mod range_stream;
 
 use disk::RealDisk;
-use prost::Message as _;
 use proto::etcdserverpb::kv_server::Kv;
 use proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, InternalRaftRequest, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
-use replica::state_machine::mvcc::{Listing, RangeStream};
+use replica::state_machine::mvcc::Listing;
 use replica::state_machine::txn;
-use tokio_stream::Stream;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 pub(super) use self::checks::KvRequest;
 use super::Api;
-use super::call::{Call, status};
+use super::call::status;
+use super::generator::Generator;
+use super::limits::{Billable, patience, settle};
 use super::method::Method;
 use super::propose::{propose, unexpected};
 use crate::auth::Caller;
-use crate::clients::ClientName;
+use crate::clients::demand::Demand;
 use crate::handle::{Error, Response as Applied};
-use crate::member::Member;
 use crate::metadata::Metadata;
 
 #[tonic::async_trait]
@@ -37,36 +33,13 @@ impl Kv for Api {
         self.member.read_all(listing).await.map(Response::new).map_err(status)
     }
 
-    type RangeStreamStream = RangeChunks;
+    type RangeStreamStream = Generator<Result<RangeStreamResponse, Status>>;
 
-    async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<RangeChunks>, Status> {
+    async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let (mut call, caller) = self.stream(Method::RangeStream, &metadata).await?;
-        call.subject = request.operation().subject();
-        call.received();
-        let open = async {
-            txn::check_range_stream(&request)?;
-            self.admit(&call.client, &request)?;
-            if !request.serializable {
-                self.member.handle.read_barrier().await?;
-            }
-            let origin = self.origin(&caller);
-            let caller = caller.info()?;
-            self.member.auth.table.check_range(&caller, &request)?;
-            self.member.check_not_corrupt()?;
-            origin.inspect(|origin| origin.reads(request.operation()));
-            let chunk_bytes = usize::try_from(self.member.config.max_request_bytes).unwrap_or(usize::MAX);
-            Ok::<_, Error>((self.member.kv.range_stream(request, chunk_bytes)?, caller.revision))
-        };
-        match open.await {
-            Ok((chunks, auth_revision)) => Ok(Response::new(RangeChunks {
-                chunks,
-                auth_revision,
-                call: Some(call),
-                member: self.member.clone(),
-            })),
-            Err(error) => Err(call.fail(error)),
-        }
+        range_stream::serve(self, (&metadata).into(), request)
+            .await
+            .map(Response::new)
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
@@ -119,16 +92,9 @@ impl Api {
         let (mut call, caller) = self
             .start_unary(R::METHOD, &metadata, request.operation().subject())
             .await?;
-        let result = async {
-            let _permit = match request.needs_permit() {
-                true => Some(self.queue.acquire(request.encoded_len()).await?),
-                false => None,
-            };
-            self.execute(&caller, request).await
-        };
-        match result.await {
+        match call.scope(self.execute(caller, &metadata, request)).await {
             Ok(response) => {
-                call.read(response.size());
+                call.read(response.receipt());
                 self.finish_unary(call);
                 Ok(Response::new(response))
             }
@@ -137,46 +103,56 @@ impl Api {
     }
 
     /// Checks and executes a request after the common checks. The Lock and Election services use it too.
-    pub(super) async fn execute<R: Execute>(&self, caller: &Caller, request: R) -> Result<R::Response, Error> {
-        // First, so that a client beyond its own limit raises no alarm.
-        self.admit(&self.client(caller), &request)?;
-        self.member.raise_if_no_space(request.check(&self.member)).await?;
-        request.execute(self, caller).await
+    pub(super) async fn execute<R: Execute>(
+        &self,
+        mut caller: Caller,
+        metadata: &Metadata,
+        request: R,
+    ) -> Result<R::Response, Error> {
+        // The cost of an invalid request is not estimated: it may have any number of operations.
+        if request.validate(&self.member).is_err() {
+            self.member.raise_if_no_space(request.check(&self.member)).await?;
+        }
+        // Limits come before the quota and the queue, so that a client beyond its limit raises no alarm and holds no permit.
+        let charge = self
+            .admit(&caller, Demand::Kv(request.operation()), patience(metadata))
+            .await?;
+        if charge.as_ref().is_some_and(|charge| charge.delayed_by.is_some()) {
+            // The auth revision may have changed meanwhile.
+            caller = self.caller(metadata).await;
+        }
+        let result = async {
+            let _permit = match request.needs_permit() {
+                true => Some(self.queue.acquire(request.encoded_len()).await?),
+                false => None,
+            };
+            self.member.raise_if_no_space(request.check_quota(&self.member)).await?;
+            request.execute(self, &caller).await
+        };
+        settle(charge, result.await)
     }
 
-    /// Checks the limits of a client, and counts the request against them.
-    pub(super) fn admit(&self, client: &ClientName, request: &impl KvRequest) -> Result<(), Error> {
-        self.member
-            .clients
-            .limits
-            .admit(client, &self.member.kv, request.operation())
+    /// Proposes a write, and executes its reads if they were deferred.
+    async fn write(&self, kind: &'static str, caller: &Caller, request: InternalRaftRequest) -> Result<Applied, Error> {
+        let response = self.member.propose(kind, caller, self.origin(caller), request).await?;
+        self.complete(response).await
+    }
+
+    /// Adds the deferred reads and the header to the response to a deletion or a transaction.
+    pub(super) async fn complete(&self, response: Applied) -> Result<Applied, Error> {
+        let mut response = self.member.complete(response).await?;
+        if let Applied::DeleteRange(DeleteRangeResponse { header, .. }) | Applied::Txn(TxnResponse { header, .. }) =
+            &mut response
+        {
+            self.member.fill_header(header);
+        }
+        Ok(response)
     }
 }
-
-pub(super) trait KvResponse: Send {
-    fn size(&self) -> usize;
-}
-
-impl KvResponse for Listing<RealDisk> {
-    fn size(&self) -> usize {
-        self.encoded_len()
-    }
-}
-
-macro_rules! messages {
-    ($($response:ty),*) => {
-        $(impl KvResponse for $response {
-            fn size(&self) -> usize {
-                self.encoded_len()
-            }
-        })*
-    };
-}
-messages!(PutResponse, DeleteRangeResponse, TxnResponse);
 
 /// How the service executes a request that has passed its checks.
 pub(super) trait Execute: KvRequest {
-    type Response: KvResponse;
+    type Response: Billable;
 
     fn execute(self, api: &Api, caller: &Caller) -> impl Future<Output = Result<Self::Response, Error>> + Send;
 }
@@ -203,7 +179,14 @@ impl Execute for DeleteRangeRequest {
     type Response = DeleteRangeResponse;
 
     async fn execute(self, api: &Api, caller: &Caller) -> Result<DeleteRangeResponse, Error> {
-        propose!(api, caller, DeleteRange, delete_range: self)
+        let request = InternalRaftRequest {
+            delete_range: Some(self),
+            ..InternalRaftRequest::default()
+        };
+        match api.write("DeleteRange", caller, request).await? {
+            Applied::DeleteRange(response) => Ok(response),
+            other => Err(unexpected(&other)),
+        }
     }
 }
 
@@ -212,63 +195,19 @@ impl Execute for TxnRequest {
 
     async fn execute(self, api: &Api, caller: &Caller) -> Result<TxnResponse, Error> {
         if !txn::is_read_only(&self) {
-            return propose!(api, caller, Txn, txn: self);
+            let request = InternalRaftRequest {
+                txn: Some(self),
+                ..InternalRaftRequest::default()
+            };
+            return match api.write("Txn", caller, request).await? {
+                Applied::Txn(response) => Ok(response),
+                other => Err(unexpected(&other)),
+            };
         }
         let audited = api.origin(caller).map(|origin| (origin, self.clone()));
         let mut response = api.member.txn_read_only(caller, self).await?;
         audited.inspect(|(origin, request)| origin.reads(request.operation()));
         api.member.fill_header(&mut response.header);
         Ok(response)
-    }
-}
-
-/// The responses of RangeStream. Each chunk is read once the client has taken the previous one.
-#[derive(Debug)]
-pub(super) struct RangeChunks {
-    chunks: RangeStream<RealDisk>,
-    /// The auth revision at which the caller was authorized; 0 without authentication.
-    auth_revision: u64,
-    /// `None` after the end of the stream.
-    call: Option<Call>,
-    member: Arc<Member>,
-}
-
-impl Stream for RangeChunks {
-    type Item = Result<RangeStreamResponse, Status>;
-
-    fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let this = self.get_mut();
-        if this.call.is_none() {
-            return Poll::Ready(None);
-        }
-        Poll::Ready(match this.chunks.next() {
-            Some(Ok(mut chunk)) => {
-                if chunk.header.is_some() {
-                    this.member.fill_header(&mut chunk.header);
-                }
-                if let Some(call) = &mut this.call {
-                    call.read(chunk.encoded_len());
-                    call.sent();
-                }
-                Some(Ok(RangeStreamResponse {
-                    range_response: Some(chunk),
-                }))
-            }
-            Some(Err(error)) => {
-                let status = status(Error::Refused(error));
-                if let Some(call) = this.call.take() {
-                    call.finish(status.code());
-                }
-                Some(Err(status))
-            }
-            None => {
-                // Permissions may have changed during the read.
-                let result = this.member.check_auth_revision(this.auth_revision).map_err(status);
-                if let Some(call) = this.call.take() {
-                    call.finish(result.as_ref().map_or_else(Status::code, |()| Code::Ok));
-                }
-                result.err().map(Err)
-            }
-        })
     }
 }

@@ -7,6 +7,7 @@ use proto::etcdserverpb::{
     LeaseTimeToLiveResponse,
 };
 use replica::state_machine::Error as Refusal;
+use replica::state_machine::mvcc::cost::KEY_BYTES;
 use replica::state_machine::quota::LEASE_COST;
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -16,6 +17,7 @@ use super::generator::{Generator, Items};
 use super::method::Method;
 use super::propose::propose;
 use crate::auth::Caller;
+use crate::clients::demand::Demand;
 use crate::handle::Error;
 use crate::metadata::Metadata;
 
@@ -23,8 +25,10 @@ use crate::metadata::Metadata;
 impl Lease for Api {
     async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Result<Response<LeaseGrantResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::LeaseGrant, &metadata, |caller| async move {
-            self.do_lease_grant(&caller, request).await
+        let metadata = &Metadata::from(&metadata);
+        self.unary(Method::LeaseGrant, metadata.clone(), |caller| async move {
+            self.charged(&caller, metadata, Demand::Lease, self.do_lease_grant(&caller, request))
+                .await
         })
         .await
     }
@@ -34,8 +38,14 @@ impl Lease for Api {
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::LeaseRevoke, &metadata, |caller| async move {
-            propose!(self, &caller, LeaseRevoke, lease_revoke: request)
+        let metadata = &Metadata::from(&metadata);
+        self.unary(Method::LeaseRevoke, metadata.clone(), |caller| async move {
+            // The caller is identified again, because the auth revision may change during a delay.
+            let revoke = async {
+                let caller = self.caller(metadata).await;
+                propose!(self, &caller, LeaseRevoke, lease_revoke: request)
+            };
+            self.charged(&caller, metadata, Demand::Entry, revoke).await
         })
         .await
     }
@@ -71,9 +81,16 @@ impl Lease for Api {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::LeaseTimeToLive, &metadata, |caller| async move {
+        let metadata = &Metadata::from(&metadata);
+        self.unary(Method::LeaseTimeToLive, metadata.clone(), |caller| async move {
             let id = request.id;
-            let mut response = match self.member.lease_time_to_live(&caller, request).await {
+            let keys = if request.keys {
+                self.member.leases.key_count(id)
+            } else {
+                0
+            };
+            let lookup = self.member.lease_time_to_live(&caller, request);
+            let mut response = match self.charged(&caller, metadata, list_of(keys), lookup).await {
                 Err(Error::Refused(Refusal::LeaseNotFound)) => LeaseTimeToLiveResponse {
                     id,
                     ttl: -1,
@@ -93,25 +110,40 @@ impl Lease for Api {
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        self.unary(Method::LeaseLeases, request.metadata(), |caller| async move {
-            // As in etcd, wait for all committed entries, so that a lease granted just now is listed.
-            self.member
-                .handle
-                .wait_applied(self.member.handle.status().commit)
-                .await?;
-            let ids = self.member.leases.ids_by_expiry();
-            self.member.check_lease_list(&caller, &ids)?;
-            let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
-            Ok(LeaseLeasesResponse {
-                header: Some(self.member.header()),
-                leases,
-            })
+        let metadata = &Metadata::from(request.metadata());
+        self.unary(Method::LeaseLeases, metadata.clone(), |caller| async move {
+            self.charged(
+                &caller,
+                metadata,
+                list_of(self.member.leases.len()),
+                self.list_leases(caller.clone()),
+            )
+            .await
         })
         .await
     }
 }
 
+fn list_of(items: usize) -> Demand<'static> {
+    Demand::Read(items as u64 * KEY_BYTES)
+}
+
 impl Api {
+    async fn list_leases(&self, caller: Caller) -> Result<LeaseLeasesResponse, Error> {
+        let member = self.member.clone();
+        // As in etcd, wait for all committed entries, so that a lease granted just now is listed.
+        member.handle.wait_applied(member.handle.status().commit).await?;
+        let list = move || {
+            let ids = member.leases.ids_by_expiry();
+            member.check_lease_list(&caller, &ids)?;
+            Ok(LeaseLeasesResponse {
+                header: Some(member.header()),
+                leases: ids.into_iter().map(|id| LeaseStatus { id }).collect(),
+            })
+        };
+        self.member.long_reads.resume(list).await?
+    }
+
     pub(super) async fn do_lease_grant(
         &self,
         caller: &Caller,
@@ -120,7 +152,6 @@ impl Api {
         self.member
             .raise_if_no_space(self.member.check_quota(LEASE_COST))
             .await?;
-        self.member.clients.limits.admit_lease(&self.client(caller))?;
         while request.id == 0 {
             request.id = (self.member.handle.next_id() & (i64::MAX as u64)) as i64;
         }

@@ -62,17 +62,9 @@ async fn acquire(client: &LocalClient, request: LockRequest) -> Result<LockRespo
         return Ok(LockResponse { header, key });
     }
     let guard = KeyGuard::new(client, &key, revision);
-    client.wait_deletes(&prefix, revision - 1).await?;
-    let current = client
-        .range(&proto::etcdserverpb::RangeRequest {
-            key: key.clone(),
-            ..Default::default()
-        })
-        .await?;
+    let current = client.wait_for_turn(&prefix, &key, revision).await?;
     guard.disarm();
-    if current.kvs.is_empty() {
-        return Err(Error::Internal("mutex: session is expired".into()));
-    }
+    let current = current.ok_or_else(|| Error::Internal("mutex: session is expired".into()))?;
     Ok(LockResponse {
         header: current.header,
         key,

@@ -26,7 +26,7 @@ pub enum Error {
     #[error("etcdserver: too many requests")]
     TooManyRequests,
     /// The client has exceeded a limit. The texts are those for an overloaded member and for a full database.
-    #[error("{}", match .0 { Limit::Storage => Error::Refused(Refusal::NoSpace), _ => Error::TooManyRequests })]
+    #[error("{}", match .0 { Limit::Storage | Limit::History => Error::Refused(Refusal::NoSpace), _ => Error::TooManyRequests })]
     Limited(Limit),
     /// The encoded request is larger than `--max-request-bytes`.
     #[error("etcdserver: request is too large")]
@@ -62,6 +62,11 @@ pub enum Limit {
     Storage,
     Writes,
     Reads,
+    History,
+    Entries,
+    Events,
+    Logins,
+    Watchers,
 }
 
 impl Limit {
@@ -70,6 +75,11 @@ impl Limit {
             Limit::Storage => "storage",
             Limit::Writes => "writesPerSecond",
             Limit::Reads => "readBytesPerSecond",
+            Limit::History => "history",
+            Limit::Entries => "entries",
+            Limit::Events => "events",
+            Limit::Logins => "logins",
+            Limit::Watchers => "watchers",
         }
     }
 }
@@ -96,7 +106,7 @@ impl Error {
                 Code::FailedPrecondition
             }
             Error::MemberNotFound => Code::NotFound,
-            Error::Limited(Limit::Storage) => Refusal::NoSpace.code(),
+            Error::Limited(Limit::Storage | Limit::History) => Refusal::NoSpace.code(),
             Error::Limited(_) => Error::TooManyRequests.code(),
             Error::TimeoutLeaderTransfer
             | Error::TooManyRequests

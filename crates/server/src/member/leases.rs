@@ -1,7 +1,10 @@
 //! Lease renewals and lookups (etcd server/etcdserver/v3_server.go).
 //!
-//! Invariant: a renewal preserves the lease's keys and a lookup reveals them, so both require permissions for all
-//! attached keys, except for root.
+//! Invariants:
+//! - A renewal preserves the lease's keys and a lookup reveals them, so both require permissions for all attached keys,
+//!   except for root.
+//! - A renewal is confirmed only after the leader has applied every entry that was committed before it, because a
+//!   follower may have confirmed a revocation already. The lease is extended before that wait, so it does not expire.
 
 use std::sync::Arc;
 
@@ -43,10 +46,39 @@ impl Member {
     /// Renews a lease if the caller may, and that takes a single lookup. `None` does not mean that the lease is unknown.
     pub fn renew_lease_now(&self, caller: &Caller, id: i64) -> Option<i64> {
         self.check_lease_renewal(caller, id).ok()?;
-        self.renew_known_lease(id)
+        let status = self.handle.status();
+        let is_current = self.config.features.fast_lease_keep_alive && status.applied >= status.commit;
+        is_current.then(|| self.renew_known_lease(id))?
     }
 
-    /// Like [`Member::renew_lease_now`], for a caller whose permissions were checked.
+    /// Extends leases, and waits until every revocation that a client may know of is applied here. With the feature gate
+    /// FastLeaseKeepAlive, recent heartbeats prove that there is no other leader. Without it, a quorum confirms that.
+    pub(super) async fn prepare_renewals(&self, ids: &[i64]) -> Result<(), Error> {
+        if self.leader() != self.handle.member_id() {
+            return Err(Error::NotLeader);
+        }
+        let (status, is_fast) = (self.handle.status(), self.config.features.fast_lease_keep_alive);
+        if is_fast && status.applied >= status.commit {
+            return Ok(());
+        }
+        for id in ids {
+            self.leases.renew(*id, self.uptime());
+        }
+        let applied = async {
+            match is_fast {
+                true => self.handle.wait_applied(status.commit).await,
+                false => self.handle.read_barrier().await,
+            }
+        };
+        // A leader whose disk hangs transfers its leadership, and the renewal must follow it.
+        let mut leadership = self.handle.leadership();
+        tokio::select! {
+            result = applied => result,
+            _ = leadership.wait_for(|now| now.leader != status.member_id) => Err(Error::NotLeader),
+        }
+    }
+
+    /// Like [`Member::renew_lease_now`], after the permission check and [`Member::prepare_renewals`].
     pub(super) fn renew_known_lease(&self, id: i64) -> Option<i64> {
         if self.leader() != self.handle.member_id() {
             return None;
@@ -61,13 +93,9 @@ impl Member {
         }
     }
 
-    /// Renews a lease if this member is the leader. Usually this takes a single lookup in the lease table: recent ticks
-    /// confirm the leadership, and a known lease does not require waiting for entries (feature gate
-    /// FastLeaseKeepAlive).
+    /// Renews a lease if this member is the leader.
     pub(super) async fn renew_lease_as_leader(&self, id: i64) -> Result<i64, Error> {
-        if self.leader() != self.handle.member_id() {
-            return Err(Error::NotLeader);
-        }
+        self.prepare_renewals(&[id]).await?;
         let result = match self.leases.renew(id, self.uptime()) {
             // Checked after the renewal, so that an earlier loss of leadership is noticed.
             Renewal::Renewed { ttl } if self.handle.is_active_leader() => Ok(ttl),
@@ -149,7 +177,11 @@ impl Member {
             id: request.id,
             ttl,
             granted_ttl: info.granted_ttl,
-            keys: if request.keys { info.keys } else { Vec::new() },
+            keys: if request.keys {
+                self.leases.attached_keys(request.id).unwrap_or_default()
+            } else {
+                Vec::new()
+            },
         })
     }
 
@@ -170,15 +202,7 @@ impl Member {
         if !table.is_enabled() {
             return Ok(());
         }
-        let info = caller.user()?;
-        if table.check_admin(&info).is_ok() {
-            return Ok(());
-        }
-        // An unknown lease has no keys to protect.
-        for key in self.leases.attached_keys(id).unwrap_or_default() {
-            table.check_read(&info, &key, &[])?;
-        }
-        Ok(())
+        Ok(table.check_lease_read(&caller.user()?, id)?)
     }
 
     /// Requires read permission for all keys of all listed leases.

@@ -43,8 +43,11 @@ impl RequestHandler for Weak<Member> {
         })
     }
 
-    fn renew_known_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Error> {
+    async fn renew_known_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Error> {
         let member = upgrade(self)?;
+        if member.prepare_renewals(ids).await.is_err() {
+            return Ok(vec![0; ids.len()]);
+        }
         Ok(ids
             .iter()
             .map(|id| member.renew_known_lease(*id).unwrap_or(0))

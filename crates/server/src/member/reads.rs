@@ -17,13 +17,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::Member;
 use crate::admission::wait_limit;
 use crate::auth::Caller;
-use crate::handle::Error;
+use crate::handle::{Error, Response};
 
 /// Ranges over more keys than this may take long.
 const SHORT_RANGE_KEYS_MAX: i64 = 64;
 /// Maximum number of concurrent long reads: enough that a few slow ones do not block the others, and few enough to leave
 /// processor time for short requests.
 const LONG_READS_MAX: usize = 16;
+/// Maximum number of large responses that are encoded at a time. Encoding never waits for a disk.
+const ENCODERS_MAX: usize = 2;
 
 /// A read whose permissions were checked.
 struct AuthorizedRead {
@@ -78,7 +80,30 @@ impl Member {
             serializable,
             ..RangeRequest::default()
         };
-        self.confirm_and_read(None, &request).await.map(drop)
+        tokio::select! {
+            biased;
+            result = self.confirm_and_read(None, &request) => result.map(drop),
+            () = self.busy_with_long_entry() => self.read_short(None, &request).map(drop),
+        }
+    }
+
+    /// Resolves while this member has a leader and applies a long entry. That delays linearizable reads on all members at
+    /// once, and is no reason to take them out of service.
+    async fn busy_with_long_entry(&self) {
+        loop {
+            tokio::time::sleep(self.handle.limits().tick).await;
+            if self.kv.is_applying_long_entry() && self.leader() != 0 {
+                return;
+            }
+        }
+    }
+
+    /// Executes the reads that the state machine has deferred.
+    pub async fn complete(&self, response: Response) -> Result<Response, Error> {
+        match response {
+            Response::Deferred(deferred) => Ok(self.long_reads.resume(move || deferred.complete()).await??),
+            complete => Ok(complete),
+        }
     }
 
     async fn confirm_and_read(
@@ -204,6 +229,7 @@ pub(crate) fn is_short(request: &RangeRequest) -> bool {
 #[derive(Debug)]
 pub(crate) struct LongReads {
     threads: Arc<Semaphore>,
+    encoders: Arc<Semaphore>,
     /// When a read last found a free thread.
     busy_since: Mutex<Instant>,
 }
@@ -212,6 +238,7 @@ impl Default for LongReads {
     fn default() -> LongReads {
         LongReads {
             threads: Arc::new(Semaphore::new(LONG_READS_MAX)),
+            encoders: Arc::new(Semaphore::new(ENCODERS_MAX)),
             busy_since: Mutex::new(Instant::now()),
         }
     }
@@ -242,6 +269,12 @@ impl LongReads {
     pub async fn resume<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let permit = self.threads.clone().acquire_owned().await;
         LongReads::spawn(permit.map_err(|_| Error::Stopped)?, read).await
+    }
+
+    /// Encodes a large response. Many watchers may need that at once, so they do not share the queue of the reads.
+    pub async fn encode<T: Send + 'static>(&self, encode: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+        let permit = self.encoders.clone().acquire_owned().await;
+        LongReads::spawn(permit.map_err(|_| Error::Stopped)?, encode).await
     }
 
     async fn spawn<T: Send + 'static>(

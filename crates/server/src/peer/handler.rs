@@ -14,7 +14,7 @@ pub trait RequestHandler: Send + Sync + 'static {
     async fn promote(&self, id: u64, token: Option<&str>) -> Result<Vec<Member>, Error>;
     async fn lease_renew(&self, request: LeaseKeepAliveRequest) -> Result<LeaseKeepAliveResponse, Error>;
     /// Renews the leases for which that takes a single lookup, and returns their TTLs. The TTL of others is 0.
-    fn renew_known_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Error>;
+    async fn renew_known_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Error>;
     async fn lease_time_to_live(&self, request: LeaseInternalRequest) -> Result<LeaseInternalResponse, Error>;
     /// Hashes the key space at a revision; 0 is the current one.
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Error>;

@@ -49,7 +49,7 @@ impl RequestHandler for FakeMember {
             _ => Err(Error::Refused(Refusal::LeaseNotFound)),
         }
     }
-    fn renew_known_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Error> {
+    async fn renew_known_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Error> {
         Ok(ids.iter().map(|id| if *id == 7 { 60 } else { 0 }).collect())
     }
     async fn lease_time_to_live(&self, _: LeaseInternalRequest) -> Result<LeaseInternalResponse, Error> {

@@ -30,7 +30,14 @@ impl RunLoop {
                 self.database_jobs.fetch_add(1, Ordering::Relaxed);
                 self.database.send(job).ok();
             }
-            Output::Send(messages) => self.peers.send(messages),
+            Output::Send(messages) => {
+                // Lease renewals wait for this index, so it must cover everything that a follower may have applied.
+                self.shared
+                    .status
+                    .commit
+                    .store(self.replica.committed(), Ordering::Release);
+                self.peers.send(messages);
+            }
             Output::SendSnapshot { message, database } => {
                 let size = database.size();
                 let chunks = database.stream(SNAPSHOT_CHUNK_BYTES);

@@ -14,7 +14,7 @@ use proto::etcdserverpb::range_request::SortTarget;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberRemoveRequest,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, WatchCreateRequest,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, WatchCancelRequest, WatchCreateRequest,
     WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use test_support::{ReservedPort, TIMEOUT};
@@ -33,6 +33,15 @@ pub const ONE_WROTE: &str = "only one server allowed a write with an empty range
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(120);
 /// If the servers report no progress for this long, the comparison of events is postponed.
 const NO_WATCHER_TIMEOUT: Duration = Duration::from_millis(700);
+/// The calls that can take a permission away. A grant replaces the type of an existing permission.
+const REVOKING_METHODS: [&str; 6] = [
+    "Auth/AuthEnable",
+    "Auth/UserDelete",
+    "Auth/UserRevokeRole",
+    "Auth/RoleDelete",
+    "Auth/RoleGrantPermission",
+    "Auth/RoleRevokePermission",
+];
 
 pub struct Difference {
     /// Equal for similar differences.
@@ -93,14 +102,18 @@ impl Pair {
                 token,
                 broken,
             } => {
-                if method == "KV/Compact" {
-                    // Otherwise the compaction could cancel a slow watcher on one server only.
+                let may_revoke = REVOKING_METHODS.contains(&method.as_str());
+                if method == "KV/Compact" || may_revoke {
+                    // Otherwise the call could cancel a slow watcher on one server only.
                     self.compare_events().await?;
                 }
                 let responses = match method.as_str() {
                     "Maintenance/HashKV" => self.hashes(request, *token).await,
                     _ => self.both(method, request, *token).await,
                 };
+                if may_revoke {
+                    self.cancel_revoked_watchers().await;
+                }
                 self.compare(generator, method, request, *broken, &responses)
             }
             Op::Watch(request) => self.watch(request).await,
@@ -125,6 +138,28 @@ impl Pair {
             }
             Op::Learner => self.add_learner(generator).await,
         }
+    }
+
+    /// etcd keeps the watchers that have lost their permission, so the client cancels them there.
+    async fn cancel_revoked_watchers(&mut self) {
+        let encode = |request| {
+            WatchRequest {
+                request_union: Some(request),
+            }
+            .encode_to_vec()
+        };
+        // Both servers reject it, after they have sent all cancellations.
+        let marker = encode(RequestUnion::CreateRequest(WatchCreateRequest {
+            start_revision: -1,
+            ..WatchCreateRequest::default()
+        }));
+        let [ours, theirs] = &mut self.servers;
+        ours.watch(&marker, |response| response.created, TIMEOUT).await;
+        for watch_id in ours.revoked.drain(..) {
+            let cancel = encode(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+            theirs.watch(&cancel, |_| false, Duration::ZERO).await;
+        }
+        theirs.watch(&marker, |response| response.created, TIMEOUT).await;
     }
 
     /// Requests hashes until they are equal, because they depend on whether a compaction has finished.

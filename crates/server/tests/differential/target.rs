@@ -76,6 +76,8 @@ pub struct Target {
     watch_stream: Option<WatchStream>,
     /// What each watcher received since the last comparison.
     events: BTreeMap<i64, Vec<String>>,
+    /// Watchers that the server has cancelled because they lost their permission.
+    pub revoked: Vec<i64>,
 }
 
 impl Target {
@@ -98,6 +100,7 @@ impl Target {
             tokens: HashMap::new(),
             watch_stream: None,
             events: BTreeMap::new(),
+            revoked: Vec::new(),
         };
         eventually(&format!("{name} starts"), async || {
             let status = target.call("Maintenance/Status", &[], None).await;
@@ -287,11 +290,13 @@ impl Target {
                 response.header.as_ref().map_or(0, |header| header.revision)
             ));
         }
+        let mut reason = response.cancel_reason.as_str();
+        if !response.created && reason.ends_with("permission denied") {
+            self.revoked.push(response.watch_id);
+            reason = "";
+        }
         if response.canceled {
-            events.push(format!(
-                "canceled, compacted {}: {}",
-                response.compact_revision, response.cancel_reason
-            ));
+            events.push(format!("canceled, compacted {}: {}", response.compact_revision, reason));
         }
         events.extend(response.events.iter().map(|event| format!("{event:?}")));
     }

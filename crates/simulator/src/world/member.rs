@@ -211,6 +211,8 @@ impl World {
             ..Config::default()
         };
         config.state.audit = true;
+        // Most members apply even small transactions in several steps.
+        config.state.step_work = [1, 3, config.state.step_work][seed as usize % 3];
         config.state.quota = world.quota.map_or(Quota::Unlimited, Quota::Bytes);
         config.state.lease.ttl_seconds_min = TTL_MIN;
         config.state.lease.checkpoint = world.checkpoint;

@@ -180,6 +180,7 @@ impl<D: Disk> StateMachine<D> {
         };
         if before != (table.is_enabled(), table.revision()) {
             actions.push(Action::AuthChanged);
+            self.store.watch_hub().wake_consumers();
         }
         drop(table);
         for (bucket, key, value) in writes {

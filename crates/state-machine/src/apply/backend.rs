@@ -1,17 +1,20 @@
 //! The backend layer: executes requests.
 //!
 //! Invariant: a method checks everything before its first write, and takes time proportional to the size of the
-//! request. The exception is revoking a lease, which takes time proportional to the number of its keys.
+//! request. Changes of keys are only started here.
 
 use bytes::Bytes;
 use disk::Disk;
 use mutant::Bug;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{AlarmRequest, AlarmType};
 use proto::membershippb;
 use proto::raftpb::Entry;
 
+use super::keys::KeyChange;
+use super::steps::Started;
 use super::{Action, ApplyError, DecodedRequest, EntryError, Request, Response, auth, capped, corrupt};
 use crate::alarm::alarm_key;
 use crate::auth::AuthInfo;
@@ -19,23 +22,22 @@ use crate::error::Error;
 use crate::lease::{Uptime, encode_lease, lease_key};
 use crate::machine::StateMachine;
 use crate::membership::{member_key, to_go_json};
-use crate::mvcc::KeyRange;
 use crate::quota::{LEASE_COST, put_cost, txn_cost};
 use crate::schema::{self, Bucket};
-use crate::txn;
 use crate::version::{DowngradeInfo, Version};
 
 type ApplyResult = Result<Response, Error>;
 
 impl<D: Disk> StateMachine<D> {
     /// Passes a request through all layers.
-    pub(crate) fn apply_request(
+    pub(super) fn start_request(
         &mut self,
         decoded: DecodedRequest,
+        responds: bool,
         entry: &Entry,
         now: Uptime,
         actions: &mut Vec<Action>,
-    ) -> Result<ApplyResult, ApplyError> {
+    ) -> Result<Started, ApplyError> {
         let request = decoded.request;
         auth::check_passwords(&request).map_err(|reason| self.entry_error(entry, reason))?;
         let caller = AuthInfo {
@@ -43,30 +45,12 @@ impl<D: Disk> StateMachine<D> {
             revision: decoded.auth_revision,
         };
         if let Err(error) = self.check(&caller, &request) {
-            return Ok(Err(error));
+            return Ok(Started::Done(Err(error)));
         }
         if let Some(result) = self.execute_auth(&request, entry.term, now, actions) {
-            return Ok(result);
+            return Ok(Started::Done(result));
         }
-        let fits = self.fits(&request);
-        let mut result = self.execute(request, entry, now, actions)?;
-        if let Err(error) = &result
-            && error.is_fatal()
-        {
-            return Err(ApplyError::Storage {
-                index: entry.index,
-                error: error.clone(),
-            });
-        }
-        if result.is_ok() && !fits {
-            // The request was executed but reports an error: this is how the client and, through the alarm, the cluster
-            // notice.
-            result = Err(Error::NoSpace);
-            if !self.alarms.is_active(AlarmType::Nospace) {
-                actions.push(Action::RaiseNoSpace);
-            }
-        }
-        Ok(result)
+        self.execute(request, &caller, responds, entry, now, actions)
     }
 
     /// Checks that alarms and permissions allow a request.
@@ -80,7 +64,7 @@ impl<D: Disk> StateMachine<D> {
         auth::check(&self.auth, caller, request)
     }
 
-    fn fits(&self, request: &Request) -> bool {
+    pub(super) fn fits(&self, request: &Request) -> bool {
         let cost = match request {
             Request::Put(put) => put_cost(put),
             Request::Txn(txn) => txn_cost(txn),
@@ -93,23 +77,26 @@ impl<D: Disk> StateMachine<D> {
     fn execute(
         &mut self,
         request: Request,
+        caller: &AuthInfo,
+        responds: bool,
         entry: &Entry,
         now: Uptime,
         actions: &mut Vec<Action>,
-    ) -> Result<ApplyResult, ApplyError> {
+    ) -> Result<Started, ApplyError> {
         let bad = |reason: EntryError| ApplyError::Entry {
             index: entry.index,
             reason,
         };
         let term = entry.term;
-        Ok(match request {
+        let change = |request| Ok(Started::Changing(KeyChange::new(request, responds)));
+        Ok(Started::Done(match request {
             Request::Range(range) => self.store.reader().range(&range).map(Response::Range),
-            Request::Put(put) => self.put(&put),
-            Request::DeleteRange(delete) => self.delete_range(&delete),
-            Request::Txn(txn) => self.txn(&txn),
+            Request::Put(put) => return change(Op::RequestPut(put)),
+            Request::DeleteRange(delete) => return change(Op::RequestDeleteRange(delete)),
+            Request::Txn(txn) => return change(Op::RequestTxn(txn)),
             Request::Compaction(compaction) => self.compaction(&compaction, actions),
-            Request::LeaseGrant(grant) => self.lease_grant(&grant, term, now),
-            Request::LeaseRevoke(revoke) => self.lease_revoke(&revoke, term),
+            Request::LeaseGrant(grant) => self.lease_grant(&grant, &caller.username, term, now),
+            Request::LeaseRevoke(revoke) => return Ok(Started::Changing(KeyChange::revoke(revoke.id))),
             Request::LeaseCheckpoint(checkpoint) => Ok(self.lease_checkpoint(&checkpoint, term, now)),
             Request::Alarm(alarm) => Ok(self.alarm(&alarm, actions)),
             Request::ClusterVersionSet(set) => self
@@ -144,33 +131,7 @@ impl<D: Disk> StateMachine<D> {
             | Request::AuthRoleDelete(_)
             | Request::AuthUserList(_)
             | Request::AuthRoleList(_) => return Err(bad(EntryError::UnknownRequest)),
-        })
-    }
-
-    fn put(&mut self, request: &pb::PutRequest) -> ApplyResult {
-        let leases = self.leases.clone();
-        let mut write = self.store.write(&mut self.backend);
-        let response = txn::put(&mut write, request, &|id| leases.contains(id))?;
-        let changes = write.end();
-        self.leases.apply_changes(&changes);
-        Ok(Response::Put(response))
-    }
-
-    fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> ApplyResult {
-        let mut write = self.store.write(&mut self.backend);
-        let response = txn::delete_range(&mut write, request)?;
-        let changes = write.end();
-        self.leases.apply_changes(&changes);
-        Ok(Response::DeleteRange(response))
-    }
-
-    fn txn(&mut self, request: &pb::TxnRequest) -> ApplyResult {
-        let leases = self.leases.clone();
-        let mut write = self.store.write(&mut self.backend);
-        let response = txn::txn(&mut write, request, &|id| leases.contains(id))?;
-        let changes = write.end();
-        self.leases.apply_changes(&changes);
-        Ok(Response::Txn(response))
+        }))
     }
 
     fn compaction(&mut self, request: &pb::CompactionRequest, actions: &mut Vec<Action>) -> ApplyResult {
@@ -188,12 +149,12 @@ impl<D: Disk> StateMachine<D> {
         Ok(Response::Compaction(pb::CompactionResponse { header: Some(header) }))
     }
 
-    fn lease_grant(&mut self, request: &pb::LeaseGrantRequest, term: u64, now: Uptime) -> ApplyResult {
+    fn lease_grant(&mut self, request: &pb::LeaseGrantRequest, owner: &str, term: u64, now: Uptime) -> ApplyResult {
         let mut wanted = request.ttl;
         if mutant::planted(Bug::ApplyByLocalClock) {
             wanted += i64::from(now.subsec_millis() > 500);
         }
-        let record = self.leases.write().grant(request.id, wanted, now)?;
+        let record = self.leases.write().grant(request.id, wanted, owner, now)?;
         if !mutant::planted(Bug::SkipStoringLease) {
             self.backend
                 .put(Bucket::Lease, lease_key(record.id), encode_lease(&record));
@@ -204,30 +165,6 @@ impl<D: Disk> StateMachine<D> {
             id: record.id,
             ttl: record.ttl,
             error: String::new(),
-        }))
-    }
-
-    /// Deletes the lease and its keys, in key order, in one transaction and one commit.
-    fn lease_revoke(&mut self, request: &pb::LeaseRevokeRequest, term: u64) -> ApplyResult {
-        let mut keys = self.leases.read().keys(request.id)?;
-        if mutant::planted(Bug::ReorderLeaseDeletions) && self.config.member_id % 2 == 1 {
-            keys.reverse();
-        }
-        let mut write = self.store.write(&mut self.backend);
-        if mutant::planted(Bug::LeaveLastKeyOfRevokedLease) {
-            keys.pop();
-        }
-        for key in &keys {
-            write.delete_range(KeyRange::new(key, b""));
-        }
-        let changes = write.end();
-        self.leases.apply_changes(&changes);
-        if !mutant::planted(Bug::KeepRevokedLease) {
-            self.leases.write().remove(request.id)?;
-        }
-        self.backend.delete(Bucket::Lease, lease_key(request.id));
-        Ok(Response::LeaseRevoke(pb::LeaseRevokeResponse {
-            header: Some(self.header(term)),
         }))
     }
 

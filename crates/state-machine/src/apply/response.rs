@@ -1,6 +1,10 @@
 //! Responses to requests in the log.
 
 use proto::etcdserverpb as pb;
+use proto::etcdserverpb::response_op::Response as OpResponse;
+
+use crate::error::Error;
+use crate::txn::Deferred;
 
 /// The response to a request. Headers contain the revision; the server adds cluster, member and term.
 #[derive(Debug, Clone, PartialEq)]
@@ -11,6 +15,8 @@ pub enum Response {
     Put(pb::PutResponse),
     DeleteRange(pb::DeleteRangeResponse),
     Txn(pb::TxnResponse),
+    /// A deletion or transaction that reads many keys; see [`Response::complete`].
+    Deferred(Box<Deferred>),
     Compaction(pb::CompactionResponse),
     LeaseGrant(pb::LeaseGrantResponse),
     LeaseRevoke(pb::LeaseRevokeResponse),
@@ -33,4 +39,28 @@ pub enum Response {
     AuthRoleGet(pb::AuthRoleGetResponse),
     AuthRoleGrantPermission(pb::AuthRoleGrantPermissionResponse),
     AuthRoleRevokePermission(pb::AuthRoleRevokePermissionResponse),
+}
+
+impl Response {
+    /// Executes the deferred reads, if there are any.
+    ///
+    /// # Errors
+    /// See [`Deferred::complete`].
+    pub fn complete(self) -> Result<Response, Error> {
+        match self {
+            Response::Deferred(deferred) => deferred.complete(),
+            complete => Ok(complete),
+        }
+    }
+}
+
+impl From<OpResponse> for Response {
+    fn from(response: OpResponse) -> Response {
+        match response {
+            OpResponse::ResponseRange(range) => Response::Range(range),
+            OpResponse::ResponsePut(put) => Response::Put(put),
+            OpResponse::ResponseDeleteRange(delete) => Response::DeleteRange(delete),
+            OpResponse::ResponseTxn(txn) => Response::Txn(txn),
+        }
+    }
 }

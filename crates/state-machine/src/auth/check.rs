@@ -77,8 +77,8 @@ impl AuthTable {
     /// Checks a put. To attach a key to a lease, the user needs write permission for all keys of the lease, because
     /// revoking it deletes them.
     ///
+    /// # Errors
     /// See [`AuthTable::check_read`].
-    /// As [`AuthTable::check_read`].
     pub fn check_put(&self, info: &AuthInfo, leases: &Lessor, request: &PutRequest) -> Result<(), Error> {
         self.check(info, &request.key, &[], Access::Write)?;
         self.check_lease(info, leases, request.lease)?;
@@ -103,13 +103,33 @@ impl AuthTable {
     /// # Errors
     /// See [`AuthTable::check_read`].
     pub fn check_lease(&self, info: &AuthInfo, leases: &Lessor, id: i64) -> Result<(), Error> {
+        self.check_lease_keys(info, leases, id, Access::Write)
+    }
+
+    /// Checks one key for each permitted range that the lease uses, however many keys it has.
+    pub(super) fn check_lease_keys(
+        &self,
+        info: &AuthInfo,
+        leases: &Lessor,
+        id: i64,
+        access: Access,
+    ) -> Result<(), Error> {
         if self.check_admin(info).is_ok() {
             return Ok(());
         }
+        let mut from: &[u8] = b"";
         // A missing lease is reported when the request is executed.
-        let keys = leases.keys(id).unwrap_or_default();
-        keys.iter()
-            .try_for_each(|key| self.check(info, key, &[], Access::Write))
+        while let Some(key) = leases.keys_from(id, from).ok().and_then(|mut keys| keys.next()) {
+            self.check(info, key, &[], access)?;
+            match self
+                .permissions_of(&info.username)
+                .and_then(|own| own.end_of_range_with(key, access))
+            {
+                None | Some([]) => break,
+                Some(end) => from = end,
+            }
+        }
+        Ok(())
     }
 
     /// Checks all compares and operations of a transaction, in both branches and in nested transactions.

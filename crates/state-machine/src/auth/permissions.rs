@@ -46,11 +46,6 @@ impl Range {
         };
         Range { begin, end }
     }
-
-    fn overlaps(&self, other: &Range) -> bool {
-        let left = self.begin < other.begin && self.end <= other.begin;
-        !left && self.begin < other.end
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +54,7 @@ pub(super) enum Access {
     Write,
 }
 
-/// The permissions of a user.
+/// The permissions of a user. The ranges are sorted, and there is a gap between any two.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Permissions {
     read: Vec<Range>,
@@ -80,31 +75,42 @@ impl Permissions {
                 all.write.push(range);
             }
         }
-        all.read.sort_unstable();
-        all.write.sort_unstable();
+        merge(&mut all.read);
+        merge(&mut all.write);
         all
     }
 
     /// Whether the user may access a whole range.
     pub fn cover(&self, key: &[u8], range_end: &[u8], access: Access) -> bool {
+        match (self.end_of_range_with(key, access), range_end) {
+            (None, _) => false,
+            (Some([]), _) | (Some(_), []) => true,
+            (Some(_), [0]) => false,
+            (Some(end), _) => range_end <= end,
+        }
+    }
+
+    /// The end of the permitted range that contains a key, which is empty if the range has no end.
+    pub fn end_of_range_with(&self, key: &[u8], access: Access) -> Option<&[u8]> {
         let ranges = match access {
             Access::Read => &self.read,
             Access::Write => &self.write,
         };
-        let wanted = Range::new(key, range_end);
-        let mut overlapping = ranges.iter().filter(|range| wanted.overlaps(range));
-        let Some(first) = overlapping.next() else {
-            return false;
-        };
-        let mut reached = &first.end;
-        for range in overlapping {
-            if *reached < range.begin {
-                return false;
-            }
-            reached = reached.max(&range.end);
-        }
-        first.begin <= wanted.begin && *reached >= wanted.end
+        let position = ranges.partition_point(|range| range.begin.0 <= key).checked_sub(1)?;
+        Some(ranges[position].end.0.as_ref()).filter(|end| end.is_empty() || key < *end)
     }
+}
+
+fn merge(ranges: &mut Vec<Range>) {
+    ranges.retain(|range| range.begin < range.end);
+    ranges.sort_unstable();
+    ranges.dedup_by(|next, merged| {
+        let touches = next.begin <= merged.end;
+        if touches && next.end > merged.end {
+            merged.end = next.end.clone();
+        }
+        touches
+    });
 }
 
 /// Whether a permission has a key and a valid range.

@@ -35,7 +35,7 @@ impl AuthTable {
             },
             writes,
         );
-        self.changed(writes);
+        self.raise_revision(writes);
         Ok(())
     }
 
@@ -49,17 +49,12 @@ impl AuthTable {
         }
         let role = self.roles.remove(&request.role).ok_or(Error::RoleNotFound)?;
         writes(Bucket::AuthRoles, role.name, None);
-        let holders: Vec<_> = self
-            .users
-            .values()
-            .filter(|user| user.roles.contains(&request.role))
-            .cloned()
-            .collect();
-        for mut user in holders {
+        for name in self.holders.remove(&request.role).unwrap_or_default() {
+            let mut user = self.users[&name].clone();
             user.roles.retain(|role| *role != request.role);
             self.put_user(user, writes);
         }
-        self.changed(writes);
+        self.raise_revision(writes);
         Ok(())
     }
 
@@ -87,7 +82,7 @@ impl AuthTable {
             }
         }
         self.put_role(role, writes);
-        self.changed(writes);
+        self.raise_revision(writes);
         Ok(())
     }
 
@@ -106,7 +101,7 @@ impl AuthTable {
             return Err(Error::PermissionNotGranted);
         }
         self.put_role(role, writes);
-        self.changed(writes);
+        self.raise_revision(writes);
         Ok(())
     }
 

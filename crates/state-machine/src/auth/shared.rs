@@ -3,6 +3,7 @@
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
+use super::permissions::Access;
 use super::{AuthInfo, AuthTable};
 use crate::error::Error;
 use crate::lease::{Leases, Uptime};
@@ -30,6 +31,12 @@ impl Auth {
 
     pub fn revision(&self) -> u64 {
         self.read().revision()
+    }
+
+    /// The revision; `None` while authentication is disabled. Permissions are unchanged as long as this is.
+    pub fn enforced_revision(&self) -> Option<u64> {
+        let table = self.read();
+        table.is_enabled().then(|| table.revision())
     }
 
     /// Returns a user with its password hash, and the current auth revision. After checking the password, compare the
@@ -78,6 +85,15 @@ impl Auth {
     /// See [`AuthTable::check_lease`].
     pub fn check_lease(&self, info: &AuthInfo, id: i64) -> Result<(), Error> {
         self.read().check_lease(info, &self.leases.read(), id)
+    }
+
+    /// Checks that the user may read all keys of a lease.
+    ///
+    /// # Errors
+    /// See [`AuthTable::check_read`].
+    pub fn check_lease_read(&self, info: &AuthInfo, id: i64) -> Result<(), Error> {
+        self.read()
+            .check_lease_keys(info, &self.leases.read(), id, Access::Read)
     }
 
     /// # Errors

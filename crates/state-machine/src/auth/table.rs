@@ -1,6 +1,7 @@
 //! The tables of users, roles and simple tokens.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,8 +32,13 @@ pub struct AuthTable {
     revision: u64,
     pub(super) users: BTreeMap<String, User>,
     pub(super) roles: BTreeMap<String, Role>,
-    permissions: BTreeMap<String, Permissions>,
+    /// By user. They are combined from the roles when they are first needed after a change.
+    permissions: BTreeMap<String, OnceLock<Permissions>>,
+    /// The users of each role.
+    pub(super) holders: BTreeMap<String, BTreeSet<String>>,
     tokens: BTreeMap<String, Token>,
+    /// The number of tokens after expired ones were last removed.
+    tokens_kept: usize,
     token_ttl: Duration,
 }
 
@@ -51,6 +57,8 @@ impl AuthTable {
             roles: BTreeMap::new(),
             permissions: BTreeMap::new(),
             tokens: BTreeMap::new(),
+            holders: BTreeMap::new(),
+            tokens_kept: 0,
             token_ttl,
         }
     }
@@ -71,7 +79,7 @@ impl AuthTable {
             Ok(user) => Ok((text(&key), user)),
             Err(error) => Err(("authUsers", key, error)),
         });
-        let users = users.collect::<Result<_, _>>()?;
+        let users = users.collect::<Result<Vec<_>, _>>()?;
         let roles = roles.into_iter().map(|(key, value)| match Role::decode(value) {
             Ok(role) => Ok((text(&key), role)),
             Err(error) => Err(("authRoles", key, error)),
@@ -85,13 +93,13 @@ impl AuthTable {
         *self = AuthTable {
             enabled,
             revision,
-            users,
             roles,
-            permissions: BTreeMap::new(),
             tokens,
-            token_ttl: self.token_ttl,
+            ..AuthTable::new(self.token_ttl)
         };
-        self.merge_permissions();
+        for (name, user) in users {
+            self.insert_user(name, user);
+        }
         Ok(())
     }
 
@@ -122,7 +130,8 @@ impl AuthTable {
     }
 
     pub(super) fn permissions_of(&self, user: &str) -> Option<&Permissions> {
-        self.permissions.get(user)
+        let combine = || Permissions::of(self.users[user].roles.iter().filter_map(|role| self.roles.get(role)));
+        Some(self.permissions.get(user)?.get_or_init(combine))
     }
 
     /// Enables authentication.
@@ -194,7 +203,11 @@ impl AuthTable {
         if token_prefix.is_empty() {
             return Ok(String::new());
         }
-        self.tokens.retain(|_, token| token.expiry > now);
+        // Removing expired tokens only when their number has doubled keeps the average cost of a login constant.
+        if self.tokens.len() >= 2 * self.tokens_kept {
+            self.tokens.retain(|_, token| token.expiry > now);
+            self.tokens_kept = self.tokens.len();
+        }
         let token = format!("{token_prefix}.{index}");
         let expiry = now.saturating_add(self.token_ttl);
         self.tokens.insert(
@@ -221,26 +234,42 @@ impl AuthTable {
         self.tokens.retain(|_, token| token.username != user);
     }
 
-    /// Stores a changed user. Call [`AuthTable::changed`] afterwards.
+    /// Stores a changed user. Call [`AuthTable::raise_revision`] afterwards.
     pub(super) fn put_user(&mut self, user: User, writes: Writes<'_>) {
         writes(Bucket::AuthUsers, user.name.clone(), Some(user.encode_to_vec().into()));
-        self.users
-            .insert(String::from_utf8_lossy(&user.name).into_owned(), user);
+        self.insert_user(String::from_utf8_lossy(&user.name).into_owned(), user);
+    }
+
+    fn insert_user(&mut self, name: String, user: User) {
+        self.remove_user(&name);
+        for role in &user.roles {
+            self.holders.entry(role.clone()).or_default().insert(name.clone());
+        }
+        self.permissions.insert(name.clone(), OnceLock::new());
+        self.users.insert(name, user);
+    }
+
+    pub(super) fn remove_user(&mut self, name: &str) -> Option<User> {
+        let user = self.users.remove(name)?;
+        self.permissions.remove(name);
+        for role in &user.roles {
+            if let Some(holders) = self.holders.get_mut(role) {
+                holders.remove(name);
+            }
+        }
+        Some(user)
     }
 
     pub(super) fn put_role(&mut self, role: Role, writes: Writes<'_>) {
         writes(Bucket::AuthRoles, role.name.clone(), Some(role.encode_to_vec().into()));
-        self.roles
-            .insert(String::from_utf8_lossy(&role.name).into_owned(), role);
+        let name = String::from_utf8_lossy(&role.name).into_owned();
+        for user in self.holders.get(&name).into_iter().flatten() {
+            self.permissions.get_mut(user).map(OnceLock::take);
+        }
+        self.roles.insert(name, role);
     }
 
-    /// Increments the auth revision and recomputes all permissions after a change.
-    pub(super) fn changed(&mut self, writes: Writes<'_>) {
-        self.raise_revision(writes);
-        self.merge_permissions();
-    }
-
-    fn raise_revision(&mut self, writes: Writes<'_>) {
+    pub(super) fn raise_revision(&mut self, writes: Writes<'_>) {
         self.revision += 1;
         writes(
             Bucket::Auth,
@@ -254,11 +283,6 @@ impl AuthTable {
         if self.revision == 0 {
             self.raise_revision(writes);
         }
-    }
-
-    fn merge_permissions(&mut self) {
-        let of = |user: &User| Permissions::of(user.roles.iter().filter_map(|role| self.roles.get(role)));
-        self.permissions = self.users.iter().map(|(name, user)| (name.clone(), of(user))).collect();
     }
 }
 

@@ -239,7 +239,7 @@ fn checks_every_part_of_a_request() {
     let fixture = Fixture::enabled();
     let mut leases = Lessor::new(LeaseConfig::default());
     for (id, key) in [(1, "b"), (2, "k")] {
-        leases.grant(id, 60, Duration::ZERO).unwrap();
+        leases.grant(id, 60, "", Duration::ZERO).unwrap();
         leases.attach(id, key.into()).unwrap();
     }
     let info = fixture.info("u");
@@ -438,4 +438,32 @@ fn permissions_survive_reload() {
         Err(Error::RoleNotFound),
         "the role was granted but never created"
     );
+}
+
+#[test]
+fn lease_check_finds_a_forbidden_key_between_permitted_ranges() {
+    let mut fixture = Fixture::new();
+    fixture.role(
+        "r",
+        &[
+            (Type::Write, "a", "c"),
+            (Type::Write, "e", ""),
+            (Type::Write, "x", "\0"),
+        ],
+    );
+    fixture.user("u", &["r"]);
+    fixture.user(ROOT, &[ROOT]);
+    change!(fixture, enable).unwrap();
+    for (key, is_permitted) in [("bb", true), ("A", false), ("c", false), ("e\0", false), ("w", false)] {
+        let mut leases = Lessor::new(LeaseConfig::default());
+        leases.grant(1, 60, "", Duration::ZERO).unwrap();
+        for key in ["a", "b", "e", "x", "z", key] {
+            leases.attach(1, key.into()).unwrap();
+        }
+        assert_eq!(
+            fixture.table.check_lease(&fixture.info("u"), &leases, 1).is_ok(),
+            is_permitted,
+            "{key}"
+        );
+    }
 }

@@ -44,7 +44,7 @@ impl AuthTable {
             },
             writes,
         );
-        self.changed(writes);
+        self.raise_revision(writes);
         Ok(())
     }
 
@@ -54,9 +54,9 @@ impl AuthTable {
         if self.enabled && request.name == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
-        let user = self.users.remove(&request.name).ok_or(Error::UserNotFound)?;
+        let user = self.remove_user(&request.name).ok_or(Error::UserNotFound)?;
         writes(Bucket::AuthUsers, user.name, None);
-        self.changed(writes);
+        self.raise_revision(writes);
         self.drop_tokens_of(&request.name);
         Ok(())
     }
@@ -76,7 +76,7 @@ impl AuthTable {
             decode_hash(&request.hashed_password)?
         };
         self.put_user(user, writes);
-        self.changed(writes);
+        self.raise_revision(writes);
         self.drop_tokens_of(&request.name);
         Ok(())
     }
@@ -100,7 +100,7 @@ impl AuthTable {
         user.roles.push(request.role.clone());
         user.roles.sort();
         self.put_user(user, writes);
-        self.changed(writes);
+        self.raise_revision(writes);
         Ok(())
     }
 
@@ -122,7 +122,7 @@ impl AuthTable {
             return Err(Error::RoleNotGranted);
         }
         self.put_user(user, writes);
-        self.changed(writes);
+        self.raise_revision(writes);
         Ok(())
     }
 }

@@ -1,6 +1,8 @@
 //! The lessor: grants, renews and expires leases.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +12,11 @@ use proto::leasepb;
 
 use crate::error::Error;
 
+use super::overdue::{Class, Overdue};
 use super::{CHECKPOINT_BATCH, LeaseConfig, LeaseInfo, REVOKE_RATE, TTL_SECONDS_MAX, Uptime};
+
+/// The most leases that one call of [`Lessor::expired`] finds to be overdue, which bounds its duration.
+const EXPIRIES_MAX: usize = 50_000;
 
 /// The result of a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,19 +42,23 @@ pub struct Totals {
 
 #[derive(Debug, Clone)]
 struct Lease {
+    /// Empty if it is unknown.
+    owner: Arc<str>,
     ttl: i64,
     /// The remaining TTL from a checkpoint in seconds; 0 if there is none.
     remaining_ttl: i64,
     /// `None` if this member is not the primary.
     expiry: Option<Uptime>,
     /// The key of the lease in [`Lessor::expiring`]; after the expiry, the time of the next revocation attempt.
+    /// `None` while it is in [`Lessor::overdue`].
     due: Option<Uptime>,
     keys: BTreeSet<Bytes>,
 }
 
 impl Lease {
-    fn new(ttl: i64, remaining_ttl: i64) -> Lease {
+    fn new(owner: Arc<str>, ttl: i64, remaining_ttl: i64) -> Lease {
         Lease {
+            owner,
             ttl,
             remaining_ttl,
             expiry: None,
@@ -76,6 +86,9 @@ pub struct Lessor {
     primary: bool,
     /// Primary only: when each lease expires or should be revoked again.
     expiring: BTreeSet<(Uptime, i64)>,
+    overdue: Overdue,
+    /// The number of leases of each owner.
+    owners: BTreeMap<Arc<str>, usize>,
     /// Primary only: when each lease is checkpointed next.
     checkpoints: BTreeSet<(Uptime, i64)>,
     totals: Totals,
@@ -91,18 +104,31 @@ impl Lessor {
 
     /// Replaces all leases with stored ones and makes this member non-primary. The keys must be attached afterwards.
     pub fn recover(&mut self, records: impl IntoIterator<Item = leasepb::Lease>) {
-        *self = Lessor {
-            totals: self.totals,
-            ..Lessor::new(self.config)
-        };
+        let previous = std::mem::replace(self, Lessor::new(self.config));
+        self.totals = previous.totals;
         for record in records {
             let ttl = record.ttl.max(self.config.ttl_seconds_min);
-            self.leases.insert(record.id, Lease::new(ttl, record.remaining_ttl));
+            let owner = self.count_lease_of(previous.leases.get(&record.id).map_or("", |lease| &lease.owner));
+            self.leases
+                .insert(record.id, Lease::new(owner, ttl, record.remaining_ttl));
         }
     }
 
+    /// Returns the copy of the name that all leases of the owner share.
+    fn count_lease_of(&mut self, owner: &str) -> Arc<str> {
+        let entry = self.owners.entry(owner.into());
+        let shared = entry.key().clone();
+        *entry.or_default() += 1;
+        shared
+    }
+
+    /// The number of leases that a user has granted.
+    pub fn owned_by(&self, owner: &str) -> usize {
+        self.owners.get(owner).copied().unwrap_or(0)
+    }
+
     /// Grants a lease and returns the record to store.
-    pub fn grant(&mut self, id: i64, ttl: i64, now: Uptime) -> Result<leasepb::Lease, Error> {
+    pub fn grant(&mut self, id: i64, ttl: i64, owner: &str, now: Uptime) -> Result<leasepb::Lease, Error> {
         if id == 0 {
             return Err(Error::LeaseNotFound);
         }
@@ -113,7 +139,8 @@ impl Lessor {
             return Err(Error::LeaseExists);
         }
         let ttl = ttl.max(self.config.ttl_seconds_min);
-        self.leases.insert(id, Lease::new(ttl, 0));
+        let owner = self.count_lease_of(owner);
+        self.leases.insert(id, Lease::new(owner, ttl, 0));
         self.totals.granted += 1;
         if self.primary {
             self.refresh(id, Duration::ZERO, now);
@@ -126,16 +153,24 @@ impl Lessor {
         })
     }
 
-    /// The keys of a lease, in the order in which every member deletes them.
-    pub fn keys(&self, id: i64) -> Result<Vec<Bytes>, Error> {
+    /// The keys of a lease that are not less than `from`, in the order in which every member deletes them.
+    pub fn keys_from<'a>(&'a self, id: i64, from: &[u8]) -> Result<impl Iterator<Item = &'a Bytes> + use<'a>, Error> {
         let lease = self.leases.get(&id).ok_or(Error::LeaseNotFound)?;
-        Ok(lease.keys.iter().cloned().collect())
+        Ok(lease.keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)))
+    }
+
+    pub fn keys(&self, id: i64) -> Result<Vec<Bytes>, Error> {
+        Ok(self.keys_from(id, b"")?.cloned().collect())
     }
 
     /// Removes a lease whose keys have been deleted.
     pub fn remove(&mut self, id: i64) -> Result<(), Error> {
         let lease = self.leases.remove(&id).ok_or(Error::LeaseNotFound)?;
         self.totals.revoked += 1;
+        match self.owners.get_mut(&lease.owner) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.owners.remove(&lease.owner)),
+        }
         if let Some(due) = lease.due {
             self.expiring.remove(&(due, id));
         }
@@ -164,6 +199,11 @@ impl Lessor {
         Some(record)
     }
 
+    /// The lease of a key; 0 if it has none.
+    pub fn lease_of(&self, key: &[u8]) -> i64 {
+        self.attached.get(key).copied().unwrap_or(0)
+    }
+
     /// Attaches a key to a lease. If it is attached to another lease, detach it first.
     pub fn attach(&mut self, id: i64, key: Bytes) -> Result<(), Error> {
         let lease = self.leases.get_mut(&id).ok_or(Error::LeaseNotFound)?;
@@ -181,6 +221,10 @@ impl Lessor {
             lease.keys.remove(key);
         }
         Some(id)
+    }
+
+    pub fn key_count(&self, id: i64) -> usize {
+        self.leases.get(&id).map_or(0, |lease| lease.keys.len())
     }
 
     pub fn contains(&self, id: i64) -> bool {
@@ -205,7 +249,6 @@ impl Lessor {
             id,
             granted_ttl: lease.ttl,
             expiry: lease.expiry,
-            keys: lease.keys.iter().cloned().collect(),
         })
     }
 
@@ -240,8 +283,8 @@ impl Lessor {
     }
 
     /// Makes this member the primary. Every lease starts again with its (checkpointed) TTL plus `extend`, because the
-    /// previous primary may have renewed it recently. If too many leases would expire in the same second, their expiry
-    /// is spread.
+    /// previous primary may have renewed it recently. If too many leases of one owner would expire in the same second,
+    /// their expiry is spread.
     pub fn promote(&mut self, extend: Duration, now: Uptime) {
         self.primary = true;
         let ids: Vec<i64> = self.leases.keys().copied().collect();
@@ -253,13 +296,20 @@ impl Lessor {
             self.refresh(id, extend, now);
             self.schedule_checkpoint(id, now);
         }
-        if self.leases.len() < REVOKE_RATE {
-            return;
+        let mut by_owner: BTreeMap<Arc<str>, Vec<i64>> = BTreeMap::new();
+        for id in self.ids_by_expiry() {
+            by_owner.entry(self.leases[&id].owner.clone()).or_default().push(id);
         }
+        for order in by_owner.into_values().filter(|ids| ids.len() >= REVOKE_RATE) {
+            self.spread(order, extend, now);
+        }
+    }
+
+    /// Extends leases, which are given in order of expiry, so that they can be revoked in time.
+    fn spread(&mut self, order: Vec<i64>, extend: Duration, now: Uptime) {
         // Use only part of the rate, so that other leases can expire as well.
         let per_second = (3 * REVOKE_RATE) / 4;
         let second = Duration::from_secs(1);
-        let order = self.ids_by_expiry();
         let left = |lessor: &Lessor, id: i64| {
             let expiry = lessor.leases[&id].expiry.unwrap_or(Duration::MAX);
             expiry.saturating_sub(now)
@@ -293,6 +343,7 @@ impl Lessor {
     pub fn demote(&mut self) {
         self.primary = false;
         self.expiring.clear();
+        self.overdue = Overdue::default();
         self.checkpoints.clear();
         for lease in self.leases.values_mut() {
             lease.expiry = None;
@@ -300,19 +351,28 @@ impl Lessor {
         }
     }
 
-    /// Returns up to `limit` expired leases to revoke, in order of expiry. Each is returned again after the retry
+    /// Returns up to `limit` expired leases to revoke; owners take turns. Each is returned again after the retry
     /// interval until it is revoked.
     pub fn expired(&mut self, now: Uptime, limit: usize) -> Vec<i64> {
         let mut expired = Vec::new();
         if !self.primary {
             return expired;
         }
-        while expired.len() < limit {
-            let Some((due, id)) = self.expiring.first().copied().filter(|(due, _)| *due <= now) else {
+        for _ in 0..EXPIRIES_MAX {
+            let Some((_, id)) = self.expiring.first().copied().filter(|(due, _)| *due <= now) else {
                 break;
             };
-            self.expiring.remove(&(due, id));
-            let Some(lease) = self.leases.get_mut(&id) else {
+            self.expiring.pop_first();
+            if let Some(lease) = self.leases.get_mut(&id) {
+                lease.due = None;
+                self.overdue.push(Class::new(lease.owner.clone(), lease.ttl), id);
+            }
+        }
+        while expired.len() < limit
+            && let Some(id) = self.overdue.pop()
+        {
+            // The lease may have been revoked meanwhile, and its id may have been granted again.
+            let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.due.is_none()) else {
                 continue;
             };
             let again = now + self.config.retry_interval;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mutant::Bug;
 use proto::leasepb;
 
-use crate::mvcc::Changes;
+use crate::mvcc::Change;
 
 use super::{LeaseConfig, LeaseInfo, Lessor, Renewal, Totals, Uptime};
 
@@ -45,6 +45,15 @@ impl Leases {
         self.read().keys(id).ok()
     }
 
+    /// See [`Lessor::owned_by`].
+    pub fn owned_by(&self, owner: &str) -> usize {
+        self.read().owned_by(owner)
+    }
+
+    pub fn key_count(&self, id: i64) -> usize {
+        self.read().key_count(id)
+    }
+
     pub fn contains(&self, id: i64) -> bool {
         self.read().contains(id)
     }
@@ -72,12 +81,15 @@ impl Leases {
     }
 
     /// Attaches and detaches keys after a transaction. If it changed a key several times, the last change counts.
-    pub(crate) fn apply_changes(&self, changes: &Changes) {
-        if changes.changes.is_empty() {
+    pub(crate) fn apply_changes(&self, changes: &[Change]) {
+        if changes.is_empty() {
             return;
         }
         let mut table = self.write();
-        for change in &changes.changes {
+        for change in changes {
+            if table.lease_of(&change.kv.key) == change.kv.lease {
+                continue;
+            }
             if !mutant::planted(Bug::DeleteDetachedKeysWithLease) {
                 table.detach(&change.kv.key);
             }

@@ -14,12 +14,15 @@ fn lessor() -> Lessor {
 #[test]
 fn grant_validates_id_and_ttl() {
     let mut lessor = lessor();
-    assert_eq!(lessor.grant(0, 10, s(0)), Err(Error::LeaseNotFound));
-    assert_eq!(lessor.grant(1, TTL_SECONDS_MAX + 1, s(0)), Err(Error::LeaseTtlTooLarge));
-    assert_eq!(lessor.grant(1, -5, s(0)).unwrap().ttl, 2);
-    assert_eq!(lessor.grant(1, 10, s(0)), Err(Error::LeaseExists));
+    assert_eq!(lessor.grant(0, 10, "", s(0)), Err(Error::LeaseNotFound));
+    assert_eq!(
+        lessor.grant(1, TTL_SECONDS_MAX + 1, "", s(0)),
+        Err(Error::LeaseTtlTooLarge)
+    );
+    assert_eq!(lessor.grant(1, -5, "", s(0)).unwrap().ttl, 2);
+    assert_eq!(lessor.grant(1, 10, "", s(0)), Err(Error::LeaseExists));
     for id in [i64::MIN, -1, i64::MAX] {
-        assert_eq!(lessor.grant(id, TTL_SECONDS_MAX, s(0)).unwrap().id, id);
+        assert_eq!(lessor.grant(id, TTL_SECONDS_MAX, "", s(0)).unwrap().id, id);
     }
 }
 
@@ -27,7 +30,7 @@ fn grant_validates_id_and_ttl() {
 fn negative_ids_survive_a_restart() {
     let mut lessor = lessor();
     let records: Vec<_> = [i64::MIN, -1, 1, i64::MAX]
-        .map(|id| lessor.grant(id, 60, s(0)).unwrap())
+        .map(|id| lessor.grant(id, 60, "", s(0)).unwrap())
         .into();
     let stored: Vec<_> = records
         .iter()
@@ -46,7 +49,7 @@ fn negative_ids_survive_a_restart() {
 #[test]
 fn only_the_primary_expires_leases() {
     let mut lessor = lessor();
-    lessor.grant(1, 5, s(0)).unwrap();
+    lessor.grant(1, 5, "", s(0)).unwrap();
     assert!(lessor.expired(s(1000), 10).is_empty());
     assert_eq!(lessor.renew(1, s(0)), Renewal::NotPrimary);
     lessor.promote(s(1), s(10));
@@ -70,7 +73,7 @@ fn expired_leases_are_returned_in_batches() {
     let mut lessor = lessor();
     lessor.promote(s(0), s(0));
     for id in 1..=30 {
-        lessor.grant(id, 5, s(0)).unwrap();
+        lessor.grant(id, 5, "", s(0)).unwrap();
     }
     assert_eq!(lessor.expired(s(5), 20).len(), 20);
     assert_eq!(lessor.expired(s(5), 20).len(), 10);
@@ -81,7 +84,7 @@ fn expired_leases_are_returned_in_batches() {
 fn promotion_spreads_expiry() {
     let mut lessor = lessor();
     for id in 1..=3000 {
-        lessor.grant(id, 10, s(0)).unwrap();
+        lessor.grant(id, 10, "", s(0)).unwrap();
     }
     lessor.promote(s(0), s(0));
     // Leases must not exceed the revoke rate in any second, must not expire before their TTL, and must all expire after
@@ -98,8 +101,8 @@ fn promotion_spreads_expiry() {
 #[test]
 fn key_belongs_to_one_lease() {
     let mut lessor = lessor();
-    lessor.grant(1, 5, s(0)).unwrap();
-    lessor.grant(2, 5, s(0)).unwrap();
+    lessor.grant(1, 5, "", s(0)).unwrap();
+    lessor.grant(2, 5, "", s(0)).unwrap();
     let key = Bytes::from_static(b"k");
     assert_eq!(lessor.attach(3, key.clone()), Err(Error::LeaseNotFound));
     lessor.attach(1, key.clone()).unwrap();
@@ -120,7 +123,7 @@ fn checkpoints_survive_leader_changes() {
     };
     let mut lessor = Lessor::new(config);
     lessor.promote(s(0), s(0));
-    lessor.grant(1, 3600, s(0)).unwrap();
+    lessor.grant(1, 3600, "", s(0)).unwrap();
     let mut left = 3600;
     let mut now = 0;
     for _ in 0..5 {
@@ -148,10 +151,30 @@ fn remaining_ttl_is_rounded_towards_zero() {
         id: 1,
         granted_ttl: 5,
         expiry: Some(Duration::from_millis(5500)),
-        keys: Vec::new(),
     };
     assert_eq!(info.ttl_seconds(s(1)), Some(4));
     assert_eq!(info.ttl_seconds(s(6)), Some(0));
     assert_eq!(info.ttl_seconds(s(7)), Some(-1));
     assert_eq!(LeaseInfo { expiry: None, ..info }.ttl_seconds(s(1)), None);
+}
+
+#[test]
+fn mass_expiry_does_not_delay_other_owners() {
+    for is_promoted_later in [false, true] {
+        let mut lessor = Lessor::new(LeaseConfig::default());
+        lessor.promote(s(0), s(0));
+        for id in 1..5000 {
+            lessor.grant(id, 10, "many", s(0)).unwrap();
+        }
+        lessor.grant(5000, 11, "one", s(0)).unwrap();
+        if is_promoted_later {
+            lessor.promote(s(0), s(0));
+        }
+        assert_eq!(lessor.expired(s(11), 2), [1, 5000]);
+        // An overdue id that is granted again is a new lease.
+        lessor.remove(2).unwrap();
+        lessor.grant(2, 10, "one", s(11)).unwrap();
+        assert_eq!(lessor.expired(s(11), 1), [3]);
+        assert_eq!((lessor.owned_by("many"), lessor.owned_by("one")), (4998, 2));
+    }
 }

@@ -4,6 +4,7 @@ mod crash;
 mod errors;
 mod leases;
 mod members;
+mod steps;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use proto::raftpb::{ConfChange, ConfChangeType, EntryType};
 use tempfile::TempDir;
 
 use super::*;
-use crate::apply::{Action, Response};
+use crate::apply::{Action, ApplyOutcome, Response};
 use crate::membership::{Change, ChangeContext, Member};
 
 type Machine = StateMachine<RealDisk>;

@@ -108,6 +108,7 @@ impl<D: Disk> Store<D> {
         if revision > current {
             return Err(Error::FutureRevision);
         }
+        self.shared.backlog.seal(&self.shared);
         self.shared.with_mut(|state| state.compacted = revision);
         backend.put(
             Bucket::Meta,

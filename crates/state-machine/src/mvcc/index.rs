@@ -11,6 +11,7 @@
 //! - The index copies keys instead of keeping slices of larger buffers, which would keep values in memory.
 
 mod history;
+mod size;
 
 use std::ops::ControlFlow;
 
@@ -18,6 +19,7 @@ use bytes::Bytes;
 use mutant::Bug;
 
 use self::history::History;
+pub(crate) use self::size::StoredSize;
 use super::revision::Revision;
 use crate::tree::{Summary, Tree, Visitor};
 
@@ -32,6 +34,8 @@ pub(crate) struct Modification {
     pub(crate) tombstone: bool,
     /// The size of the record. Known for the latest write of a key; 0 for deletions, and if it is unknown.
     pub(crate) bytes: u32,
+    /// The approximate size in the file, which is always known.
+    pub(crate) size: StoredSize,
 }
 
 impl History {
@@ -84,35 +88,52 @@ impl History {
     }
 }
 
-/// The number and size of the live keys in a subtree, and an upper bound of their latest main revision.
+/// The totals of a subtree or a key range.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LiveKeys {
-    keys: usize,
-    bytes: u64,
-    newest: i64,
+pub struct Totals {
+    /// Live keys.
+    pub keys: usize,
+    /// Live keys, and deleted ones that are not compacted yet.
+    pub entries: usize,
+    /// The size of the live keys, with their values and about 15 bytes of metadata each.
+    pub live_bytes: u64,
+    /// The approximate size of all records in the file, including the history.
+    pub stored_bytes: u64,
+    /// An upper bound of the latest main revision.
+    pub newest: i64,
 }
 
-impl Summary for LiveKeys {
+impl Totals {
+    /// The size of the records that a compaction would remove. It errs on the low side.
+    pub fn history_bytes(&self) -> u64 {
+        self.stored_bytes
+            .saturating_sub(StoredSize::upper_bound(self.keys, self.live_bytes))
+    }
+}
+
+impl Summary for Totals {
     type Value = History;
 
     fn of(history: &History) -> Self {
         let newest = history.newest();
-        LiveKeys {
+        Totals {
             keys: usize::from(!newest.tombstone),
-            bytes: newest.bytes.into(),
+            entries: 1,
+            live_bytes: newest.bytes.into(),
+            stored_bytes: history.stored_bytes(),
             newest: newest.revision.main,
         }
     }
 
     fn add(&mut self, other: &Self) {
-        self.keys += other.keys;
-        self.bytes += other.bytes;
-        self.newest = self.newest.max(other.newest);
+        self.replace(&Totals::default(), other);
     }
 
     fn replace(&mut self, old: &Self, new: &Self) -> bool {
         self.keys = self.keys + new.keys - old.keys;
-        self.bytes = self.bytes + new.bytes - old.bytes;
+        self.entries = self.entries + new.entries - old.entries;
+        self.live_bytes = self.live_bytes + new.live_bytes - old.live_bytes;
+        self.stored_bytes = self.stored_bytes + new.stored_bytes - old.stored_bytes;
         self.newest = self.newest.max(new.newest);
         true
     }
@@ -139,6 +160,16 @@ impl<'a> KeyRange<'a> {
         }
     }
 
+    pub fn overlaps(&self, other: &KeyRange<'_>) -> bool {
+        self.contains(other.start()) || other.contains(self.start())
+    }
+
+    fn start(&self) -> &'a [u8] {
+        match *self {
+            KeyRange::Key(start) | KeyRange::From(start) | KeyRange::Between(start, _) => start,
+        }
+    }
+
     pub fn contains(&self, key: &[u8]) -> bool {
         match *self {
             KeyRange::Key(only) => key == only,
@@ -158,13 +189,17 @@ pub(crate) struct IndexEntry {
 /// The key index. A clone is a snapshot.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Index {
-    tree: Tree<LiveKeys>,
+    tree: Tree<Totals>,
 }
 
 impl Index {
     /// The number of live keys.
     pub(crate) fn live(&self) -> usize {
         self.tree.summary().keys
+    }
+
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.tree.summary().stored_bytes
     }
 
     /// The latest change of a key visible at revision `at`.
@@ -241,16 +276,43 @@ impl Index {
         counter.count
     }
 
-    /// The size of the records of the live keys in a range, in O(log n).
-    pub(crate) fn live_bytes(&self, range: KeyRange<'_>) -> u64 {
-        let (from, to) = match range {
-            KeyRange::Key(key) => return self.tree.get(key).map_or(0, |history| history.newest().bytes.into()),
-            KeyRange::From(from) => (from, None),
-            KeyRange::Between(from, to) => (from, Some(to)),
+    /// The totals of a range, in O(log n).
+    pub(crate) fn totals(&self, range: KeyRange<'_>) -> Totals {
+        let mut totals = Totals::default();
+        self.visit(range, &mut totals);
+        totals
+    }
+
+    /// Adds the changes in a range since the main revision `from` to `changes`, in key order. Returns `false` and stops
+    /// if `changes` would exceed `limit`.
+    pub(crate) fn changes_since(
+        &self,
+        range: KeyRange<'_>,
+        from: i64,
+        limit: usize,
+        changes: &mut Vec<Modification>,
+    ) -> bool {
+        let mut collector = ChangeCollector {
+            from,
+            limit,
+            changes,
+            is_complete: true,
         };
-        let mut sum = LiveBytes(0);
-        self.tree.walk(from, to, &mut sum);
-        sum.0
+        self.visit(range, &mut collector);
+        collector.is_complete
+    }
+
+    fn visit(&self, range: KeyRange<'_>, visitor: &mut impl Visitor<Totals>) {
+        match range {
+            KeyRange::Key(key) => {
+                if let Some(history) = self.tree.get(key) {
+                    // These visitors do not use the key, so it is not copied.
+                    let _only_entry = visitor.entry(&Bytes::new(), history);
+                }
+            }
+            KeyRange::From(from) => self.tree.walk(from, None, visitor),
+            KeyRange::Between(from, to) => self.tree.walk(from, Some(to), visitor),
+        }
     }
 
     /// Compacts up to `limit` keys, starting at `from`, and adds the kept revisions ≤ `at` to `kept`. Returns the key
@@ -303,8 +365,8 @@ impl Collector {
     }
 }
 
-impl Visitor<LiveKeys> for Collector {
-    fn subtree(&mut self, summary: &LiveKeys) -> bool {
+impl Visitor<Totals> for Collector {
+    fn subtree(&mut self, summary: &Totals) -> bool {
         if summary.newest > self.at {
             return false;
         }
@@ -336,16 +398,37 @@ impl Visitor<LiveKeys> for Collector {
     }
 }
 
-struct LiveBytes(u64);
-
-impl Visitor<LiveKeys> for LiveBytes {
-    fn subtree(&mut self, summary: &LiveKeys) -> bool {
-        self.0 += summary.bytes;
+impl Visitor<Totals> for Totals {
+    fn subtree(&mut self, summary: &Totals) -> bool {
+        self.add(summary);
         true
     }
 
     fn entry(&mut self, _: &Bytes, history: &History) -> ControlFlow<()> {
-        self.0 += u64::from(history.newest().bytes);
+        self.add(&Totals::of(history));
+        ControlFlow::Continue(())
+    }
+}
+
+struct ChangeCollector<'a> {
+    from: i64,
+    limit: usize,
+    changes: &'a mut Vec<Modification>,
+    is_complete: bool,
+}
+
+impl Visitor<Totals> for ChangeCollector<'_> {
+    fn subtree(&mut self, summary: &Totals) -> bool {
+        summary.newest < self.from
+    }
+
+    fn entry(&mut self, _: &Bytes, history: &History) -> ControlFlow<()> {
+        let positions = history.count_until(self.from - 1)..history.len();
+        if self.changes.len() + positions.len() > self.limit {
+            self.is_complete = false;
+            return ControlFlow::Break(());
+        }
+        self.changes.extend(positions.map(|position| history.get(position)));
         ControlFlow::Continue(())
     }
 }
@@ -355,8 +438,8 @@ struct Counter {
     count: usize,
 }
 
-impl Visitor<LiveKeys> for Counter {
-    fn subtree(&mut self, summary: &LiveKeys) -> bool {
+impl Visitor<Totals> for Counter {
+    fn subtree(&mut self, summary: &Totals) -> bool {
         let settled = summary.newest <= self.at;
         if settled {
             self.count += summary.keys;
@@ -386,6 +469,7 @@ mod tests {
             version,
             tombstone: false,
             bytes: 0,
+            size: StoredSize::default(),
         }
     }
 
@@ -396,6 +480,7 @@ mod tests {
             version: 0,
             tombstone: true,
             bytes: 0,
+            size: StoredSize::default(),
         }
     }
 

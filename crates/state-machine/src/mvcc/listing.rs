@@ -185,7 +185,7 @@ mod tests {
         let mut listings = Vec::new();
         for reader in [store.reader(), Store::open(&backend).unwrap().0.reader()] {
             let bytes = live.iter().map(|kv| kv.encoded_len() as u64).sum::<u64>();
-            assert_eq!(reader.live_bytes(KeyRange::From(b"k5")), bytes);
+            assert_eq!(reader.totals(KeyRange::From(b"k5")).live_bytes, bytes);
             for (revision, limit) in [(0, 0), (0, 60), (110, 0), (110, 1000)] {
                 let request = RangeRequest {
                     key: "k".into(),

@@ -251,10 +251,9 @@ impl Harness {
                 sub += 1;
             }
         }
-        let changes = write.end();
-        assert_eq!(changes.changes.len() as i64, sub);
+        assert_eq!(write.changes().len() as i64, sub);
         self.model.current += i64::from(sub > 0);
-        assert_eq!(changes.revision, self.model.current);
+        assert_eq!(write.end(), self.model.current);
     }
 
     fn check_ranges(&self, rng: &mut Rng, times: usize) {

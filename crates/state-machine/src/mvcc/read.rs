@@ -8,6 +8,7 @@
 //!   "not found".
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use disk::Disk;
@@ -17,8 +18,9 @@ use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse};
 use proto::mvccpb::KeyValue;
 
+use super::cost;
 use super::counts::Counts;
-use super::index::{Index, IndexEntry, KeyRange, Modification};
+use super::index::{Index, IndexEntry, KeyRange, Modification, Totals};
 use super::revision::Revision;
 use super::store::{Shared, decode_record};
 use crate::backend::Snapshot;
@@ -50,6 +52,14 @@ pub struct ReadView<D: Disk> {
     pub(super) current: i64,
     pub(super) compacted: i64,
     pub(super) records: Snapshot<D>,
+}
+
+/// See [`ReadView::page`].
+pub(crate) struct Page {
+    pub kvs: Vec<KeyValue>,
+    /// The next key in the range, if there is one.
+    pub next: Option<Bytes>,
+    pub work: usize,
 }
 
 impl<D: Disk> KvReader<D> {
@@ -91,9 +101,19 @@ impl<D: Disk> KvReader<D> {
         self.shared.with(|state| state.backend.db().clone())
     }
 
-    /// The size of the live keys in a range, with their values and about 15 bytes of metadata each. Reads only the index.
-    pub fn live_bytes(&self, range: KeyRange<'_>) -> u64 {
-        self.shared.with(|state| state.index.live_bytes(range))
+    /// The number and size of the keys in a range, in O(log n).
+    pub fn totals(&self, range: KeyRange<'_>) -> Totals {
+        self.shared.with(|state| state.index.totals(range))
+    }
+
+    /// [`Totals::stored_bytes`] of all keys.
+    pub fn stored_bytes(&self) -> u64 {
+        self.shared.with(|state| state.index.stored_bytes())
+    }
+
+    /// Whether an entry is being applied in several steps. Linearizable reads wait for its end.
+    pub fn is_applying_long_entry(&self) -> bool {
+        self.shared.is_applying.load(Ordering::Relaxed)
     }
 
     pub fn counts(&self) -> &Counts {
@@ -224,6 +244,24 @@ impl<D: Disk> ReadView<D> {
         self.load_all(&found)
     }
 
+    /// The first keys of a range: at least one, and no more than `budget` allows.
+    pub(crate) fn page(&self, range: KeyRange<'_>, with_values: bool, budget: usize) -> Result<Page, Error> {
+        let (mut found, _) = self.index.select(range, self.current, budget.max(1) + 1, false);
+        let (mut len, mut work) = (0, 0);
+        while len < found.len() && work < budget.max(1) {
+            let bytes = if with_values { found[len].modification.bytes } else { 0 };
+            work += cost::work(1, bytes.into());
+            len += 1;
+        }
+        let next = found.get(len).map(|entry| entry.key.clone());
+        found.truncate(len);
+        let kvs = match with_values {
+            true => self.load_all(&found)?,
+            false => found.into_iter().map(key_only).collect(),
+        };
+        Ok(Page { kvs, next, work })
+    }
+
     /// Like [`ReadView::all`], but reads only the index, so values and leases are missing.
     pub fn all_without_values(&self, range: KeyRange<'_>) -> Vec<KeyValue> {
         let (found, _) = self.index.select(range, self.current, 0, false);
@@ -270,21 +308,29 @@ impl<D: Disk> ReadView<D> {
         &self,
         request: &RangeRequest,
         response: RangeResponse,
-        found: Vec<IndexEntry>,
+        mut found: Vec<IndexEntry>,
     ) -> Result<RangeResponse, Error> {
-        // The index contains everything but values and leases. With `keys_only`, etcd 3.7 returns 0 as the lease.
-        let from_index = request.keys_only && request.sort_target() != SortTarget::Value;
-        let mut kvs = match from_index {
-            true => found.into_iter().map(key_only).collect(),
-            false => self.load_all(&found)?,
-        };
-        filter(&mut kvs, request);
-        sort(&mut kvs, request);
-        let mut more = false;
-        if request.limit > 0 && kvs.len() as u64 > request.limit as u64 {
-            kvs.truncate(request.limit as usize + usize::from(mutant::planted(Bug::ExceedRangeLimit)));
-            more = true;
+        filter(&mut found, request);
+        let mut limit = usize::MAX;
+        let more = request.limit > 0 && found.len() as u64 > request.limit as u64;
+        if more {
+            limit = request.limit as usize + usize::from(mutant::planted(Bug::ExceedRangeLimit));
         }
+        // The index contains everything but values and leases, so most orders need only the records that are returned.
+        let mut kvs = if request.sort_target() == SortTarget::Value {
+            let mut kvs = self.load_all(&found)?;
+            kvs.sort_by(|a, b| directed(a.value.cmp(&b.value), request));
+            kvs.truncate(limit);
+            kvs
+        } else {
+            sort(&mut found, request);
+            found.truncate(limit);
+            match request.keys_only {
+                // etcd 3.7 returns 0 as the lease, too.
+                true => found.into_iter().map(key_only).collect(),
+                false => self.load_all(&found)?,
+            }
+        };
         if request.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value.clear());
         }
@@ -326,7 +372,7 @@ pub(super) fn missing(revision: Revision) -> Error {
 }
 
 /// The number of keys to select; 0 means all. One more than requested shows whether there are more.
-fn fetch_limit(request: &RangeRequest) -> usize {
+pub(super) fn fetch_limit(request: &RangeRequest) -> usize {
     match request.limit {
         limit if limit <= 0 || !default_order(request) || has_revision_filter(request) => 0,
         limit => usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1),
@@ -353,37 +399,41 @@ pub(crate) fn has_revision_filter(request: &RangeRequest) -> bool {
     bounds.into_iter().any(|bound| bound != 0)
 }
 
-fn filter(kvs: &mut Vec<KeyValue>, request: &RangeRequest) {
+fn filter(found: &mut Vec<IndexEntry>, request: &RangeRequest) {
     if !has_revision_filter(request) {
         return;
     }
     let within = |value: i64, min: i64, max: i64| (max == 0 || value <= max) && (min == 0 || value >= min);
-    kvs.retain(|kv| {
-        within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
-            && within(
-                kv.create_revision,
-                request.min_create_revision,
-                request.max_create_revision,
-            )
+    found.retain(|IndexEntry { modification, .. }| {
+        within(
+            modification.revision.main,
+            request.min_mod_revision,
+            request.max_mod_revision,
+        ) && within(
+            modification.created,
+            request.min_create_revision,
+            request.max_create_revision,
+        )
     });
 }
 
-fn sort(kvs: &mut [KeyValue], request: &RangeRequest) {
-    let target = request.sort_target();
-    let descending = request.sort_order() == SortOrder::Descend;
-    if target == SortTarget::Key && !descending {
-        return;
+/// Sorts entries that are in key order by anything but their values.
+fn sort(found: &mut [IndexEntry], request: &RangeRequest) {
+    let field: fn(&Modification) -> i64 = match request.sort_target() {
+        SortTarget::Key if request.sort_order() == SortOrder::Descend => return found.reverse(),
+        SortTarget::Key | SortTarget::Value => return,
+        SortTarget::Version => |change| change.version,
+        SortTarget::Create => |change| change.created,
+        SortTarget::Mod => |change| change.revision.main,
+    };
+    found.sort_by(|a, b| directed(field(&a.modification).cmp(&field(&b.modification)), request));
+}
+
+fn directed(order: std::cmp::Ordering, request: &RangeRequest) -> std::cmp::Ordering {
+    match request.sort_order() {
+        SortOrder::Descend => order.reverse(),
+        SortOrder::Ascend | SortOrder::None => order,
     }
-    kvs.sort_by(|a, b| {
-        let order = match target {
-            SortTarget::Key => a.key.cmp(&b.key),
-            SortTarget::Version => a.version.cmp(&b.version),
-            SortTarget::Create => a.create_revision.cmp(&b.create_revision),
-            SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
-            SortTarget::Value => a.value.cmp(&b.value),
-        };
-        if descending { order.reverse() } else { order }
-    });
 }
 
 fn key_only(found: IndexEntry) -> KeyValue {

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -20,10 +21,10 @@ use proto::mvccpb::KeyValue;
 use super::compact::Compaction;
 use super::counts::Counts;
 use super::hash::CompactionHashes;
-use super::index::{Index, Modification};
+use super::index::{Index, Modification, StoredSize};
 use super::read::KvReader;
 use super::revision::Revision;
-use super::watch::{WatchHub, Watchers};
+use super::watch::{Backlog, WatchHub, Watchers};
 use super::write::WriteTxn;
 use crate::backend::{Backend, Reader};
 use crate::error::Error;
@@ -49,6 +50,9 @@ pub(super) struct Shared<D: Disk> {
     pub(super) counts: Counts,
     /// Lock order: never take this lock while holding `state`.
     pub(super) watchers: Mutex<Watchers>,
+    pub(super) backlog: Backlog<D>,
+    /// An entry is being applied in several steps.
+    pub(super) is_applying: AtomicBool,
     /// Held while watchers catch up, so that only one thread does it.
     pub(super) catching_up: Mutex<()>,
 }
@@ -97,6 +101,8 @@ impl<D: Disk> Store<D> {
             hashes: Mutex::default(),
             counts: Counts::default(),
             watchers,
+            backlog: Backlog::default(),
+            is_applying: AtomicBool::new(false),
             catching_up: Mutex::default(),
         });
         Ok((
@@ -115,6 +121,7 @@ impl<D: Disk> Store<D> {
     /// leases.
     pub fn restore(&mut self, loaded: LoadedStore<D>) -> LeasedKeys {
         let current = loaded.state.current;
+        self.shared.backlog.clear();
         self.shared.with_mut(|state| *state = loaded.state);
         self.shared.watchers().restore(current);
         *self.shared.hashes.lock().unwrap_or_else(PoisonError::into_inner) = CompactionHashes::default();
@@ -127,6 +134,11 @@ impl<D: Disk> Store<D> {
     /// Starts a write transaction. `backend` must be the one that the store was opened with.
     pub fn write<'a>(&'a mut self, backend: &'a mut Backend<D>) -> WriteTxn<'a, D> {
         WriteTxn::new(&self.shared, backend)
+    }
+
+    /// See [`KvReader::is_applying_long_entry`].
+    pub(crate) fn set_applying(&self, is_applying: bool) {
+        self.shared.is_applying.store(is_applying, Ordering::Relaxed);
     }
 
     /// Returns a reader that can be used from any thread.
@@ -178,6 +190,7 @@ impl<D: Disk> LoadedStore<D> {
             } else {
                 u32::try_from(record.len()).unwrap_or(0)
             };
+            let size = StoredSize::of_record(record.len());
             let kv = decode_record(revision, record)?;
             newest = revision.main;
             let modification = Modification {
@@ -186,6 +199,7 @@ impl<D: Disk> LoadedStore<D> {
                 version: kv.version,
                 tombstone,
                 bytes,
+                size,
             };
             // etcd ignores a second deletion in a row, too.
             index.add(&kv.key, modification);

@@ -13,14 +13,17 @@
 //!
 //! ```text
 //! notify (each transaction)  -> synced watchers   -> queue of their stream -> WatchStream::pop
-//! step (each 100 ms, sooner) -> unsynced watchers -> the same, until they have caught up
+//! step (each 100 ms, sooner) -> the same, for transactions with many events or watchers
+//!                            -> unsynced watchers -> the same, until they have caught up
 //! ```
 
 mod catch_up;
 mod delivery;
+mod dispatch;
 mod matcher;
 mod queue;
 mod watchers;
+mod window;
 
 use std::sync::{Arc, PoisonError};
 
@@ -32,13 +35,13 @@ use proto::mvccpb::KeyValue;
 
 pub use catch_up::{CatchUpStatus, StepBudget};
 pub use delivery::{Delivery, Event};
+pub(super) use dispatch::{Backlog, notify};
 pub use queue::{Notify, StreamOptions};
 pub use watchers::WatchStats;
 pub(super) use watchers::Watchers;
 
 use super::read::ReadView;
 use super::store::Shared;
-use super::write::Changes;
 use crate::error::Error;
 use crate::lease::Uptime;
 use queue::Queue;
@@ -71,7 +74,13 @@ impl<D: Disk> WatchHub<D> {
 
     /// Sets the callback for work that should not wait for the next step.
     pub fn set_driver(&self, driver: Arc<dyn Notify>) {
+        self.shared.backlog.set_driver(driver.clone());
         self.shared.watchers().set_driver(driver);
+    }
+
+    /// Lets the next step notify the consumers of all streams, so that they check their permissions again.
+    pub(crate) fn wake_consumers(&self) {
+        self.shared.backlog.wake_consumers();
     }
 
     /// Opens a stream. `consumer` is notified when [`WatchStream::pop`] has a new delivery.
@@ -93,7 +102,13 @@ impl<D: Disk> WatchHub<D> {
     pub fn step(&self, now: Uptime, budget: StepBudget) -> Result<CatchUpStatus, Error> {
         self.shared.watchers().send_progress(now);
         let _one_at_a_time = self.shared.catching_up.lock().unwrap_or_else(PoisonError::into_inner);
-        catch_up::step(&self.shared, budget)
+        dispatch::drain(&self.shared, budget)?;
+        let status = catch_up::step(&self.shared, budget)?;
+        Ok(if self.shared.backlog.is_empty() {
+            status
+        } else {
+            CatchUpStatus::More
+        })
     }
 
     /// The time until the next [`WatchHub::step`], unless the driver is notified sooner.
@@ -124,23 +139,41 @@ pub struct WatchStream<D: Disk> {
 impl<D: Disk> WatchStream<D> {
     /// Adds a watcher. The response is queued: [`Delivery::Created`] or [`Delivery::Refused`].
     pub fn create(&self, request: &WatchCreateRequest) {
-        self.shared.watchers().create(self.id, request);
+        // The revision is read under the lock, so that no later one has been dispatched.
+        let mut watchers = self.shared.watchers();
+        watchers.create(self.id, request, self.revision());
     }
 
     /// Rejects a watcher on behalf of the caller, for example if permissions are missing. Clients see `reason`.
     pub fn refuse(&self, reason: String) {
-        self.shared.watchers().refuse(self.id, reason);
+        self.shared.watchers().refuse(self.id, reason, self.revision());
     }
 
     /// Cancels a watcher. The response [`Delivery::Canceled`] is queued, unless the watcher does not exist.
     pub fn cancel(&self, watch_id: i64) {
-        self.shared.watchers().cancel(self.id, watch_id);
+        self.shared
+            .watchers()
+            .cancel(self.id, watch_id, String::new(), self.revision());
+    }
+
+    /// Cancels the watchers for whose key and range end `denial` returns a reason, and drops their queued events.
+    pub fn revoke(&self, denial: impl Fn(&[u8], &[u8]) -> Option<String>) {
+        self.shared.watchers().revoke(self.id, denial, self.revision());
+    }
+
+    /// The number of watchers.
+    pub fn watchers(&self) -> usize {
+        self.shared.watchers().count(self.id)
+    }
+
+    fn revision(&self) -> i64 {
+        self.shared.with(|state| state.current)
     }
 
     /// Requests a progress notification for the whole stream. It is only sent if every watcher is synced; otherwise the
     /// client must retry.
     pub fn request_progress(&self) {
-        self.shared.watchers().request_progress(self.id);
+        self.shared.watchers().request_progress(self.id, self.revision());
     }
 
     /// Returns the next delivery to send.
@@ -159,16 +192,6 @@ impl<D: Disk> Drop for WatchStream<D> {
     fn drop(&mut self) {
         self.shared.watchers().close(self.id);
     }
-}
-
-/// Notifies synced watchers of the changes of a transaction, after the store's revision has been updated.
-pub(super) fn notify<D: Disk>(shared: &Shared<D>, changes: &Changes) {
-    let mut view: Option<ReadView<D>> = None;
-    let previous = |key: &[u8], revision: i64| {
-        let view = view.get_or_insert_with(|| ReadView::new(shared));
-        previous_of(view, key, revision)
-    };
-    shared.watchers().notify(changes, previous);
 }
 
 /// The previous version of a key; `None` if it did not exist or was compacted.

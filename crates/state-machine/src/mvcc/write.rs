@@ -12,7 +12,7 @@ use mutant::Bug;
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
-use super::index::{KeyRange, Modification};
+use super::index::{KeyRange, Modification, StoredSize};
 use super::read::ReadView;
 use super::revision::Revision;
 use super::store::Shared;
@@ -34,9 +34,15 @@ pub struct Change {
 pub struct Changes {
     /// The revision of the store after the transaction.
     pub revision: i64,
-    /// In order of execution; empty if nothing changed. The lessor attaches and detaches keys accordingly: the last
-    /// change of a key counts, and `kv.lease` is its new lease or 0.
+    /// In order of execution.
     pub changes: Vec<Change>,
+}
+
+/// A transaction between two steps. Nothing else may write keys or commit until it has ended.
+#[derive(Debug, Default)]
+pub(crate) struct Suspended {
+    changes: Vec<Change>,
+    operations: usize,
 }
 
 #[derive(Debug)]
@@ -58,6 +64,21 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
             begin,
             changes: Vec::new(),
             operations: 0,
+        }
+    }
+
+    pub(crate) fn suspend(self) -> Suspended {
+        Suspended {
+            changes: self.changes,
+            operations: self.operations,
+        }
+    }
+
+    pub(crate) fn resume(self, Suspended { changes, operations }: Suspended) -> Self {
+        WriteTxn {
+            changes,
+            operations,
+            ..self
         }
     }
 
@@ -102,12 +123,14 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
             if mutant::planted(Bug::ChangeCreateRevisionOnPut) {
                 kv.create_revision = revision.main;
             }
+            let bytes = kv.encoded_len();
             Modification {
                 revision,
                 created: kv.create_revision,
                 version: kv.version,
                 tombstone: false,
-                bytes: u32::try_from(kv.encoded_len()).unwrap_or(0),
+                bytes: u32::try_from(bytes).unwrap_or(0),
+                size: StoredSize::of_record(bytes),
             }
         };
         self.shared.with_mut(|state| state.index.put(&key, create));
@@ -118,59 +141,62 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
 
     /// Deletes all keys in a range and returns their number.
     pub fn delete_range(&mut self, range: KeyRange<'_>) -> usize {
-        self.operations += 1;
-        self.shared.counts.delete();
+        let before = self.changes.len();
+        self.delete_first(range, usize::MAX - 1);
+        self.changes.len() - before
+    }
+
+    /// Deletes up to `limit` keys of a range. Returns the key to continue at, if any are left.
+    pub(crate) fn delete_first(&mut self, range: KeyRange<'_>, limit: usize) -> Option<Bytes> {
         let mut found = self
             .shared
-            .with(|state| state.index.select(range, self.revision(), 0, false).0);
+            .with(|state| state.index.select(range, self.revision(), limit + 1, false).0);
+        let next = found.get(limit).map(|entry| entry.key.clone());
+        found.truncate(limit);
+        if next.is_none() {
+            self.operations += 1;
+            self.shared.counts.delete();
+        }
         if mutant::planted(Bug::LeaveLastKeyOfRangeDelete) && found.len() > 1 {
             found.pop();
         }
-        let count = found.len();
         for victim in found {
             let revision = self.next();
-            let record = KeyValue {
-                key: victim.key.clone(),
-                ..KeyValue::default()
-            }
-            .encode_to_vec();
-            self.backend
-                .put(Bucket::Key, revision.encode_tombstone(), record.into());
-            let kv = KeyValue {
+            let mut kv = KeyValue {
                 key: victim.key,
-                mod_revision: revision.main,
                 ..KeyValue::default()
             };
+            self.backend.put_message(Bucket::Key, &revision.encode_tombstone(), &kv);
+            let size = StoredSize::of_record(kv.encoded_len());
+            kv.mod_revision = revision.main;
             let deletion = Modification {
                 revision,
                 created: 0,
                 version: 0,
                 tombstone: true,
                 bytes: 0,
+                size,
             };
             let added = self.shared.with_mut(|state| state.index.add(&kv.key, deletion));
             debug_assert!(added, "revisions must increase, and only existing keys can be deleted");
             self.changes.push(Change { kv, deleted: true });
         }
-        count
+        next
     }
 
     pub fn changes(&self) -> &[Change] {
         &self.changes
     }
 
-    /// Ends the transaction: makes it visible to readers and notifies watchers.
-    pub fn end(self) -> Changes {
+    /// Ends the transaction: makes it visible to readers and notifies watchers. Returns the revision of the store.
+    pub fn end(self) -> i64 {
         self.shared.counts.txn(self.operations);
-        let changes = Changes {
-            revision: self.revision(),
-            changes: self.changes,
-        };
-        if !changes.changes.is_empty() {
-            self.shared.with_mut(|state| state.current = changes.revision);
-            watch::notify(self.shared, &changes);
+        let (revision, changes) = (self.revision(), self.changes);
+        if !changes.is_empty() {
+            self.shared.with_mut(|state| state.current = revision);
+            watch::notify(self.shared, Changes { revision, changes });
         }
-        changes
+        revision
     }
 
     /// The current value of a key, for `ignore_value` and `prev_kv`.

@@ -5,7 +5,7 @@ use disk::RealDisk;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
-use proto::etcdserverpb::{Compare, RangeRequest, RequestOp, ResponseOp};
+use proto::etcdserverpb::{Compare, DeleteRangeRequest, RangeRequest, RequestOp, ResponseOp};
 
 use super::*;
 use crate::backend::{Backend, Options};
@@ -258,17 +258,17 @@ impl Fixture {
     fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let mut write = self.store.write(&mut self.backend);
         let response = txn(&mut write, request, &|lease| lease == 7);
-        let changes = write.end();
         assert!(
-            response.is_ok() || changes.changes.is_empty(),
+            response.is_ok() || write.changes().is_empty(),
             "a rejected transaction changed something"
         );
+        write.end();
         response
     }
 
     fn put(&mut self, request: PutRequest) -> Result<PutResponse, Error> {
         let mut write = self.store.write(&mut self.backend);
-        let response = put(&mut write, &request, &|lease| lease == 7);
+        let response = put(&mut write, &request, &|lease| lease == 7, &mut Budget::new(1));
         write.end();
         response
     }
@@ -491,14 +491,15 @@ fn deleting_nothing_keeps_the_revision() {
     let mut f = Fixture::new();
     f.put(put_of("a", "1")).unwrap();
     let delete = |f: &mut Fixture, key: &'static str| {
-        let mut write = f.store.write(&mut f.backend);
         let request = DeleteRangeRequest {
             key: key.into(),
             prev_kv: true,
             ..DeleteRangeRequest::default()
         };
-        let response = delete_range(&mut write, &request).unwrap();
-        write.end();
+        let mut txn = f.txn(&then(vec![op(Request::RequestDeleteRange(request))])).unwrap();
+        let Some(Response::ResponseDeleteRange(response)) = txn.responses.remove(0).response else {
+            panic!("expected the response to a deletion")
+        };
         (
             response.deleted,
             response.header.unwrap().revision,

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::Origin;
 use crate::clients::operations::Operation;
+use crate::handle::Error;
 
 #[derive(Debug)]
 pub(super) enum Outcome {
@@ -19,6 +20,15 @@ pub(super) enum Outcome {
     Rejected(String),
     /// The request may have been applied, or may be later.
     Unknown,
+}
+
+impl Outcome {
+    pub fn of_error(error: &Error) -> Outcome {
+        match error.is_timeout() || *error == Error::Stopped {
+            true => Outcome::Unknown,
+            false => Outcome::Rejected(error.to_string()),
+        }
+    }
 }
 
 /// Absent fields are omitted.
@@ -43,7 +53,7 @@ pub struct Line<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     lease: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    user: Option<&'a str>,
+    pub(super) user: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     role: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,7 +79,7 @@ fn lease(id: i64) -> Option<String> {
 }
 
 impl<'a> Line<'a> {
-    pub(super) fn new(operation: &'static str) -> Line<'a> {
+    pub fn new(operation: &'static str) -> Line<'a> {
         Line {
             operation,
             ..Line::default()
@@ -110,6 +120,10 @@ impl<'a> Line<'a> {
             Outcome::Unknown => (Some("unknown"), None),
         };
         self
+    }
+
+    pub(super) fn is_rejection(&self) -> bool {
+        self.error.is_some()
     }
 
     pub(super) fn write(&self, origin: Option<&Origin>, output: &mut Vec<u8>) {

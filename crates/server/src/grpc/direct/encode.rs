@@ -69,11 +69,14 @@ impl Sender {
         }
     }
 
-    pub fn whole(&self, message: &impl Message) {
-        self.send(Part::Start {
-            len: message.encoded_len(),
+    pub async fn whole(&self, message: impl Message + 'static, reads: &LongReads) -> Result<(), Error> {
+        let len = message.encoded_len();
+        self.send(Part::Start { len });
+        self.data(match len {
+            ..READ_BYTES => message.encode_to_vec(),
+            _ => reads.encode(move || message.encode_to_vec()).await?,
         });
-        self.data(message.encode_to_vec());
+        Ok(())
     }
 
     /// A list can have hundreds of megabytes. Keys are freed as they are encoded, and other requests are served between the parts.

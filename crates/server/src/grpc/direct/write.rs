@@ -1,12 +1,18 @@
 //! The messages of the calls that are served directly.
 
+use std::sync::Arc;
+
 use http2::Connection;
+use prost::Message;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::DirectCalls;
-use super::encode::Sender;
+use super::encode::{Part, Sender};
+use crate::grpc::Api;
 use crate::grpc::call::Call;
 use crate::grpc::kv::Execute;
+use crate::grpc::limits::Billable;
 use crate::grpc::propose::unexpected;
 use crate::handle::{Error, Response};
 use crate::member::Member;
@@ -23,9 +29,8 @@ pub(super) trait Unary: Execute + Default + 'static {
 macro_rules! whole {
     ($($request:ty),*) => {
         $(impl Unary for $request {
-            async fn send_response(response: Self::Response, _: &Member, sender: &Sender) -> Result<(), Error> {
-                sender.whole(&response);
-                Ok(())
+            async fn send_response(response: Self::Response, member: &Member, sender: &Sender) -> Result<(), Error> {
+                sender.whole(response, &member.long_reads).await
             }
         })*
     };
@@ -56,7 +61,7 @@ impl Write for TxnRequest {
 }
 
 /// Answers a write with the state machine's response.
-pub(super) fn respond(calls: &DirectCalls, stream: u32, call: Call, response: Response, http: &mut Connection) {
+pub(super) fn respond(calls: &mut DirectCalls, stream: u32, call: Call, response: Response, http: &mut Connection) {
     let member = &calls.api.member;
     match response {
         Response::Put(mut response) => {
@@ -71,6 +76,31 @@ pub(super) fn respond(calls: &DirectCalls, stream: u32, call: Call, response: Re
             member.fill_header(&mut response.header);
             calls.respond(stream, call, &response, http);
         }
+        Response::Deferred(_) => {
+            let sender = Sender {
+                stream,
+                inbox: calls.parts.clone(),
+            };
+            let task = tokio::spawn(respond_later(calls.api.clone(), call, response, sender));
+            calls.passed_on.insert(stream, AbortOnDropHandle::new(task));
+        }
         other => calls.reject(stream, call, unexpected(&other), http),
     }
+}
+
+/// Executes the deferred reads of a write, and sends its response.
+async fn respond_later(api: Arc<Api>, call: Call, response: Response, sender: Sender) {
+    let error = match api.complete(response).await {
+        Ok(Response::DeleteRange(response)) => return send(&api, call, response, &sender).await,
+        Ok(Response::Txn(response)) => return send(&api, call, response, &sender).await,
+        Ok(other) => unexpected(&other),
+        Err(error) => error,
+    };
+    sender.send(Part::Rejected(api.fail_unary(call, error)));
+}
+
+async fn send(api: &Api, mut call: Call, response: impl Message + Billable + 'static, sender: &Sender) {
+    call.read(response.receipt());
+    api.finish_unary(call);
+    sender.send(Part::End(sender.whole(response, &api.member.long_reads).await));
 }

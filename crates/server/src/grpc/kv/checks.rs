@@ -19,7 +19,20 @@ pub(in crate::grpc) trait KvRequest: Message {
     fn operation(&self) -> Operation<'_>;
 
     /// Checks what does not depend on the caller or on the keys in the store, in etcd's order.
-    fn check(&self, member: &Member) -> Result<(), Error>;
+    fn check(&self, member: &Member) -> Result<(), Error> {
+        self.check_quota(member)?;
+        self.validate(member)
+    }
+
+    fn check_quota(&self, member: &Member) -> Result<(), Error> {
+        match self.operation() {
+            Operation::Put(put) => member.check_quota(put_cost(put)),
+            Operation::Txn(txn) => member.check_quota(txn_cost(txn)),
+            Operation::Range(_) | Operation::Delete(_) => Ok(()),
+        }
+    }
+
+    fn validate(&self, member: &Member) -> Result<(), Error>;
 
     /// Whether admission control applies. Serializable reads depend on no other member, and long reads have a limit of their own.
     fn needs_permit(&self) -> bool;
@@ -32,7 +45,7 @@ impl KvRequest for RangeRequest {
         Operation::Range(self)
     }
 
-    fn check(&self, member: &Member) -> Result<(), Error> {
+    fn validate(&self, member: &Member) -> Result<(), Error> {
         if member.is_learner() && !self.serializable {
             return Err(Error::Refused(Refusal::NotSupportedForLearner));
         }
@@ -51,8 +64,7 @@ impl KvRequest for PutRequest {
         Operation::Put(self)
     }
 
-    fn check(&self, member: &Member) -> Result<(), Error> {
-        member.check_quota(put_cost(self))?;
+    fn validate(&self, _: &Member) -> Result<(), Error> {
         Ok(txn::check_put(self)?)
     }
 
@@ -68,7 +80,7 @@ impl KvRequest for DeleteRangeRequest {
         Operation::Delete(self)
     }
 
-    fn check(&self, _: &Member) -> Result<(), Error> {
+    fn validate(&self, _: &Member) -> Result<(), Error> {
         Ok(txn::check_delete_range(self)?)
     }
 
@@ -84,8 +96,7 @@ impl KvRequest for TxnRequest {
         Operation::Txn(self)
     }
 
-    fn check(&self, member: &Member) -> Result<(), Error> {
-        member.check_quota(txn_cost(self))?;
+    fn validate(&self, member: &Member) -> Result<(), Error> {
         let ops_max = usize::try_from(member.config.max_txn_ops).unwrap_or(usize::MAX);
         Ok(txn::check_txn(self, ops_max)?)
     }

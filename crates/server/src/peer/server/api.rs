@@ -81,7 +81,7 @@ impl Transport {
             response.map(|response| response.encode_to_vec())
         } else if path == LEASE_RENEWALS_PATH {
             let Numbers { numbers } = Numbers::decode(body).map_err(malformed)?;
-            let ttls = handler.renew_known_leases(&numbers);
+            let ttls = handler.renew_known_leases(&numbers).await;
             ttls.map(|numbers| Numbers { numbers }.encode_to_vec())
         } else {
             let request = LeaseInternalRequest::decode(body).map_err(malformed)?;

@@ -59,7 +59,9 @@ fn replay_after_a_crash_restores_the_state() {
     let expected = whole.contents();
     let leases = |machine: &Machine| -> Vec<_> {
         let ids = machine.leases().ids_by_expiry();
-        ids.into_iter().map(|id| machine.leases().info(id).unwrap()).collect()
+        ids.into_iter()
+            .map(|id| (machine.leases().info(id).unwrap(), machine.leases().attached_keys(id)))
+            .collect()
     };
     let expected_leases = leases(&whole.machine);
     for cut in 0..=whole.log.len() {
@@ -105,10 +107,10 @@ fn snapshot_restores_the_same_state_as_the_log() {
     assert_eq!(reader.current_revision(), behind.machine.reader().current_revision());
     assert_eq!(leases.len(), 2);
     assert!(leases.info(i64::MIN).unwrap().expiry.is_none());
-    assert_eq!(leases.info(i64::MIN).unwrap().keys, [&b"key1"[..], b"key3"]);
+    assert_eq!(leases.attached_keys(i64::MIN).unwrap(), [&b"key1"[..], b"key3"]);
     behind.replay();
     behind.ok(put("after", "1", 1));
-    assert_eq!(leases.info(1).unwrap().keys, [&b"after"[..]]);
+    assert_eq!(leases.attached_keys(1).unwrap(), [&b"after"[..]]);
     drop(dir);
 }
 

@@ -11,7 +11,7 @@ fn revoking_a_lease_deletes_its_keys_in_one_revision() {
         fixture.ok(put(key, "v", 7));
     }
     fixture.ok(put("b", "free", 0));
-    assert_eq!(fixture.machine.leases().info(7).unwrap().keys, [&b"a"[..], b"c"]);
+    assert_eq!(fixture.machine.leases().attached_keys(7).unwrap(), [&b"a"[..], b"c"]);
     let Response::LeaseRevoke(answer) = fixture.ok(revoke(7)) else {
         panic!("unexpected response")
     };

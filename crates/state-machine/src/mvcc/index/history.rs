@@ -1,11 +1,11 @@
 //! The changes of one key. They take most of a member's memory between two compactions.
 //!
 //! Invariant: a history is never empty, and returns exactly the changes that it was given, however it stores them.
-//! Only the sizes of earlier writes may be forgotten.
+//! Only the exact sizes of earlier writes may be forgotten.
 
 use std::sync::Arc;
 
-use super::Modification;
+use super::{Modification, StoredSize};
 use crate::mvcc::revision::Revision;
 
 /// Oldest first.
@@ -21,51 +21,72 @@ pub(crate) enum History {
         newest_bytes: u32,
     },
     /// Anything else, such as deletions.
-    Mixed(Arc<Vec<Modification>>),
+    Mixed {
+        all: Arc<Vec<Modification>>,
+        stored_bytes: u64,
+    },
 }
 
-/// Half the size of a [`Revision`]. Those of all but huge transactions fit.
+/// A [`Revision`] and a [`StoredSize`] in eight bytes. The revisions of all but huge transactions fit.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PackedRevision(i64);
 
 impl PackedRevision {
-    const SUB_BITS: u32 = 12;
+    const SUB_BITS: u32 = 10;
 
-    fn new(revision: Revision) -> Option<PackedRevision> {
-        let packed = PackedRevision(revision.main << Self::SUB_BITS | revision.sub);
+    fn new(revision: Revision, size: StoredSize) -> Option<PackedRevision> {
+        let bits = revision.main << Self::SUB_BITS | revision.sub;
+        let packed = PackedRevision(bits << StoredSize::BITS | i64::from(size.0));
         (packed.unpack() == revision).then_some(packed)
     }
 
     fn unpack(self) -> Revision {
+        let bits = self.0 >> StoredSize::BITS;
         Revision {
-            main: self.0 >> Self::SUB_BITS,
-            sub: self.0 & ((1 << Self::SUB_BITS) - 1),
+            main: bits >> Self::SUB_BITS,
+            sub: bits & ((1 << Self::SUB_BITS) - 1),
         }
+    }
+
+    fn size(self) -> StoredSize {
+        StoredSize((self.0 & ((1 << StoredSize::BITS) - 1)) as u16)
     }
 }
 
-/// A list in one allocation, where `Arc<Vec<_>>` has two. The first slot holds its length; unused slots follow the revisions.
+/// A list in one allocation, where `Arc<Vec<_>>` has two. Unused slots follow the revisions.
 #[derive(Debug, Clone)]
 pub(crate) struct Revisions(Arc<[PackedRevision]>);
 
 impl Revisions {
+    /// The slots for the length of the list, the sum of its sizes, and its first revision.
+    const LEN: usize = 0;
+    const BYTES: usize = 1;
+    const FIRST: usize = 2;
+
     fn new(first: PackedRevision, second: PackedRevision) -> Revisions {
-        Revisions(Arc::new([PackedRevision(2), first, second]))
+        let bytes = first.size().bytes() + second.size().bytes();
+        Revisions(Arc::new([
+            PackedRevision(2),
+            PackedRevision(bytes as i64),
+            first,
+            second,
+        ]))
     }
 
     fn all(&self) -> &[PackedRevision] {
-        &self.0[1..=self.0[0].0 as usize]
+        &self.0[Self::FIRST..][..self.0[Self::LEN].0 as usize]
     }
 
     fn push(&mut self, revision: PackedRevision) {
         let len = self.all().len();
-        if len + 1 == self.0.len() {
+        if Self::FIRST + len == self.0.len() {
             let unused = std::iter::repeat_n(revision, growth(len));
             self.0 = self.0.iter().copied().chain(unused).collect();
         }
         let slots = Arc::make_mut(&mut self.0);
-        slots[0].0 += 1;
-        slots[len + 1] = revision;
+        slots[Self::LEN].0 += 1;
+        slots[Self::BYTES].0 += revision.size().bytes() as i64;
+        slots[Self::FIRST + len] = revision;
     }
 }
 
@@ -74,7 +95,7 @@ impl History {
         match self {
             History::One(_) => 1,
             History::Writes { revisions, .. } => revisions.all().len(),
-            History::Mixed(all) => all.len(),
+            History::Mixed { all, .. } => all.len(),
         }
     }
 
@@ -92,8 +113,18 @@ impl History {
                 version: first_version + position as i64,
                 tombstone: false,
                 bytes: if position + 1 == self.len() { *newest_bytes } else { 0 },
+                size: revisions.all()[position].size(),
             },
-            History::Mixed(all) => all[position],
+            History::Mixed { all, .. } => all[position],
+        }
+    }
+
+    /// The size of all records in the file.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        match self {
+            History::One(only) => only.size.bytes(),
+            History::Writes { revisions, .. } => revisions.0[Revisions::BYTES].0 as u64,
+            History::Mixed { stored_bytes, .. } => *stored_bytes,
         }
     }
 
@@ -112,7 +143,7 @@ impl History {
             History::Writes { revisions, .. } => {
                 revisions.all().partition_point(|revision| revision.unpack().main <= at)
             }
-            History::Mixed(all) => all.partition_point(|change| change.revision.main <= at),
+            History::Mixed { all, .. } => all.partition_point(|change| change.revision.main <= at),
         }
     }
 
@@ -122,7 +153,8 @@ impl History {
             && !next.tombstone
             && newest.created == next.created
             && newest.version.checked_add(1) == Some(next.version);
-        let packed = PackedRevision::new(newest.revision).zip(PackedRevision::new(next.revision));
+        let packed =
+            PackedRevision::new(newest.revision, newest.size).zip(PackedRevision::new(next.revision, next.size));
         match (&mut *self, packed.filter(|_| is_next_write)) {
             (History::One(_), Some((first, second))) => {
                 *self = History::Writes {
@@ -143,8 +175,16 @@ impl History {
                 revisions.push(revision);
                 *newest_bytes = next.bytes;
             }
-            (History::Mixed(all), _) => append(all, next),
-            _ => *self = History::Mixed(Arc::new(self.iter().chain([next]).collect())),
+            (History::Mixed { all, stored_bytes }, _) => {
+                append(all, next);
+                *stored_bytes += next.size.bytes();
+            }
+            _ => {
+                *self = History::Mixed {
+                    all: Arc::new(self.iter().chain([next]).collect()),
+                    stored_bytes: self.stored_bytes() + next.size.bytes(),
+                };
+            }
         }
     }
 
@@ -179,9 +219,9 @@ mod tests {
 
     #[test]
     fn packs_only_revisions_that_fit() {
-        let fits = |main, sub| PackedRevision::new(Revision { main, sub }).is_some();
-        assert!(fits(2, 0) && fits((1 << 51) - 1, 4095));
-        assert!(!fits(3, 4096) && !fits(1 << 51, 0) && !fits(i64::MAX, i64::MAX));
+        let fits = |main, sub| PackedRevision::new(Revision { main, sub }, StoredSize::default()).is_some();
+        assert!(fits(2, 0) && fits((1 << 43) - 1, 1023));
+        assert!(!fits(3, 1024) && !fits(1 << 43, 0) && !fits(i64::MAX, i64::MAX));
     }
 
     #[test]
@@ -206,6 +246,7 @@ mod tests {
                 created: 0,
                 version: 7,
                 bytes: 0,
+                size: StoredSize::of_record(5),
                 tombstone: false,
             }];
             let mut history = History::One(all[0]);
@@ -218,6 +259,7 @@ mod tests {
                     version: all[n].version + 1 + i64::from(choice == 3),
                     tombstone: choice == 1,
                     bytes: if n + 1 == LEN { 9 } else { 0 },
+                    size: StoredSize::of_record(1000 * n),
                 });
                 history.push(all[n + 1]);
             }
@@ -227,6 +269,10 @@ mod tests {
                 let mut rest = history.clone();
                 assert!(rest.remove_oldest(count));
                 assert_eq!(rest.iter().collect::<Vec<_>>(), all[count..]);
+                assert_eq!(
+                    rest.stored_bytes(),
+                    rest.iter().map(|change| change.size.bytes()).sum::<u64>()
+                );
             }
             assert!(!history.remove_oldest(all.len()));
         }

@@ -125,13 +125,13 @@ fn revision_survives_compaction_of_the_latest_deletion() {
         write.end();
         let mut write = store.write(&mut backend);
         write.delete_range(KeyRange::Key(b"k"));
-        assert_eq!(write.end().revision, 3);
+        assert_eq!(write.end(), 3);
         let mut write = store.write(&mut backend);
         write.put("k".into(), "v".into(), 0);
         write.end();
         let mut write = store.write(&mut backend);
         write.delete_range(KeyRange::Key(b"k"));
-        assert_eq!(write.end().revision, 5);
+        assert_eq!(write.end(), 5);
         store.compact(&mut backend, 5).unwrap();
         if finish {
             while store.compact_step(&mut backend, 1).unwrap() != CompactionStatus::Idle {}
@@ -248,7 +248,7 @@ fn concurrent_readers_see_complete_transactions() {
             for key in 0..8 {
                 write.put(format!("k{key}").into(), format!("{round}").into(), 0);
             }
-            let revision = write.end().revision;
+            let revision = write.end();
             if round % 20 == 19 {
                 store.compact(&mut backend, revision).unwrap();
             }

@@ -208,7 +208,11 @@ fn watchers_receive_every_event_once_or_a_compaction() {
                     client.read(&harness.model, rng.below(6) as usize);
                 }
             }
+            // While the lock is held, the writer leaves its transaction in the backlog.
+            let shared = harness.store.shared.clone();
+            let contended = (round % 7 == 0).then(|| shared.watchers());
             harness.write(&mut rng);
+            drop(contended);
             if rng.chance(4) {
                 let budget = StepBudget {
                     watchers_max: 3,

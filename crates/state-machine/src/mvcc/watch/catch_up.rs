@@ -1,30 +1,27 @@
 //! Lets unsynced watchers catch up.
 //!
 //! Invariants:
-//! - Each step reads one window of revisions for all watchers that need it, without blocking the store. A window never
-//!   splits a revision.
-//! - If only a few revisions were written during the step, they are read under the lock, so watchers can catch up with
-//!   a busy store.
+//! - Each step reads one window of revisions for all watchers that need it, without blocking the store.
+//! - If a window reaches the last dispatched revision, dispatching pauses until it is delivered. Watchers can therefore
+//!   catch up with a busy store.
 //! - Windows start at different watchers in turn, so a watcher that is far behind does not delay the others.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, ControlFlow};
-use std::sync::Arc;
+use std::ops::Bound;
 
 use disk::Disk;
-use proto::mvccpb::KeyValue;
 
 use super::super::read::ReadView;
-use super::super::revision::Revision;
-use super::super::store::{Shared, decode_record};
-use super::delivery::Event;
-use super::matcher::{Matcher, WatcherId};
+use super::super::store::Shared;
+use super::matcher::WatcherId;
 use super::watchers::{Watcher, Watchers};
-use super::{copy_of, previous_of};
+use super::window::Window;
 use crate::error::Error;
 
-/// Maximum number of revisions to read while the store is locked; these are recent and still in memory.
-const LOCKED_REVISIONS_MAX: i64 = 64;
+/// The events that one step delivers to all its watchers together, so that the backlog does not wait long.
+const STEP_EVENTS_MAX: usize = 1 << 20;
+/// A larger window is still delivered this many times, because reading it again would cost more.
+const DELIVERIES_MIN: usize = 16;
 
 /// Limits of one step.
 #[derive(Debug, Clone, Copy)]
@@ -60,20 +57,10 @@ pub enum CatchUpStatus {
 }
 
 /// A copy of the watchers that catch up in one step.
-struct Group {
-    watchers: BTreeMap<WatcherId, Watcher>,
-    matcher: Matcher,
-}
-
-/// The events of a window for each watcher.
-struct Window {
-    /// The last revision that was read completely.
-    end: i64,
-    events: BTreeMap<WatcherId, Vec<Arc<Event>>>,
-}
+type Group = Vec<(WatcherId, Watcher)>;
 
 pub(super) fn step<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<CatchUpStatus, Error> {
-    let (group, from, to, view) = {
+    let (group, revisions, view) = {
         let mut watchers = shared.watchers();
         let view = ReadView::new(shared);
         watchers.cancel_compacted(view.compact_revision());
@@ -84,29 +71,39 @@ pub(super) fn step<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<Ca
                 CatchUpStatus::Blocked
             });
         };
-        (Group::choose(&watchers, from, budget), from, watchers.current, view)
+        watchers.is_paused = watchers.current - from < budget.revisions_max as i64;
+        (choose(&watchers, from, budget), from..=watchers.current, view)
     };
-    let window = group.read(&view, from, to, budget)?;
+    let result = Window::read(&view, &group, revisions, budget).map(|window| deliver(shared, &group, &window));
     let mut watchers = shared.watchers();
-    let end = window.end;
-    group.deliver(&mut watchers, window);
-    let missed = watchers.current - end;
-    if end == to && missed > 0 && missed <= LOCKED_REVISIONS_MAX {
-        let group = Group::choose(&watchers, end + 1, budget);
-        let view = ReadView::new(shared);
-        let unbounded = StepBudget {
-            revisions_max: usize::MAX,
-            bytes_max: usize::MAX,
-            ..budget
-        };
-        let window = group.read(&view, end + 1, watchers.current, unbounded)?;
-        group.deliver(&mut watchers, window);
-    }
+    watchers.is_paused = false;
+    result?;
     Ok(if watchers.unsynced.is_empty() {
         CatchUpStatus::Done
     } else {
         CatchUpStatus::More
     })
+}
+
+/// Delivers one revision from an earlier view to all watchers that need it next and have room.
+pub(super) fn deliver_revision<D: Disk>(
+    shared: &Shared<D>,
+    view: &ReadView<D>,
+    revision: i64,
+    budget: StepBudget,
+) -> Result<(), Error> {
+    loop {
+        let mut group = choose(&shared.watchers(), revision, budget);
+        group.retain(|(_, watcher)| watcher.next == revision);
+        if group.is_empty() {
+            return Ok(());
+        }
+        deliver(
+            shared,
+            &group,
+            &Window::read(view, &group, revision..=revision, budget)?,
+        );
+    }
 }
 
 /// The first revision of the next window: the one needed by the next watcher with room in its queue.
@@ -126,118 +123,40 @@ fn next_window_start(watchers: &mut Watchers, compacted: i64) -> Option<i64> {
     Some(watchers.last_start.0)
 }
 
-impl Group {
-    /// Selects the watchers whose next revision is `from` or follows closest.
-    fn choose(watchers: &Watchers, from: i64, budget: StepBudget) -> Group {
-        let mut group = Group {
-            watchers: BTreeMap::new(),
-            matcher: Matcher::default(),
-        };
-        let mut room = BTreeMap::new();
-        for (_, id) in watchers.unsynced.range((from, (0, i64::MIN))..) {
-            if group.watchers.len() == budget.watchers_max {
-                break;
-            }
-            if *room.entry(id.0).or_insert_with(|| watchers.has_room(id.0))
-                && let Some(watcher) = watchers.watcher(*id)
-            {
-                group.matcher.insert(&watcher.keys, *id);
-                group.watchers.insert(*id, watcher.clone());
-            }
-        }
-        group
-    }
+/// Selects the watchers with room whose next revision is `from` or follows closest.
+fn choose(watchers: &Watchers, from: i64, budget: StepBudget) -> Group {
+    let mut room = BTreeMap::new();
+    let ids = watchers.unsynced.range((from, (0, i64::MIN))..).map(|(_, id)| *id);
+    ids.filter(|id| *room.entry(id.0).or_insert_with(|| watchers.has_room(id.0)))
+        .filter_map(|id| Some((id, watchers.watcher(id)?.clone())))
+        .take(budget.watchers_max)
+        .collect()
+}
 
-    /// Reads the events in `[from, to]` within the limits of the budget.
-    fn read<D: Disk>(&self, view: &ReadView<D>, from: i64, to: i64, budget: StepBudget) -> Result<Window, Error> {
-        let mut window = Window {
-            end: to,
-            events: BTreeMap::new(),
-        };
-        let (mut current, mut revisions, mut bytes) = (from - 1, 0, 0);
-        let start = Revision::start_of(from).encode();
-        let stop = Revision::start_of(to + 1).encode();
-        if from > to {
-            return Ok(window);
+/// Delivers a window to its watchers, except to those that have changed since or have no room.
+fn deliver<D: Disk>(shared: &Shared<D>, group: &Group, window: &Window) {
+    let mut events_left = STEP_EVENTS_MAX.max(DELIVERIES_MIN * window.len());
+    let mut full_stream = None;
+    for (id, before) in group {
+        if events_left == 0 || full_stream == Some(id.0) {
+            continue;
         }
-        view.records.for_each(&start, Some(&stop), |key, record| {
-            let (revision, tombstone) = Revision::decode(&key)?;
-            if revision.main != current {
-                if revisions >= budget.revisions_max || bytes >= budget.bytes_max {
-                    window.end = revision.main - 1;
-                    return Ok(ControlFlow::Break(()));
-                }
-                current = revision.main;
-                revisions += 1;
-            }
-            bytes += key.len() + record.len();
-            let kv = decode_record(revision, record)?;
-            self.add_event(view, revision.main, kv, tombstone, &mut window)?;
-            Ok(ControlFlow::Continue(()))
-        })?;
-        Ok(window)
-    }
-
-    /// Adds the event of a record for all watchers that match it.
-    fn add_event<D: Disk>(
-        &self,
-        view: &ReadView<D>,
-        revision: i64,
-        mut kv: KeyValue,
-        deleted: bool,
-        window: &mut Window,
-    ) -> Result<(), Error> {
-        let (mut ids, mut asked) = (Vec::new(), false);
-        self.matcher.for_each(&kv.key, |id| {
-            if let Some(watcher) = self.watchers.get(&id)
-                && watcher.wants(revision, deleted)
-            {
-                ids.push(id);
-                asked |= watcher.prev_kv;
-            }
-        });
-        if ids.is_empty() {
-            return Ok(());
-        }
-        if deleted {
-            kv.mod_revision = revision;
-        }
-        let mut event = Event {
-            kv: copy_of(kv),
-            deleted,
-            previous: None,
-        };
-        if asked && !event.creates() {
-            event.previous = previous_of(view, &event.kv.key, revision)?;
-        }
-        let event = Arc::new(event);
-        for id in ids {
-            window.events.entry(id).or_default().push(event.clone());
-        }
-        Ok(())
-    }
-
-    /// Delivers a window to its watchers, except to those that have changed since or have no room.
-    fn deliver(&self, watchers: &mut Watchers, mut window: Window) {
+        let (events, visited) = window.events_for(before);
+        events_left = events_left.saturating_sub(visited);
+        let mut watchers = shared.watchers();
         let current = watchers.current;
-        for (id, before) in &self.watchers {
-            // Watchers beyond this window do not need it, unless there is nothing left for them to read.
-            if before.next > window.end && before.next <= current {
-                continue;
-            }
-            if watchers
-                .watcher(*id)
-                .is_none_or(|now| now.serial != before.serial || now.next != before.next)
-            {
-                continue;
-            }
-            let sent = match window.events.remove(id) {
-                Some(events) => watchers.deliver(*id, current, events),
-                None => true,
-            };
-            if sent {
-                watchers.advance(*id, before.next.max(window.end + 1));
-            }
+        // Watchers beyond this window do not need it, unless there is nothing left for them to read.
+        let is_beyond = before.next > window.end && before.next <= current;
+        let has_changed = watchers
+            .watcher(*id)
+            .is_none_or(|now| now.serial != before.serial || now.next != before.next);
+        if is_beyond || has_changed {
+            continue;
+        }
+        if events.is_empty() || watchers.deliver(*id, current, events) {
+            watchers.advance(*id, before.next.max(window.end + 1));
+        } else {
+            full_stream = Some(id.0);
         }
     }
 }

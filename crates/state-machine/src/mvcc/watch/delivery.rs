@@ -61,9 +61,10 @@ pub enum Delivery {
         /// The current revision of the store.
         revision: i64,
     },
-    /// The client cancelled the watcher.
     Canceled {
         watch_id: i64,
+        /// Empty if the client cancelled the watcher.
+        reason: String,
         /// The current revision of the store.
         revision: i64,
     },
@@ -141,7 +142,12 @@ impl Delivery {
                 cancel_reason: reason,
                 ..WatchResponse::default()
             },
-            Delivery::Canceled { watch_id, revision } => WatchResponse {
+            Delivery::Canceled {
+                watch_id,
+                reason,
+                revision,
+            } => WatchResponse {
+                cancel_reason: reason,
                 header: header(revision),
                 watch_id,
                 canceled: true,
@@ -190,9 +196,10 @@ impl Delivery {
 /// fragments.
 fn fragments(whole: WatchResponse, bytes: usize) -> Vec<WatchResponse> {
     let empty = WatchResponse {
-        events: Vec::new(),
+        header: whole.header,
+        watch_id: whole.watch_id,
         fragment: true,
-        ..whole.clone()
+        ..WatchResponse::default()
     };
     let frame = empty.encoded_len();
     let mut pieces = Vec::new();

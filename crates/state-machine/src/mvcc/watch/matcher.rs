@@ -8,17 +8,33 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use crate::mvcc::KeyRange;
 use crate::tree::{Summary, Tree, Visitor};
 
 /// The id of a stream and that of the watcher in it.
 pub(super) type WatcherId = (u64, i64);
 
-/// The keys of a watcher; an owned [`super::super::index::KeyRange`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The keys of a watcher; an owned [`KeyRange`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Keys {
     One(Bytes),
     /// From the first key (inclusive) to the second (exclusive), or without end.
     Range(Bytes, Option<Bytes>),
+}
+
+impl Keys {
+    /// The key and the range end, as in a request.
+    pub(super) fn bounds(&self) -> (&[u8], &[u8]) {
+        match self {
+            Keys::One(key) => (key, b""),
+            Keys::Range(from, end) => (from, end.as_deref().unwrap_or(b"\0")),
+        }
+    }
+
+    pub(super) fn range(&self) -> KeyRange<'_> {
+        let (key, range_end) = self.bounds();
+        KeyRange::new(key, range_end)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -120,42 +136,67 @@ impl Matcher {
         }
     }
 
-    /// Calls `visit` for each watcher of a key.
-    pub(super) fn for_each(&self, key: &[u8], mut visit: impl FnMut(WatcherId)) {
-        if let Some(watchers) = self.keys.get(key) {
-            watchers.iter().copied().for_each(&mut visit);
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty() && *self.ranges.summary() == RangeEnd::Empty
+    }
+
+    pub(super) fn matches(&self, key: &[u8]) -> bool {
+        self.visit(key, |_| ControlFlow::Break(()))
+    }
+
+    /// Calls `visit` for the watchers of a key until it breaks. Returns whether it did.
+    pub(super) fn visit(&self, key: &[u8], mut visit: impl FnMut(WatcherId) -> ControlFlow<()>) -> bool {
+        if self
+            .keys
+            .get(key)
+            .into_iter()
+            .flatten()
+            .copied()
+            .try_for_each(&mut visit)
+            .is_break()
+        {
+            return true;
         }
         // All ranges that start before the key, then those that start at it.
-        let mut query = StabbingQuery { key, visit: &mut visit };
+        let mut query = StabbingQuery {
+            key,
+            visit,
+            flow: ControlFlow::Continue(()),
+        };
         self.ranges.walk(b"", Some(key), &mut query);
-        if let Some(ranges) = self.ranges.get(key) {
-            query.visit_covering(ranges);
-        }
+        query.flow.is_break()
+            || self
+                .ranges
+                .get(key)
+                .is_some_and(|ranges| query.visit_covering(ranges).is_break())
     }
 }
 
 struct StabbingQuery<'a, F> {
     key: &'a [u8],
-    visit: &'a mut F,
+    visit: F,
+    flow: ControlFlow<()>,
 }
 
-impl<F: FnMut(WatcherId)> StabbingQuery<'_, F> {
+impl<F: FnMut(WatcherId) -> ControlFlow<()>> StabbingQuery<'_, F> {
     /// `ranges` have the same start, which is not after the key.
-    fn visit_covering(&mut self, ranges: &<RangeEnd as Summary>::Value) {
-        for (_, watchers) in ranges.iter().rev().take_while(|(end, _)| end.covers(self.key)) {
-            watchers.iter().copied().for_each(&mut *self.visit);
-        }
+    fn visit_covering(&mut self, ranges: &<RangeEnd as Summary>::Value) -> ControlFlow<()> {
+        let covering = ranges.iter().rev().take_while(|(end, _)| end.covers(self.key));
+        covering
+            .flat_map(|(_, watchers)| watchers)
+            .copied()
+            .try_for_each(&mut self.visit)
     }
 }
 
-impl<F: FnMut(WatcherId)> Visitor<RangeEnd> for StabbingQuery<'_, F> {
+impl<F: FnMut(WatcherId) -> ControlFlow<()>> Visitor<RangeEnd> for StabbingQuery<'_, F> {
     fn subtree(&mut self, end: &RangeEnd) -> bool {
         !end.covers(self.key)
     }
 
     fn entry(&mut self, _: &Bytes, ranges: &<RangeEnd as Summary>::Value) -> ControlFlow<()> {
-        self.visit_covering(ranges);
-        ControlFlow::Continue(())
+        self.flow = self.visit_covering(ranges);
+        self.flow
     }
 }
 
@@ -192,7 +233,11 @@ mod tests {
             }
             let key = word(below(330));
             let mut found = Vec::new();
-            matcher.for_each(&key, |watcher| found.push(watcher));
+            matcher.visit(&key, |watcher| {
+                found.push(watcher);
+                ControlFlow::Continue(())
+            });
+            assert_eq!(matcher.matches(&key), !found.is_empty());
             found.sort_unstable();
             let mut expected: Vec<_> = model
                 .iter()
@@ -208,7 +253,7 @@ mod tests {
         for (keys, watcher) in model.drain(..) {
             matcher.remove(&keys, watcher);
         }
-        assert!(matcher.keys.is_empty());
+        assert!(matcher.is_empty());
         assert!(matcher.ranges.iter_from(b"").next().is_none());
     }
 }

@@ -96,6 +96,20 @@ impl Queue {
         room
     }
 
+    pub(super) fn wake_consumer(&self) {
+        self.consumer.notify();
+    }
+
+    pub(super) fn retain(&self, mut keep: impl FnMut(&Delivery) -> bool) {
+        let (mut state, mut removed) = (self.state(), 0);
+        state.deliveries.retain(|delivery| {
+            let is_kept = keep(delivery);
+            removed += if is_kept { 0 } else { delivery.cost() };
+            is_kept
+        });
+        state.bytes -= removed;
+    }
+
     /// Adds a control response.
     pub(super) fn push_control(&self, delivery: Delivery) {
         self.state().push(delivery);

@@ -50,13 +50,13 @@ impl Fixture {
     fn put(&mut self, key: &str, value: &str) -> i64 {
         let mut write = self.store.write(&mut self.backend);
         write.put(key.to_owned().into(), value.to_owned().into(), 0);
-        write.end().revision
+        write.end()
     }
 
     fn delete(&mut self, key: &str) -> i64 {
         let mut write = self.store.write(&mut self.backend);
         write.delete_range(KeyRange::Key(key.as_bytes()));
-        write.end().revision
+        write.end()
     }
 
     fn open(&self) -> WatchStream<RealDisk> {
@@ -584,7 +584,7 @@ fn restore_neither_repeats_nor_skips_events() {
     assert_eq!(read(&stream), ["0: a@4 put 3, a@5 put 4"]);
     let mut write = f.store.write(&mut other.backend);
     write.put("b".into(), "5".into(), 0);
-    assert_eq!(write.end().revision, 6);
+    assert_eq!(write.end(), 6);
     assert_eq!(read(&stream), ["2: b@6 put 5"]);
     assert_eq!(f.hub.stats().slow_watchers, 0);
 }
@@ -639,4 +639,79 @@ fn streams_on_other_threads_receive_all_events() {
             }
         }
     });
+}
+
+fn watch_prefix() -> WatchCreateRequest {
+    WatchCreateRequest {
+        range_end: "l".into(),
+        prev_kv: true,
+        ..watch("k", 0)
+    }
+}
+
+#[test]
+fn large_fan_out_is_left_to_the_driver_and_survives_a_compaction() {
+    // The driver delivers the first deletion directly, and the others through unsynced watchers.
+    for (keys, watchers, compacts) in [(100, 10, true), (300, 100, true), (17_000, 2, false)] {
+        let mut f = Fixture::new();
+        for n in 0..keys {
+            f.put(&format!("k{n:05}"), "v");
+        }
+        let (busy, other, late) = (f.open(), f.open(), f.open());
+        (0..watchers).for_each(|_| busy.create(&watch_prefix()));
+        other.create(&watch("x", 0));
+        read(&busy);
+        let mut write = f.store.write(&mut f.backend);
+        write.delete_range(KeyRange::From(b"k"));
+        let deleted = write.end();
+        let last = f.put("x", "1");
+        late.create(&watch_prefix());
+        other.request_progress();
+        assert_eq!((busy.queued(), read(&other)), (0, vec!["0 created".to_owned()]));
+        if compacts {
+            f.compact(last);
+        }
+        f.catch_up();
+        let events: Vec<_> = (0..keys).map(|n| format!("k{n:05}@{deleted} del was v")).collect();
+        let expected: Vec<_> = (0..watchers).map(|id| format!("{id}: {}", events.join(", "))).collect();
+        assert!(read(&busy) == expected, "{keys} keys");
+        assert_eq!(
+            read(&other),
+            [format!("0: x@{last} put 1"), format!("-1 progress {last}")]
+        );
+        assert_eq!(read(&late), ["0 created"]);
+        assert_eq!(f.hub.stats().slow_watchers, 0);
+    }
+}
+
+#[test]
+fn replay_does_not_read_the_history_of_other_keys() {
+    let mut f = Fixture::new();
+    f.put("a", "1");
+    for _ in 0..100 {
+        f.put("b", "other");
+    }
+    f.delete("a");
+    let stream = f.open();
+    stream.create(&watch("a", 1));
+    let budget = StepBudget {
+        revisions_max: 2,
+        ..StepBudget::default()
+    };
+    assert_eq!(f.hub.step(START, budget), Ok(CatchUpStatus::Done));
+    assert_eq!(read(&stream), ["0 created", "0: a@2 put 1, a@103 del"]);
+}
+
+#[test]
+fn revocation_drops_queued_events_and_later_progress() {
+    let mut f = Fixture::new();
+    let stream = f.open();
+    for key in ["a", "b"] {
+        stream.create(&watch(key, 0));
+        f.put(key, "1");
+    }
+    stream.request_progress();
+    stream.revoke(|key, _| (key == b"a").then(|| "denied".to_owned()));
+    f.put("a", "2");
+    assert_eq!(read(&stream), ["0 created", "1 created", "1: b@3 put 1", "0 canceled"]);
 }

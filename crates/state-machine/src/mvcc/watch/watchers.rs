@@ -3,9 +3,8 @@
 //! Invariants:
 //! - A watcher is either in `synced`, if all its events up to `current` are in its queue, or in `unsynced`, sorted by
 //!   the next revision it needs.
-//! - `current` is the revision of the last transaction that watchers were notified of; all decisions in this module use
-//!   it.
-//! - The file is only read for `prev_kv`, and only if a synced watcher of the key requested it.
+//! - `current` is the revision of the last transaction that was dispatched. The store may be ahead of it, but clients
+//!   do not notice: new watchers and progress requests refer to the store's revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,9 +14,7 @@ use bytes::Bytes;
 use mutant::Bug;
 use proto::etcdserverpb::WatchCreateRequest;
 use proto::etcdserverpb::watch_create_request::FilterType;
-use proto::mvccpb::KeyValue;
 
-use super::super::write::{Change, Changes};
 use super::delivery::{Delivery, Event};
 use super::matcher::{Keys, Matcher, WatcherId};
 use super::queue::{Notify, Queue, StreamOptions};
@@ -39,16 +36,20 @@ pub struct WatchStats {
 
 pub(crate) struct Watchers {
     pub(super) current: i64,
+    /// The writer must leave its transactions in the backlog, because watchers are about to reach `current`.
+    pub(super) is_paused: bool,
     streams: BTreeMap<u64, Stream>,
     next_stream: u64,
     next_serial: u64,
-    synced: Matcher,
+    pub(super) synced: Matcher,
     /// Sorted by the next revision that they need.
     pub(super) unsynced: BTreeSet<(i64, WatcherId)>,
     /// Where the last step started, so that all watchers get their turn.
     pub(super) last_start: (i64, WatcherId),
     /// The next progress notifications of the streams.
     timers: BTreeSet<(Uptime, u64)>,
+    /// Streams that have requested progress, by the revision that must be dispatched first.
+    progress_requests: BTreeSet<(i64, u64)>,
     pub(super) driver: Arc<dyn Notify>,
 }
 
@@ -97,6 +98,11 @@ impl Watcher {
             }
     }
 
+    /// Whether progress may be reported at a revision: it is neither before the watcher's start nor before its creation.
+    fn has_started(&self, revision: i64) -> bool {
+        self.start_revision <= revision && self.next <= revision + 1
+    }
+
     fn delivery(&self, watch_id: i64, revision: i64, events: Vec<Arc<Event>>) -> Delivery {
         Delivery::Events {
             watch_id,
@@ -119,6 +125,7 @@ impl Watchers {
     pub(crate) fn new(current: i64) -> Self {
         Watchers {
             current,
+            is_paused: false,
             streams: BTreeMap::new(),
             next_stream: 0,
             next_serial: 0,
@@ -126,6 +133,7 @@ impl Watchers {
             unsynced: BTreeSet::new(),
             last_start: (0, (0, 0)),
             timers: BTreeSet::new(),
+            progress_requests: BTreeSet::new(),
             driver: Arc::new(NoDriver),
         }
     }
@@ -185,17 +193,14 @@ impl Watchers {
         self.streams.values().map(|stream| stream.queue.pending_events()).sum()
     }
 
-    pub(super) fn refuse(&mut self, stream: u64, reason: String) {
+    pub(super) fn refuse(&mut self, stream: u64, reason: String, revision: i64) {
         if let Some(stream) = self.streams.get(&stream) {
-            stream.queue.push_control(Delivery::Refused {
-                reason,
-                revision: self.current,
-            });
+            stream.queue.push_control(Delivery::Refused { reason, revision });
         }
     }
 
-    pub(super) fn create(&mut self, stream_id: u64, request: &WatchCreateRequest) {
-        let current = self.current;
+    /// `current` is the store's revision.
+    pub(super) fn create(&mut self, stream_id: u64, request: &WatchCreateRequest, current: i64) {
         let Some(stream) = self.streams.get_mut(&stream_id) else {
             return;
         };
@@ -265,7 +270,7 @@ impl Watchers {
         stream.watchers.insert(watch_id, watcher);
     }
 
-    pub(super) fn cancel(&mut self, stream_id: u64, watch_id: i64) {
+    pub(super) fn cancel(&mut self, stream_id: u64, watch_id: i64, reason: String, revision: i64) {
         let Some(stream) = self.streams.get_mut(&stream_id) else {
             return;
         };
@@ -275,7 +280,8 @@ impl Watchers {
         }
         stream.queue.push_control(Delivery::Canceled {
             watch_id,
-            revision: self.current,
+            reason,
+            revision,
         });
         let Some(watcher) = watcher else {
             return;
@@ -284,7 +290,49 @@ impl Watchers {
         self.unregister((stream_id, watch_id), &watcher);
     }
 
-    pub(super) fn request_progress(&mut self, stream_id: u64) {
+    /// See [`super::WatchStream::revoke`].
+    pub(super) fn revoke(&mut self, stream_id: u64, denial: impl Fn(&[u8], &[u8]) -> Option<String>, revision: i64) {
+        let Some(stream) = self.streams.get(&stream_id) else {
+            return;
+        };
+        let denied = stream.watchers.iter().filter_map(|(watch_id, watcher)| {
+            let (key, range_end) = watcher.keys.bounds();
+            Some((*watch_id, denial(key, range_end)?))
+        });
+        let denied: BTreeMap<i64, String> = denied.collect();
+        let mut has_gap = false;
+        stream.queue.retain(|delivery| match delivery {
+            Delivery::Events { watch_id, events, .. } => {
+                let is_denied = match stream.watchers.contains_key(watch_id) {
+                    true => denied.contains_key(watch_id),
+                    false => events.iter().any(|event| denial(&event.kv.key, b"").is_some()),
+                };
+                has_gap |= is_denied;
+                !is_denied
+            }
+            // It would claim that the removed events were delivered.
+            Delivery::Progress { .. } => !has_gap,
+            _ => true,
+        });
+        for (watch_id, reason) in denied {
+            self.cancel(stream_id, watch_id, reason, revision);
+        }
+    }
+
+    pub(super) fn count(&self, stream: u64) -> usize {
+        self.streams.get(&stream).map_or(0, |stream| stream.watchers.len())
+    }
+
+    pub(super) fn wake_consumers(&self) {
+        self.streams.values().for_each(|stream| stream.queue.wake_consumer());
+    }
+
+    /// Reports progress once `revision` is dispatched.
+    pub(super) fn request_progress(&mut self, stream_id: u64, revision: i64) {
+        if revision > self.current {
+            self.progress_requests.insert((revision, stream_id));
+            return;
+        }
         let Some(stream) = self.streams.get(&stream_id) else {
             return;
         };
@@ -293,7 +341,7 @@ impl Watchers {
             && stream
                 .watchers
                 .values()
-                .all(|watcher| watcher.start_revision <= self.current);
+                .all(|watcher| watcher.has_started(self.current));
         if ready {
             stream.queue.push_progress(WHOLE_STREAM, self.current);
         }
@@ -316,7 +364,7 @@ impl Watchers {
                 .iter_mut()
                 .filter(|(_, watcher)| watcher.progress_notify)
             {
-                if watcher.idle && watcher.synced && watcher.start_revision <= self.current {
+                if watcher.idle && watcher.synced && watcher.has_started(self.current) {
                     stream.queue.push_progress(*watch_id, self.current);
                 }
                 watcher.idle = true;
@@ -326,60 +374,15 @@ impl Watchers {
         }
     }
 
-    /// Delivers changes to synced watchers. `previous` reads the version of a key before a revision.
-    pub(super) fn notify(
-        &mut self,
-        changes: &Changes,
-        mut previous: impl FnMut(&[u8], i64) -> Result<Option<KeyValue>, Error>,
-    ) {
-        let revision = changes.revision;
-        self.current = revision;
-        let mut due: BTreeMap<WatcherId, Vec<Arc<Event>>> = BTreeMap::new();
-        let mut failed = BTreeSet::new();
-        for change in &changes.changes {
-            let matching = self.matching(change, revision);
-            if matching.is_empty() {
-                continue;
-            }
-            let mut event = Event {
-                kv: change.kv.clone(),
-                deleted: change.deleted,
-                previous: None,
-            };
-            let asks = |id: &WatcherId| self.watcher(*id).is_some_and(|watcher| watcher.prev_kv);
-            if !event.creates() && matching.iter().any(asks) {
-                match previous(&event.kv.key, revision) {
-                    Ok(previous) => event.previous = previous,
-                    // These watchers become unsynced and read again when they catch up, where an error can be returned.
-                    Err(_) => failed.extend(matching.iter().copied().filter(asks)),
-                }
-            }
-            let event = Arc::new(event);
-            for id in matching {
-                due.entry(id).or_default().push(event.clone());
-            }
+    /// Records that all synced watchers have the events up to `revision` in their queues.
+    pub(super) fn dispatched(&mut self, revision: i64) {
+        self.current = self.current.max(revision);
+        while let Some((awaited, stream)) = self.progress_requests.first().copied()
+            && awaited <= self.current
+        {
+            self.progress_requests.pop_first();
+            self.request_progress(stream, awaited);
         }
-        for (id, events) in due {
-            if failed.contains(&id) || !self.deliver(id, revision, events) {
-                self.mark_unsynced(id, revision);
-            }
-        }
-        if !failed.is_empty() {
-            self.driver.notify();
-        }
-    }
-
-    fn matching(&self, change: &Change, revision: i64) -> Vec<WatcherId> {
-        let mut ids = Vec::new();
-        self.synced.for_each(&change.kv.key, |id| {
-            if self
-                .watcher(id)
-                .is_some_and(|watcher| watcher.wants(revision, change.deleted))
-            {
-                ids.push(id);
-            }
-        });
-        ids
     }
 
     pub(super) fn watcher(&self, (stream, watch_id): WatcherId) -> Option<&Watcher> {
@@ -408,7 +411,7 @@ impl Watchers {
     }
 
     /// Marks a synced watcher as unsynced because it missed `revision`.
-    fn mark_unsynced(&mut self, id: WatcherId, revision: i64) {
+    pub(super) fn mark_unsynced(&mut self, id: WatcherId, revision: i64) {
         let Some(stream) = self.streams.get_mut(&id.0) else {
             return;
         };
@@ -416,10 +419,10 @@ impl Watchers {
             return;
         };
         watcher.synced = false;
-        watcher.next = revision;
+        watcher.next = watcher.next.max(revision);
         stream.unsynced += 1;
         self.synced.remove(&watcher.keys, id);
-        self.unsynced.insert((revision, id));
+        self.unsynced.insert((watcher.next, id));
     }
 
     /// Records that an unsynced watcher has received all events below `next`; it becomes synced if there are no more.

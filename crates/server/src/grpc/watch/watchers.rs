@@ -1,0 +1,187 @@
+//! The watchers of one stream, within the permissions and limits of its client.
+//!
+//! Invariants:
+//! - A client receives no event that was written after it lost the permission to read the key.
+//! - Permissions belong to the user: a watcher outlives the token and the password with which it was created.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk::RealDisk;
+use proto::etcdserverpb::WatchCreateRequest;
+use replica::state_machine::mvcc::{Delivery, Notify, StreamOptions, WatchStream};
+use replica::state_machine::{AuthInfo, Error as Refusal};
+
+use crate::auth::Caller;
+use crate::clients::ClientName;
+use crate::clients::account::WatcherCount;
+use crate::clients::demand::Demand;
+use crate::grpc::Api;
+use crate::handle::{Error, Limit};
+use crate::metadata::Metadata;
+
+pub(in crate::grpc) struct ClientWatchers {
+    api: Api,
+    metadata: Metadata,
+    pub stream: WatchStream<RealDisk>,
+    notifier: Arc<Notifier>,
+    /// Who has created the watchers.
+    caller: Caller,
+    client: ClientName,
+    /// The auth revision at which all watchers were permitted; `None` without authentication.
+    checked_at: Option<u64>,
+    /// `None` if the client has no limits.
+    count: Option<WatcherCount>,
+}
+
+#[derive(Debug, Default)]
+struct Notifier(tokio::sync::Notify);
+
+impl Notify for Notifier {
+    fn notify(&self) {
+        self.0.notify_one();
+    }
+}
+
+/// The text with which a watcher is rejected or cancelled.
+pub(super) fn reason(error: &Error) -> String {
+    format!("rpc error: code = {:?} desc = {error}", error.code())
+}
+
+impl ClientWatchers {
+    pub fn open(api: &Api, metadata: Metadata, options: StreamOptions) -> ClientWatchers {
+        let (member, notifier) = (&api.member, Arc::new(Notifier::default()));
+        ClientWatchers {
+            api: api.clone(),
+            metadata,
+            stream: member.watches.open(options, notifier.clone(), member.uptime()),
+            notifier,
+            caller: Caller::AuthDisabled,
+            client: api.client.clone(),
+            checked_at: member.auth.table.enforced_revision(),
+            count: None,
+        }
+    }
+
+    fn identify(&self) -> Caller {
+        let member = &self.api.member;
+        member
+            .auth
+            .caller_without_wait(&self.api.credentials(&self.metadata), member.uptime())
+    }
+
+    fn set_caller(&mut self, caller: Caller) {
+        (self.client, self.caller) = (self.api.client(&caller), caller);
+    }
+
+    /// Creates a watcher. One that reads history may have to wait for the read limit.
+    pub async fn create(&mut self, request: &WatchCreateRequest) -> Result<(), Error> {
+        self.check_permissions();
+        let caller = self.identify();
+        let origin = self.api.origin(&caller);
+        // The hub rejects a negative revision with an error that takes precedence.
+        if request.start_revision >= 0
+            && let Err(error) = self.admit(caller, request).await
+        {
+            origin.inspect(|origin| origin.watch_rejected(&request.key, &request.range_end, &error));
+            return Err(error);
+        }
+        origin.inspect(|origin| origin.read("Watch", &request.key, &request.range_end));
+        self.stream.create(request);
+        self.update_count();
+        Ok(())
+    }
+
+    async fn admit(&mut self, caller: Caller, request: &WatchCreateRequest) -> Result<(), Error> {
+        let key = if request.key.is_empty() {
+            b"\0"
+        } else {
+            &request.key[..]
+        };
+        self.api
+            .member
+            .auth
+            .table
+            .check_read(&caller.info()?, key, &request.range_end)?;
+        self.set_caller(caller);
+        self.api
+            .admit(&self.caller, Demand::Watcher(request), Duration::MAX)
+            .await?;
+        let member = &self.api.member;
+        if member
+            .clients
+            .limits
+            .of(self.client.as_str())
+            .is_some_and(|account| !account.has_room_for_watcher())
+        {
+            member.metrics.limited_requests.with(&[Limit::Watchers.name()]).inc();
+            return Err(Error::Limited(Limit::Watchers));
+        }
+        Ok(())
+    }
+
+    pub fn cancel(&mut self, watch_id: i64) {
+        self.stream.cancel(watch_id);
+        self.update_count();
+    }
+
+    fn update_count(&mut self) {
+        let account = self.api.member.clients.limits.of(self.client.as_str());
+        self.count = account.map(|account| account.count_watchers(self.stream.watchers()));
+    }
+
+    /// The next delivery. This is cancel safe.
+    pub async fn next(&mut self) -> Delivery {
+        loop {
+            // The delivery must be queued before the check, or it could be newer than a revocation.
+            let is_ready = self.stream.queued() > 0;
+            if self.check_permissions() {
+                continue;
+            }
+            if is_ready && let Some(delivery) = self.stream.pop() {
+                if matches!(delivery, Delivery::Compacted { .. }) {
+                    self.update_count();
+                }
+                return delivery;
+            }
+            self.notifier.0.notified().await;
+        }
+    }
+
+    /// Waits until the client may receive events of this size.
+    pub async fn pace(&self, bytes: usize) -> Result<(), Error> {
+        if self.api.member.clients.limits.of(self.client.as_str()).is_some() {
+            self.api
+                .admit(&self.caller, Demand::Events(bytes as u64), Duration::MAX)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Cancels the watchers that are no longer permitted. Returns whether users or roles have changed.
+    fn check_permissions(&mut self) -> bool {
+        let revision = self.api.member.auth.table.enforced_revision();
+        if std::mem::replace(&mut self.checked_at, revision) == revision {
+            return false;
+        }
+        if !matches!(self.caller, Caller::User(_)) {
+            // Authentication was enabled after the watchers were created. A certificate may name their user.
+            self.set_caller(self.identify());
+        }
+        // The current permissions decide, however old the login is.
+        let user = AuthInfo {
+            revision: u64::MAX,
+            ..self.caller.info().unwrap_or_default()
+        };
+        let (origin, error) = (self.api.origin(&self.caller), Error::Refused(Refusal::PermissionDenied));
+        self.stream.revoke(|key, range_end| {
+            self.api.member.auth.table.check_read(&user, key, range_end).err()?;
+            origin
+                .as_ref()
+                .inspect(|origin| origin.watch_rejected(key, range_end, &error));
+            Some(reason(&error))
+        });
+        self.update_count();
+        true
+    }
+}

@@ -1,0 +1,121 @@
+//! The requests that change keys. Their work depends on the stored data, so they may need several steps.
+
+use bytes::Bytes;
+use disk::Disk;
+use mutant::Bug;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::request_op::Request as Op;
+
+use super::Response;
+use crate::error::Error;
+use crate::lease::lease_key;
+use crate::machine::StateMachine;
+use crate::mvcc::KeyRange;
+use crate::mvcc::write::Suspended;
+use crate::schema::Bucket;
+use crate::txn::{self, Budget, Execution};
+
+/// A request, and the write transaction that executes it.
+#[derive(Debug)]
+pub(super) struct KeyChange {
+    request: Kind,
+    write: Suspended,
+}
+
+#[derive(Debug)]
+enum Kind {
+    /// The most frequent request needs no plan.
+    Put(pb::PutRequest),
+    Planned(Execution),
+    /// Deletes the keys of a lease in key order, and then the lease.
+    Revoke {
+        id: i64,
+        next: Bytes,
+    },
+}
+
+impl KeyChange {
+    pub fn new(request: Op, responds: bool) -> KeyChange {
+        let request = match request {
+            Op::RequestPut(put) => Kind::Put(pb::PutRequest {
+                prev_kv: put.prev_kv && responds,
+                ..put
+            }),
+            other => Kind::Planned(Execution::new(other, responds)),
+        };
+        KeyChange {
+            request,
+            write: Suspended::default(),
+        }
+    }
+
+    pub fn revoke(id: i64) -> KeyChange {
+        KeyChange {
+            request: Kind::Revoke { id, next: Bytes::new() },
+            write: Suspended::default(),
+        }
+    }
+}
+
+impl<D: Disk> StateMachine<D> {
+    /// Returns the response, or `None` if the budget ends first.
+    pub(super) fn change_keys(
+        &mut self,
+        change: &mut KeyChange,
+        term: u64,
+        budget: &mut Budget,
+    ) -> Result<Option<Response>, Error> {
+        let lease_exists = &|id| self.leases.contains(id);
+        let mut write = self
+            .store
+            .write(&mut self.backend)
+            .resume(std::mem::take(&mut change.write));
+        let before = write.changes().len();
+        let response = match &mut change.request {
+            Kind::Put(put) => Some(Response::Put(txn::put(&mut write, put, lease_exists, budget)?)),
+            Kind::Planned(execution) => execution.advance(&mut write, lease_exists, budget)?,
+            Kind::Revoke { id, next } => {
+                let limit = budget.left();
+                let mut keys: Vec<_> = self
+                    .leases
+                    .read()
+                    .keys_from(*id, next)?
+                    .take(limit + 1)
+                    .cloned()
+                    .collect();
+                let is_last = keys.len() <= limit;
+                if !is_last || mutant::planted(Bug::LeaveLastKeyOfRevokedLease) {
+                    *next = keys.pop().unwrap_or_default();
+                }
+                if mutant::planted(Bug::ReorderLeaseDeletions) && self.config.member_id % 2 == 1 {
+                    keys.reverse();
+                }
+                for key in &keys {
+                    write.delete_range(KeyRange::Key(key));
+                }
+                budget.spend(keys.len());
+                is_last.then_some(Response::Empty)
+            }
+        };
+        self.leases.apply_changes(&write.changes()[before..]);
+        if response.is_none() {
+            change.write = write.suspend();
+            return Ok(None);
+        }
+        write.end();
+        match change.request {
+            Kind::Revoke { id, .. } => self.remove_lease(id, term).map(Some),
+            Kind::Put(_) | Kind::Planned(_) => Ok(response),
+        }
+    }
+
+    fn remove_lease(&mut self, id: i64, term: u64) -> Result<Response, Error> {
+        if !mutant::planted(Bug::KeepRevokedLease) {
+            self.leases.write().remove(id)?;
+        }
+        self.backend.delete(Bucket::Lease, lease_key(id));
+        Ok(Response::LeaseRevoke(pb::LeaseRevokeResponse {
+            header: Some(self.header(term)),
+        }))
+    }
+}

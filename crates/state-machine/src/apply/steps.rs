@@ -1,0 +1,159 @@
+//! Applies an entry in steps of bounded work, so that the caller can send heartbeats in between.
+//!
+//! Invariants:
+//! - Readers and watchers see the changes of an entry only after its last step.
+//! - Nothing is committed between the steps of an entry. After a crash, it is applied again from the start.
+
+use disk::Disk;
+use proto::etcdserverpb::AlarmType;
+use proto::raftpb::Entry;
+
+use super::keys::KeyChange;
+use super::{Action, ApplyError, ApplyOutcome, DecodedRequest, Response};
+use crate::error::Error;
+use crate::lease::Uptime;
+use crate::machine::StateMachine;
+use crate::txn::Budget;
+
+/// The result of [`StateMachine::apply_step`].
+#[derive(Debug)]
+pub struct ApplyStep {
+    /// `None` if the entry needs more steps.
+    pub outcome: Option<ApplyOutcome>,
+    /// The work that was done, in the unit of [`Config::step_work`](crate::Config::step_work).
+    pub work: usize,
+}
+
+/// An entry whose first step has started.
+#[derive(Debug)]
+pub(crate) struct Applying {
+    outcome: ApplyOutcome,
+    /// What is left to do. Without it, `outcome` has its result.
+    change: Option<KeyChange>,
+    fits_quota: bool,
+}
+
+/// A request that has passed through all layers.
+pub(super) enum Started {
+    Done(Result<Response, Error>),
+    Changing(KeyChange),
+}
+
+impl<D: Disk> StateMachine<D> {
+    /// Applies a whole normal entry. Does nothing if the entry has been applied already.
+    ///
+    /// # Errors
+    /// [`ApplyError`]: the member must stop.
+    pub fn apply(&mut self, entry: &Entry, now: Uptime) -> Result<ApplyOutcome, ApplyError> {
+        loop {
+            if let Some(outcome) = self.apply_step(entry, now, |_| true)?.outcome {
+                return Ok(outcome);
+            }
+        }
+    }
+
+    /// Starts or continues a normal entry. While [`StateMachine::is_applying`], pass the same entry again. `responds`
+    /// returns whether this member responds to the request with an id; otherwise its reads are skipped.
+    ///
+    /// # Errors
+    /// [`ApplyError`]: the member must stop.
+    pub fn apply_step(
+        &mut self,
+        entry: &Entry,
+        now: Uptime,
+        responds: impl FnOnce(u64) -> bool,
+    ) -> Result<ApplyStep, ApplyError> {
+        let mut applying = match self.applying.take() {
+            Some(applying) => applying,
+            None if self.should_apply(entry)? => self.start_entry(entry, now, responds)?,
+            None => {
+                return Ok(ApplyStep {
+                    outcome: Some(ApplyOutcome::empty(entry)),
+                    work: 0,
+                });
+            }
+        };
+        debug_assert_eq!(applying.outcome.index, entry.index);
+        let mut budget = Budget::new(self.config.step_work);
+        if let Some(change) = &mut applying.change {
+            applying.outcome.result = self.change_keys(change, entry.term, &mut budget).transpose();
+        }
+        let work = self.config.step_work - budget.left();
+        let is_unfinished = applying.change.is_some() && applying.outcome.result.is_none();
+        self.store.set_applying(is_unfinished);
+        if is_unfinished {
+            self.applying = Some(applying);
+            return Ok(ApplyStep { outcome: None, work });
+        }
+        let outcome = Some(self.finish_entry(entry, applying)?);
+        Ok(ApplyStep { outcome, work })
+    }
+
+    /// Whether an entry needs more steps.
+    pub fn is_applying(&self) -> bool {
+        self.applying.is_some()
+    }
+
+    fn start_entry(
+        &mut self,
+        entry: &Entry,
+        now: Uptime,
+        responds: impl FnOnce(u64) -> bool,
+    ) -> Result<Applying, ApplyError> {
+        // Exclude what compactions wrote since the last entry.
+        self.backend.take_writes_hash();
+        let mut applying = Applying {
+            outcome: ApplyOutcome::empty(entry),
+            change: None,
+            fits_quota: true,
+        };
+        if entry.data.is_empty() {
+            return Ok(applying);
+        }
+        let decoded = DecodedRequest::read(&entry.data).map_err(|reason| self.entry_error(entry, reason))?;
+        let outcome = &mut applying.outcome;
+        (outcome.id, outcome.kind) = (decoded.id, decoded.request.kind());
+        applying.fits_quota = self.fits(&decoded.request);
+        match self.start_request(decoded, responds(outcome.id), entry, now, &mut outcome.actions)? {
+            Started::Done(result) => outcome.result = Some(result),
+            Started::Changing(change) => applying.change = Some(change),
+        }
+        Ok(applying)
+    }
+
+    fn finish_entry(&mut self, entry: &Entry, applying: Applying) -> Result<ApplyOutcome, ApplyError> {
+        let mut outcome = applying.outcome;
+        match &outcome.result {
+            Some(Err(error)) if error.is_fatal() => {
+                return Err(ApplyError::Storage {
+                    index: entry.index,
+                    error: error.clone(),
+                });
+            }
+            Some(Ok(_)) if !applying.fits_quota => {
+                // The request was executed but reports an error: this is how the client and, through the alarm, the
+                // cluster notice.
+                outcome.result = Some(Err(Error::NoSpace));
+                if !self.alarms.is_active(AlarmType::Nospace) {
+                    outcome.actions.push(Action::RaiseNoSpace);
+                }
+            }
+            _ => {}
+        }
+        self.advance(entry);
+        Ok(outcome)
+    }
+}
+
+impl ApplyOutcome {
+    fn empty(entry: &Entry) -> ApplyOutcome {
+        ApplyOutcome {
+            index: entry.index,
+            term: entry.term,
+            id: 0,
+            kind: "",
+            result: None,
+            actions: Vec::new(),
+        }
+    }
+}

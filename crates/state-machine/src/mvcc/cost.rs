@@ -1,0 +1,108 @@
+//! What a read will cost, estimated from the index without reading a record.
+
+use disk::Disk;
+use proto::etcdserverpb::range_request::SortTarget;
+use proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
+
+use super::index::{KeyRange, Totals};
+use super::read::{ReadView, fetch_limit};
+
+/// Visiting a key in the index counts as reading this many bytes.
+pub const KEY_BYTES: u64 = 32;
+/// A page at an earlier revision counts the keys of its range, but visits only those near later changes.
+const PAST_KEYS_PER_BYTE: u64 = 4;
+/// Work is measured in keys. Reading or copying this many bytes takes about as long as handling one key.
+const BYTES_PER_WORK: u64 = 4096;
+/// The most changes that are looked up in the index for a replay. For more, the history is scanned.
+pub(super) const INDEXED_CHANGES_MAX: usize = 16_384;
+
+/// The work of handling keys with values of this total size.
+pub(crate) fn work(keys: usize, bytes: u64) -> usize {
+    keys + (bytes / BYTES_PER_WORK) as usize
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ReadCost {
+    /// The expected size of the response.
+    pub returned_bytes: u64,
+    /// What is read to compare, sort or filter keys.
+    pub scanned_bytes: u64,
+    /// An upper bound of the keys that are visited.
+    pub keys: usize,
+}
+
+impl ReadCost {
+    pub fn bytes(self) -> u64 {
+        self.returned_bytes + self.scanned_bytes
+    }
+
+    pub(crate) fn work(self) -> usize {
+        work(self.keys, self.bytes())
+    }
+}
+
+impl std::ops::AddAssign for ReadCost {
+    fn add_assign(&mut self, other: ReadCost) {
+        self.returned_bytes += other.returned_bytes;
+        self.scanned_bytes += other.scanned_bytes;
+        self.keys += other.keys;
+    }
+}
+
+impl<D: Disk> ReadView<D> {
+    pub fn totals(&self, range: KeyRange<'_>) -> Totals {
+        self.index.totals(range)
+    }
+
+    /// Takes O(log n). Assumes that the values in the range have similar sizes.
+    pub fn range_cost(&self, request: &RangeRequest) -> ReadCost {
+        let range = KeyRange::new(&request.key, &request.range_end);
+        let totals = self.totals(range);
+        let is_past = (1..totals.newest).contains(&request.revision);
+        let (keys, bytes) = match range {
+            _ if !is_past => (totals.keys, totals.live_bytes),
+            KeyRange::Key(key) => self
+                .index
+                .get(key, request.revision)
+                .map_or((0, 0), |found| (1, found.size.bytes())),
+            _ => (totals.entries, totals.stored_bytes),
+        };
+        if request.count_only {
+            // Only the current number of keys is stored in the branches of the index.
+            let keys = if is_past { keys } else { 0 };
+            return ReadCost {
+                returned_bytes: 0,
+                scanned_bytes: keys as u64 * KEY_BYTES,
+                keys,
+            };
+        }
+        let at_most = |limit: usize| if limit == 0 { keys } else { limit.min(keys) };
+        let selected = at_most(fetch_limit(request));
+        let returned = at_most(usize::try_from(request.limit).unwrap_or(0));
+        let record_bytes = bytes / keys.max(1) as u64;
+        let scanned_per_key = match request.sort_target() {
+            SortTarget::Value => record_bytes,
+            _ if crate::txn::check_range_stream(request).is_err() => KEY_BYTES,
+            _ => 0,
+        };
+        ReadCost {
+            returned_bytes: returned as u64 * if request.keys_only { KEY_BYTES } else { record_bytes },
+            scanned_bytes: selected as u64 * scanned_per_key
+                + if is_past { keys as u64 / PAST_KEYS_PER_BYTE } else { 0 },
+            keys: if is_past { keys } else { selected },
+        }
+    }
+
+    /// The size of the history that a new watcher reads before it is synced.
+    pub fn replay_bytes(&self, request: &WatchCreateRequest) -> u64 {
+        let from = request.start_revision;
+        if from < self.compacted.max(1) {
+            return 0;
+        }
+        let (range, mut changes) = (KeyRange::new(&request.key, &request.range_end), Vec::new());
+        match self.index.changes_since(range, from, INDEXED_CHANGES_MAX, &mut changes) {
+            true => changes.iter().map(|change| change.size.bytes()).sum(),
+            false => self.totals(range).stored_bytes,
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Passes the changes of transactions to synced watchers.
+//!
+//! Invariants:
+//! - The writer does a bounded amount of work and never waits for the watchers' lock. It leaves other transactions in a
+//!   backlog, which the driver dispatches in order.
+//! - The driver holds the lock for bounded work, too. If a transaction needs more, its watchers become unsynced. That
+//!   takes time in proportion to the sum of events and watchers, not to their product.
+//! - The longer the backlog is, the less work a transaction gets, so the driver keeps up with the writer.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use disk::Disk;
+use proto::mvccpb::KeyValue;
+
+use super::super::cost;
+use super::super::read::ReadView;
+use super::super::store::Shared;
+use super::super::write::Changes;
+use super::catch_up::{self, StepBudget};
+use super::delivery::Event;
+use super::matcher::WatcherId;
+use super::previous_of;
+use super::queue::Notify;
+use super::watchers::Watchers;
+use crate::error::Error;
+use crate::txn::Budget;
+
+/// The changes and matches of one transaction that the writer handles itself.
+const WRITER_WORK: usize = 256;
+/// The same for the driver, while it holds the lock once.
+const DRIVER_WORK: usize = 16_384;
+/// Reading a previous value costs as much as this many matches, besides its size.
+const PREVIOUS_WORK: usize = 4;
+
+/// What the writer has left to the driver.
+pub(crate) struct Backlog<D: Disk> {
+    queue: Mutex<Queue<D>>,
+    wakes_consumers: AtomicBool,
+    driver: Mutex<Option<Arc<dyn Notify>>>,
+}
+
+struct Queue<D: Disk> {
+    sealed: Vec<Batch<D>>,
+    /// The transactions after those. They get no view yet, because each view makes the next write copy index nodes.
+    open: Vec<Changes>,
+}
+
+struct Batch<D: Disk> {
+    transactions: Vec<Changes>,
+    /// Contains the transactions and the values that they have replaced.
+    view: ReadView<D>,
+}
+
+impl<D: Disk> Backlog<D> {
+    pub(super) fn set_driver(&self, driver: Arc<dyn Notify>) {
+        *lock(&self.driver) = Some(driver);
+    }
+
+    pub(super) fn wake_consumers(&self) {
+        self.wakes_consumers.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        let queue = lock(&self.queue);
+        queue.sealed.is_empty() && queue.open.is_empty()
+    }
+
+    pub(crate) fn clear(&self) {
+        let mut queue = lock(&self.queue);
+        queue.sealed.clear();
+        queue.open.clear();
+    }
+
+    /// Protects the waiting transactions from compactions that are accepted later.
+    pub(crate) fn seal(&self, shared: &Shared<D>) {
+        let mut queue = lock(&self.queue);
+        if !queue.open.is_empty() {
+            let batch = Batch {
+                transactions: std::mem::take(&mut queue.open),
+                view: ReadView::new(shared),
+            };
+            queue.sealed.push(batch);
+        }
+    }
+
+    fn push(&self, changes: Changes) {
+        lock(&self.queue).open.push(changes);
+        if let Some(driver) = &*lock(&self.driver) {
+            driver.notify();
+        }
+    }
+}
+
+/// Called by the writer after the store's revision has been updated.
+pub(crate) fn notify<D: Disk>(shared: &Shared<D>, changes: Changes) {
+    let mut view = None;
+    if let Ok(mut watchers) = shared.watchers.try_lock()
+        && !watchers.is_paused
+        && watchers.current + 1 == changes.revision
+    {
+        let previous =
+            |key: &[u8]| previous_of(view.get_or_insert_with(|| ReadView::new(shared)), key, changes.revision);
+        if try_deliver(&mut watchers, &changes, WRITER_WORK, previous) {
+            return;
+        }
+    }
+    shared.backlog.push(changes);
+}
+
+/// Dispatches the transactions that are in the backlog now.
+pub(super) fn drain<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<(), Error> {
+    if shared.backlog.wakes_consumers.swap(false, Ordering::Acquire) {
+        shared.watchers().wake_consumers();
+    }
+    shared.backlog.seal(shared);
+    let batches = std::mem::take(&mut lock(&shared.backlog.queue).sealed);
+    let mut result = Ok(());
+    for Batch { transactions, view } in batches {
+        let work = DRIVER_WORK / transactions.len();
+        for changes in transactions {
+            let previous = |key: &[u8]| previous_of(&view, key, changes.revision);
+            if try_deliver(&mut shared.watchers(), &changes, work, previous) {
+                continue;
+            }
+            unsync_watchers(shared, &changes);
+            // The watchers were not slow, so a compaction that has overtaken the backlog must not cancel them.
+            if shared.with(|state| state.compacted) >= changes.revision {
+                // Continue after an error, or synced watchers would miss the remaining transactions.
+                result = result.and_then(|()| catch_up::deliver_revision(shared, &view, changes.revision, budget));
+            }
+        }
+    }
+    result
+}
+
+/// Delivers a transaction, or returns `false` and changes nothing.
+fn try_deliver(
+    watchers: &mut Watchers,
+    changes: &Changes,
+    work: usize,
+    previous: impl FnMut(&[u8]) -> Result<Option<KeyValue>, Error>,
+) -> bool {
+    let revision = changes.revision;
+    // A snapshot may have overtaken the transaction.
+    if watchers.current < revision && !watchers.synced.is_empty() {
+        let Some(due) = match_events(watchers, changes, Budget::new(work), previous) else {
+            return false;
+        };
+        for (id, events) in due {
+            if !watchers.deliver(id, revision, events) {
+                watchers.mark_unsynced(id, revision);
+            }
+        }
+    }
+    watchers.dispatched(revision);
+    true
+}
+
+/// The events for each watcher. `None` if the budget ends, or if a previous value cannot be read: the watchers then
+/// read it again when they catch up, where an error can be returned.
+fn match_events(
+    watchers: &Watchers,
+    changes: &Changes,
+    mut budget: Budget,
+    mut previous: impl FnMut(&[u8]) -> Result<Option<KeyValue>, Error>,
+) -> Option<BTreeMap<WatcherId, Vec<Arc<Event>>>> {
+    let (mut due, mut matching) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    budget.spend(changes.changes.len());
+    for change in &changes.changes {
+        let mut needs_previous = false;
+        watchers.synced.visit(&change.kv.key, |id| {
+            if let Some(watcher) = watchers.watcher(id)
+                && watcher.wants(changes.revision, change.deleted)
+            {
+                matching.push(id);
+                needs_previous |= watcher.prev_kv;
+            }
+            budget.spend(1);
+            until_spent(&budget)
+        });
+        if budget.is_spent() {
+            return None;
+        }
+        if matching.is_empty() {
+            continue;
+        }
+        let mut event = Event {
+            kv: change.kv.clone(),
+            deleted: change.deleted,
+            previous: None,
+        };
+        if needs_previous && !event.creates() {
+            event.previous = previous(&event.kv.key).ok()?;
+            budget.spend(cost::work(PREVIOUS_WORK, event.cost() as u64));
+        }
+        let event = Arc::new(event);
+        for id in matching.drain(..) {
+            due.entry(id).or_default().push(event.clone());
+        }
+    }
+    Some(due)
+}
+
+/// Marks the watchers of all changed keys as unsynced. Watchers that are created meanwhile are synced only if they
+/// start after this transaction.
+fn unsync_watchers<D: Disk>(shared: &Shared<D>, changes: &Changes) {
+    let (mut rest, mut matching) = (changes.changes.as_slice(), Vec::new());
+    while !rest.is_empty() {
+        let (mut watchers, mut budget) = (shared.watchers(), Budget::new(DRIVER_WORK));
+        if watchers.current >= changes.revision {
+            return;
+        }
+        while !budget.is_spent()
+            && let [change, later @ ..] = rest
+        {
+            watchers.synced.visit(&change.kv.key, |id| {
+                matching.push(id);
+                budget.spend(1);
+                until_spent(&budget)
+            });
+            if !budget.is_spent() {
+                rest = later;
+            }
+            budget.spend(1);
+            for id in matching.drain(..) {
+                watchers.mark_unsynced(id, changes.revision);
+            }
+        }
+    }
+    shared.watchers().dispatched(changes.revision);
+}
+
+fn until_spent(budget: &Budget) -> ControlFlow<()> {
+    match budget.is_spent() {
+        true => ControlFlow::Break(()),
+        false => ControlFlow::Continue(()),
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<D: Disk> Default for Backlog<D> {
+    fn default() -> Self {
+        Backlog {
+            queue: Mutex::new(Queue {
+                sealed: Vec::new(),
+                open: Vec::new(),
+            }),
+            wakes_consumers: AtomicBool::new(false),
+            driver: Mutex::default(),
+        }
+    }
+}
+
+impl<D: Disk> std::fmt::Debug for Backlog<D> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Backlog").finish_non_exhaustive()
+    }
+}

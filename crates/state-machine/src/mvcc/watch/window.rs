@@ -1,0 +1,180 @@
+//! The events of consecutive revisions, read once for a group of watchers.
+//!
+//! Invariants:
+//! - A window never splits a revision, and its size does not depend on the number of watchers.
+//! - If the watched keys have few changes, the index finds them, and the history of other keys is not read.
+
+use std::collections::BTreeSet;
+use std::ops::{ControlFlow, RangeInclusive};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use disk::Disk;
+
+use super::super::cost::INDEXED_CHANGES_MAX;
+use super::super::index::Modification;
+use super::super::read::{ReadView, missing};
+use super::super::revision::Revision;
+use super::super::store::decode_record;
+use super::catch_up::StepBudget;
+use super::delivery::Event;
+use super::matcher::{Matcher, WatcherId};
+use super::watchers::Watcher;
+use super::{copy_of, previous_of};
+use crate::error::Error;
+
+pub(super) struct Window {
+    /// The last revision that was read completely.
+    pub end: i64,
+    /// In revision order.
+    events: Vec<Arc<Event>>,
+    /// The positions of the events, sorted by key.
+    by_key: Vec<usize>,
+}
+
+struct Reader<'a, D: Disk> {
+    view: &'a ReadView<D>,
+    watched: Matcher,
+    with_previous: Matcher,
+    /// What is left of the budget.
+    budget: StepBudget,
+    /// The main revision of the last record.
+    current: i64,
+    end: i64,
+    events: Vec<Arc<Event>>,
+}
+
+impl Window {
+    /// Reads the first of these revisions, as many as the budget allows.
+    pub fn read<D: Disk>(
+        view: &ReadView<D>,
+        group: &[(WatcherId, Watcher)],
+        revisions: RangeInclusive<i64>,
+        budget: StepBudget,
+    ) -> Result<Window, Error> {
+        let (from, end) = revisions.into_inner();
+        let mut reader = Reader {
+            view,
+            watched: Matcher::default(),
+            with_previous: Matcher::default(),
+            budget,
+            current: from - 1,
+            end,
+            events: Vec::new(),
+        };
+        for (id, watcher) in group {
+            reader.watched.insert(&watcher.keys, *id);
+            if watcher.prev_kv {
+                reader.with_previous.insert(&watcher.keys, *id);
+            }
+        }
+        if from <= end {
+            match indexed_changes(view, group, from) {
+                Some(changes) => reader.look_up(&changes)?,
+                None => reader.scan(from)?,
+            }
+        }
+        let Reader { end, events, .. } = reader;
+        let mut by_key: Vec<usize> = (0..events.len()).collect();
+        by_key.sort_by_key(|position| &events[*position].kv.key);
+        Ok(Window { end, events, by_key })
+    }
+
+    pub fn len(&self) -> usize {
+        self.events.len()
+    }
+
+    /// The events that a watcher of the group has not received yet, and the number of all events of its keys.
+    pub fn events_for(&self, watcher: &Watcher) -> (Vec<Arc<Event>>, usize) {
+        let key = |position: &usize| self.events[*position].kv.key.as_ref();
+        let ((first, _), range) = (watcher.keys.bounds(), watcher.keys.range());
+        let rest = &self.by_key[self.by_key.partition_point(|position| key(position) < first)..];
+        let mut positions = rest[..rest.partition_point(|position| range.contains(key(position)))].to_vec();
+        positions.sort_unstable();
+        let events = positions.iter().map(|position| &self.events[*position]);
+        let events = events.filter(|event| watcher.wants(event.kv.mod_revision, event.deleted));
+        (events.cloned().collect(), positions.len())
+    }
+}
+
+/// The changes of the watched keys since a revision, in order. `None` if there are too many.
+fn indexed_changes<D: Disk>(
+    view: &ReadView<D>,
+    group: &[(WatcherId, Watcher)],
+    from: i64,
+) -> Option<Vec<Modification>> {
+    let ranges: BTreeSet<_> = group.iter().map(|(_, watcher)| &watcher.keys).collect();
+    let mut changes = Vec::new();
+    for keys in ranges {
+        if !view
+            .index
+            .changes_since(keys.range(), from, INDEXED_CHANGES_MAX, &mut changes)
+        {
+            return None;
+        }
+    }
+    changes.sort_unstable_by_key(|change| change.revision);
+    changes.dedup_by_key(|change| change.revision);
+    Some(changes)
+}
+
+impl<D: Disk> Reader<'_, D> {
+    fn look_up(&mut self, changes: &[Modification]) -> Result<(), Error> {
+        let (mut records, end) = (self.view.records.lookup(), self.end);
+        for &Modification {
+            revision, tombstone, ..
+        } in changes.iter().take_while(|change| change.revision.main <= end)
+        {
+            let key = if tombstone {
+                revision.encode_tombstone()
+            } else {
+                revision.encode()
+            };
+            let record = records.get(&key)?.ok_or_else(|| missing(revision))?;
+            if self.add(revision, tombstone, record)?.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn scan(&mut self, from: i64) -> Result<(), Error> {
+        let (start, stop) = (
+            Revision::start_of(from).encode(),
+            Revision::start_of(self.end + 1).encode(),
+        );
+        self.view.records.for_each(&start, Some(&stop), |key, record| {
+            let (revision, tombstone) = Revision::decode(&key)?;
+            self.add(revision, tombstone, record)
+        })
+    }
+
+    /// Adds the event of a record if it is watched, or ends the window before it.
+    fn add(&mut self, revision: Revision, deleted: bool, record: Bytes) -> Result<ControlFlow<()>, Error> {
+        if revision.main != self.current {
+            if self.budget.revisions_max == 0 || self.budget.bytes_max == 0 {
+                self.end = revision.main - 1;
+                return Ok(ControlFlow::Break(()));
+            }
+            self.current = revision.main;
+            self.budget.revisions_max -= 1;
+        }
+        let mut bytes = record.len();
+        let kv = decode_record(revision, record)?;
+        if self.watched.matches(&kv.key) {
+            let mut event = Event {
+                kv: copy_of(kv),
+                deleted,
+                previous: None,
+            };
+            event.kv.mod_revision = revision.main;
+            if !event.creates() && self.with_previous.matches(&event.kv.key) {
+                event.previous = previous_of(self.view, &event.kv.key, revision.main)?;
+            }
+            bytes = event.cost();
+            self.events.push(Arc::new(event));
+        }
+        self.budget.bytes_max = self.budget.bytes_max.saturating_sub(bytes);
+        Ok(ControlFlow::Continue(()))
+    }
+}

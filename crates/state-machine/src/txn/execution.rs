@@ -1,0 +1,179 @@
+//! Executes a transaction or a deletion in steps of bounded work.
+//!
+//! Invariants:
+//! - The writes and the response do not depend on where the steps end.
+//! - Only the member that responds executes ranges and reads previous values. It defers large reads to another thread.
+
+use disk::Disk;
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::response_op::Response;
+use proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp, TxnResponse,
+};
+
+use super::deferred::{Deferred, DeferredRead};
+use super::plan::{Plan, Step};
+use super::{Budget, LeaseExists, execute_put, header};
+use crate::apply;
+use crate::error::Error;
+use crate::mvcc::{KeyRange, WriteTxn, cost};
+
+/// The work of the reads that one request may execute on the thread that applies entries.
+const READ_WORK_MAX: usize = 1024;
+
+#[derive(Debug)]
+pub(crate) struct Execution {
+    plan: Plan,
+    responds: bool,
+    /// The transactions that contain the next step, outermost first.
+    open: Vec<OpenTxn>,
+    /// The response to the next step, if that is a deletion that has started.
+    deletion: Option<DeleteRangeResponse>,
+    read_budget: Budget,
+    deferred: Vec<DeferredRead>,
+}
+
+#[derive(Debug)]
+struct OpenTxn {
+    response: TxnResponse,
+    operations: usize,
+}
+
+impl Execution {
+    /// Unless this member `responds` to the client, the response lacks the keys that the request reads.
+    pub fn new(request: Request, responds: bool) -> Execution {
+        Execution {
+            plan: Plan::new(request),
+            responds,
+            open: Vec::new(),
+            deletion: None,
+            read_budget: Budget::new(READ_WORK_MAX),
+            deferred: Vec::new(),
+        }
+    }
+
+    /// Returns the response, or `None` if the budget ends first.
+    ///
+    /// # Errors
+    /// See [`super::txn`].
+    pub fn advance<D: Disk>(
+        &mut self,
+        write: &mut WriteTxn<'_, D>,
+        leases: LeaseExists<'_>,
+        budget: &mut Budget,
+    ) -> Result<Option<apply::Response>, Error> {
+        if !self.plan.is_complete() {
+            self.plan.advance(&write.view(), leases, budget)?;
+        }
+        while !budget.is_spent()
+            && let Some(step) = self.plan.steps.pop_front()
+        {
+            let response = match step {
+                Step::Txn { succeeded, operations } => {
+                    // Nested responses have an empty header.
+                    let response = TxnResponse {
+                        header: Some(ResponseHeader::default()),
+                        succeeded,
+                        responses: Vec::with_capacity(operations),
+                    };
+                    if operations > 0 {
+                        self.open.push(OpenTxn { response, operations });
+                        continue;
+                    }
+                    Some(Response::ResponseTxn(response))
+                }
+                Step::Range(range) => Some(Response::ResponseRange(self.read(write, range, budget)?)),
+                Step::Put(mut put) => {
+                    put.prev_kv &= self.responds;
+                    Some(Response::ResponsePut(execute_put(write, &put, budget)?))
+                }
+                Step::Delete(delete) => match self.delete(write, delete, budget)? {
+                    Some(response) => Some(Response::ResponseDeleteRange(response)),
+                    None => continue,
+                },
+                Step::Nothing => None,
+            };
+            if let Some(mut response) = self.add_response(response) {
+                if let Response::ResponseTxn(txn) = &mut response {
+                    txn.header = header(write.revision());
+                }
+                return Ok(Some(Deferred::response(response, std::mem::take(&mut self.deferred))));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds the response of a step to its transaction. Returns the response to the whole request once it is complete.
+    fn add_response(&mut self, mut response: Option<Response>) -> Option<Response> {
+        while let Some(txn) = self.open.last_mut() {
+            txn.response.responses.push(ResponseOp { response });
+            let complete = self.open.pop_if(|txn| txn.response.responses.len() == txn.operations)?;
+            response = Some(Response::ResponseTxn(complete.response));
+        }
+        response
+    }
+
+    /// The response is empty if the read is skipped or deferred.
+    fn read<D: Disk>(
+        &mut self,
+        write: &mut WriteTxn<'_, D>,
+        request: RangeRequest,
+        budget: &mut Budget,
+    ) -> Result<RangeResponse, Error> {
+        let view = write.read();
+        budget.spend(1);
+        if self.responds {
+            let work = view.range_cost(&request).work();
+            if work < self.read_budget.left() {
+                self.read_budget.spend(work);
+                budget.spend(work);
+                return view.range(&request);
+            }
+            let path = self.open.iter().map(|txn| txn.response.responses.len()).collect();
+            self.deferred.push(DeferredRead::new(path, view, request));
+        }
+        Ok(RangeResponse::default())
+    }
+
+    /// Returns `None` if keys are left, and makes their deletion the next step.
+    fn delete<D: Disk>(
+        &mut self,
+        write: &mut WriteTxn<'_, D>,
+        request: DeleteRangeRequest,
+        budget: &mut Budget,
+    ) -> Result<Option<DeleteRangeResponse>, Error> {
+        let DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv,
+        } = request;
+        let mut response = self.deletion.take().unwrap_or_default();
+        if prev_kv {
+            let range = RangeRequest {
+                key: key.clone(),
+                range_end: range_end.clone(),
+                ..RangeRequest::default()
+            };
+            response.prev_kvs = self.read(write, range, budget)?.kvs;
+        }
+        let before = write.changes().len();
+        let next = write.delete_first(KeyRange::new(&key, &range_end), budget.left().max(1));
+        let deleted = &write.changes()[before..];
+        budget.spend(cost::work(
+            deleted.len().max(1),
+            deleted.iter().map(|change| change.kv.key.len() as u64).sum(),
+        ));
+        response.deleted += deleted.len() as i64;
+        response.header = header(write.revision());
+        let Some(key) = next else {
+            return Ok(Some(response));
+        };
+        self.deletion = Some(response);
+        self.plan.steps.push_front(Step::Delete(DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: false,
+        }));
+        Ok(None)
+    }
+}
