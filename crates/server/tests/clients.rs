@@ -467,7 +467,8 @@ async fn history_may_exceed_the_storage_limit_but_does_not_fill_the_quota() {
     while let Ok(response) = kv.put(put("/a/hot", 100_000)).await {
         revision = response.into_inner().header.unwrap().revision;
     }
-    assert!((100..150).contains(&revision), "{revision}");
+    // With a slow disk, the client is stopped earlier.
+    assert!((40..150).contains(&revision), "{revision}");
     assert!(member.server.member().alarms().is_empty());
     kv.compact(CompactionRequest {
         revision,

@@ -94,6 +94,9 @@ impl<D: Disk> Clone for Reader<D> {
 struct Layers<D: Disk> {
     active: Tables,
     frozen: Option<Arc<Tables>>,
+    /// The size of the keys and values in each of them.
+    active_bytes: usize,
+    frozen_bytes: usize,
     file: bolt::ReadTx<D>,
 }
 
@@ -137,6 +140,8 @@ impl<D: Disk> Backend<D> {
         let layers = Layers {
             active: Tables::default(),
             frozen: None,
+            active_bytes: 0,
+            frozen_bytes: 0,
             file,
         };
         let reader = Reader {
@@ -208,7 +213,10 @@ impl<D: Disk> Backend<D> {
                 None => hash.rotate_left(7),
             };
         }
-        self.reader.with_mut(|layers| layers.active.set(bucket, key, value));
+        self.reader.with_mut(|layers| {
+            layers.active.set(bucket, key, value);
+            layers.active_bytes = self.bytes;
+        });
     }
 
     /// Enables or disables hashing of writes.
@@ -291,6 +299,7 @@ impl<D: Disk> Backend<D> {
         let tables = self.reader.with_mut(|layers| {
             let tables = Arc::new(std::mem::take(&mut layers.active));
             layers.frozen = Some(tables.clone());
+            layers.frozen_bytes = std::mem::take(&mut layers.active_bytes);
             tables
         });
         Some(CommitJob::new(self.db.clone(), tables))
@@ -301,6 +310,7 @@ impl<D: Disk> Backend<D> {
         self.reader.with_mut(|layers| {
             layers.file = committed.into_file();
             layers.frozen = None;
+            layers.frozen_bytes = 0;
         });
         self.committing = false;
     }
@@ -405,6 +415,11 @@ impl<D: Disk> Reader<D> {
 
     pub(crate) fn db(&self) -> &Arc<bolt::Db<D>> {
         &self.db
+    }
+
+    /// The size of the keys and values that are not in the file yet.
+    pub fn uncommitted_bytes(&self) -> u64 {
+        self.with(|layers| layers.active_bytes + layers.frozen_bytes) as u64
     }
 
     /// See [`Backend::size`].

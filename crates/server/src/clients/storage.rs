@@ -79,8 +79,8 @@ impl Storage {
         let history_bytes_max = match Quota::from_config(member.config.quota_backend_bytes) {
             Quota::Unlimited => None,
             Quota::Bytes(quota) => {
-                // The file lacks the writes since the last commit, and the index does not know how full the pages are.
-                let used = member.kv.size_in_use().max(member.kv.stored_bytes()) + self.reserved.stored_bytes;
+                // Writes that are not in the file yet may leave half of their pages empty.
+                let used = 2 * (self.reserved.stored_bytes + member.kv.uncommitted_bytes()) + member.kv.size_in_use();
                 let free = (quota - quota / QUOTA_RESERVE_DIVISOR).saturating_sub(used);
                 Some(
                     free.saturating_mul(HISTORY_PER_FREE_BYTE)

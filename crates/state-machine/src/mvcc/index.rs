@@ -198,10 +198,6 @@ impl Index {
         self.tree.summary().keys
     }
 
-    pub(crate) fn stored_bytes(&self) -> u64 {
-        self.tree.summary().stored_bytes
-    }
-
     /// The latest change of a key visible at revision `at`.
     pub(crate) fn get(&self, key: &[u8], at: i64) -> Option<Modification> {
         self.tree.get(key)?.visible_at(at)

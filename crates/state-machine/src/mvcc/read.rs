@@ -106,9 +106,9 @@ impl<D: Disk> KvReader<D> {
         self.shared.with(|state| state.index.totals(range))
     }
 
-    /// [`Totals::stored_bytes`] of all keys.
-    pub fn stored_bytes(&self) -> u64 {
-        self.shared.with(|state| state.index.stored_bytes())
+    /// See [`crate::backend::Reader::uncommitted_bytes`].
+    pub fn uncommitted_bytes(&self) -> u64 {
+        self.shared.with(|state| state.backend.uncommitted_bytes())
     }
 
     /// Whether an entry is being applied in several steps. Linearizable reads wait for its end.
