@@ -27,14 +27,15 @@ const (
 	interval       = 2 * time.Millisecond
 	requestTimeout = 10 * time.Second
 	runTimeout     = 15 * time.Minute
+	keys           = 5003
 )
 
 type summary struct {
 	Errors    map[string]int `json:"errors"`
 	SlowestMs float64        `json:"slowest_ms"`
-	// Keys that were written more than once, although each has a single put.
+	// Keys whose version exceeds the number of puts that were sent.
 	Duplicated int `json:"duplicated"`
-	// Acknowledged puts whose key does not exist.
+	// Keys whose version is below the number of acknowledged puts.
 	Lost int `json:"lost"`
 }
 
@@ -103,14 +104,22 @@ func summarize(client *clientv3.Client, prefix string, outcomes []*outcome) summ
 		versions[string(kv.Key)] = kv.Version
 	}
 	result := summary{Errors: map[string]int{}}
+	sent, acknowledged := map[string]int64{}, map[string]int64{}
 	for _, o := range outcomes {
 		result.SlowestMs = max(result.SlowestMs, o.took.Seconds()*1000)
-		if versions[o.key] > 1 {
-			result.Duplicated++
+		if o.isPut {
+			sent[o.key]++
 		}
 		if o.err != nil {
 			result.Errors[o.err.Error()]++
-		} else if o.isPut && versions[o.key] == 0 {
+		} else if o.isPut {
+			acknowledged[o.key]++
+		}
+	}
+	for key := range sent {
+		if versions[key] > sent[key] {
+			result.Duplicated++
+		} else if versions[key] < acknowledged[key] {
 			result.Lost++
 		}
 	}
@@ -135,7 +144,7 @@ func main() {
 	var requests sync.WaitGroup
 	for due := time.Now(); running.Err() == nil; due = due.Add(interval) {
 		time.Sleep(time.Until(due))
-		o := &outcome{key: fmt.Sprint(prefix, len(outcomes)), isPut: len(outcomes)%4 != 0}
+		o := &outcome{key: fmt.Sprint(prefix, len(outcomes)%keys), isPut: len(outcomes)%4 != 0}
 		outcomes = append(outcomes, o)
 		requests.Go(func() { o.send(client) })
 	}
