@@ -862,7 +862,7 @@ spec:
                       minReclaim: 32Mi
                       quotaUsageAbove: 80%
                     settle: 36s
-                description: Defragmentation and alarm handling.
+                description: Defragmentation, alarm handling and comparisons of the members.
                 properties:
                   alarms:
                     default:
@@ -872,7 +872,7 @@ spec:
                     properties:
                       corrupt:
                         default: Replace
-                        description: 'CORRUPT: `Replace` replaces corrupt members while they are a minority; `Detect` only reports them. Default: Replace.'
+                        description: 'CORRUPT, and damage that a comparison finds: `Replace` replaces damaged members if others have the correct data; `Detect` only reports them. Default: Replace.'
                         enum:
                         - Replace
                         - Detect
@@ -886,6 +886,13 @@ spec:
                         - Auto
                         type: string
                     type: object
+                  compareInterval:
+                    description: Pause between two comparisons of the members' data, for each started GiB of data. Defaults to `1h`. `0s` disables all comparisons, including those before a membership change.
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                      rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   defrag:
                     default:
                       moveLeader: true
@@ -3144,6 +3151,70 @@ spec:
                     - removed
                     - returns
                     type: object
+                  verification:
+                    description: What the comparisons of the members have shown.
+                    properties:
+                      difference:
+                        description: Groups of members that have different data. If it is decided, the first group has the correct data.
+                        properties:
+                          decided:
+                            type: boolean
+                          groups:
+                            items:
+                              items:
+                                type: string
+                              type: array
+                            type: array
+                          keyCount:
+                            format: int64
+                            type: integer
+                          keys:
+                            items:
+                              type: string
+                            type: array
+                          since:
+                            format: int64
+                            type: integer
+                        required:
+                        - decided
+                        - groups
+                        - keys
+                        - since
+                        type: object
+                      last:
+                        description: The last comparison.
+                        properties:
+                          at:
+                            format: int64
+                            type: integer
+                          compared:
+                            items:
+                              type: string
+                            type: array
+                          failed:
+                            items:
+                              type: string
+                            type: array
+                          generation:
+                            format: int64
+                            type: integer
+                          problem:
+                            type: string
+                        required:
+                        - at
+                        - compared
+                        - failed
+                        - generation
+                        type: object
+                      verified:
+                        additionalProperties:
+                          format: int64
+                          type: integer
+                        description: When the data of each member was last verified, by member id.
+                        type: object
+                    required:
+                    - verified
+                    type: object
                 type: object
               lastBackup:
                 description: Name of the newest verified backup.
@@ -3240,6 +3311,10 @@ spec:
                       type: integer
                     role:
                       description: '`Voter`, `Learner` or `None` (not in the member list).'
+                      type: string
+                    verifiedAt:
+                      description: When its data last agreed with that of another member. For a single member, when it last verified all of its checksums.
+                      format: date-time
                       type: string
                     version:
                       description: Version of the server.

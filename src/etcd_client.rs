@@ -8,6 +8,7 @@
 
 pub mod api;
 pub mod clients;
+pub mod comparison;
 pub mod handshake;
 pub mod key_space;
 pub mod load;
@@ -116,6 +117,18 @@ impl Error {
         TLS.iter()
             .any(|text| cause.contains(text))
             .then_some(Rejected::Certificate)
+    }
+
+    /// The requested revision was compacted.
+    pub fn is_compacted(&self) -> bool {
+        self.server_message()
+            .is_some_and(|text| text.contains("has been compacted"))
+    }
+
+    /// The member has not applied the requested revision yet.
+    pub fn is_future_revision(&self) -> bool {
+        self.server_message()
+            .is_some_and(|text| text.contains("future revision"))
     }
 
     /// The error message of the member itself. etcd's error texts are stable.
@@ -365,6 +378,8 @@ pub struct Status {
     /// The version that the cluster is being downgraded to.
     pub downgrade: Option<String>,
     pub errors: Vec<String>,
+    /// When our server last verified the checksums of its whole database, in seconds since the epoch.
+    pub scrubbed: Option<u64>,
 }
 
 /// An entry of the member list.
@@ -394,6 +409,12 @@ pub struct HashKv {
     pub hash: u32,
     pub revision: i64,
     pub compact_revision: i64,
+}
+
+impl HashKv {
+    pub fn is_comparable(self, other: HashKv) -> bool {
+        (self.revision, self.compact_revision) == (other.revision, other.compact_revision)
+    }
 }
 
 impl Member {

@@ -42,6 +42,7 @@ pub mod spec;
 pub mod state;
 pub mod status;
 pub mod step;
+pub mod verification;
 mod view;
 
 #[cfg(test)]
@@ -174,6 +175,8 @@ pub enum Next {
 pub enum BackgroundTask {
     /// Take a backup outside of its schedule.
     Backup(backup::Request),
+    /// Compare the data of these members, given by name and id. The result returns in [`ClusterState::comparison`].
+    Compare { members: Vec<(String, MemberId)> },
     /// Delete a retired volume whose retention has expired.
     PurgeVolume {
         /// Name of the removed member.
@@ -212,7 +215,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     };
     Plan {
         ensure: resources::ensure(spec, state, &journal),
-        background: background(&view, &selection, &journal),
+        background: background(&view, &selection, &journal, &next),
         status: status::status(&view, &mut journal, &next),
         next,
         program: selection.program,
@@ -248,6 +251,7 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal:
         .or_else(|| selection.admit_new_member(view, journal))
         .or_else(|| migration::point_service(view, journal))
         .or_else(|| membership::decide(view, journal))
+        .or_else(|| maintenance::while_members_differ(view, journal))
         .or_else(|| selection.prepare(view, journal))
         .or_else(|| rollout(journal))
         .or_else(|| migration::maintain(view, journal))
@@ -260,13 +264,21 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal:
         .unwrap_or(Next::Settled)
 }
 
-fn background(view: &view::ClusterView<'_>, selection: &program::Selection, journal: &Journal) -> Vec<BackgroundTask> {
+fn background(
+    view: &view::ClusterView<'_>,
+    selection: &program::Selection,
+    journal: &Journal,
+    next: &Next,
+) -> Vec<BackgroundTask> {
     let backups = backup::last_backup(view.spec, view.state, view.now)
         .into_iter()
         .chain(selection.backup(view, journal))
         .chain(recovery::in_place::backup(view, journal))
         .map(BackgroundTask::Backup);
-    backups.chain(membership::volumes_to_purge(view)).collect()
+    backups
+        .chain(membership::volumes_to_purge(view))
+        .chain(verification::task(view, next))
+        .collect()
 }
 
 /// Delays a failed step, twice as long after each failure, so that an external fault (full disk, wrong image) does not

@@ -9,6 +9,7 @@
 //! access     users and permissions in etcd   client_secret  credentials in the form that a platform reads
 //! external   observation of external members
 //! limits     limits of clients, and their use
+//! comparison compares the data of members in the background
 //! pace       how far the next reconciliation may be postponed
 //! passwords  reads and generates passwords and token keys
 //! reported_quota  the quota of external members before etcd 3.6
@@ -23,6 +24,7 @@ pub mod access;
 pub mod backups;
 pub mod certificates;
 pub mod client_secret;
+mod comparison;
 pub mod data_dir;
 pub mod etcd;
 pub mod exit_log;
@@ -40,7 +42,7 @@ pub mod volume;
 use crate::etcd_client::usage::{self, Usage};
 use crate::planner::Timestamp;
 use crate::planner::state::AlarmKind;
-use crate::planner::status::VOLUMES_LEFT;
+use crate::planner::status::{DATA_VERIFIED, VOLUMES_LEFT};
 use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Reason, Step, backup, backup_search, forecast, plan};
 use pace::Pace;
 use std::sync::Arc;
@@ -95,14 +97,16 @@ impl Outcome {
     }
 }
 
-/// Events already emitted, so that a long wait produces one event, not thousands.
+/// What the reconciler keeps between two reconciliations of a cluster: its background work, and the events already emitted, so that a
+/// long wait produces one event, not thousands.
 #[derive(Debug, Default)]
-pub struct EventDeduplicator {
+pub struct Memory {
     blocked: Option<String>,
     failed: Option<String>,
     complaints: BTreeSet<String>,
     space: SpaceReport,
     limits: limits::LimitSync,
+    comparer: comparison::Comparer,
     /// Crashes of members up to this time are reported.
     crashed: Option<Timestamp>,
 }
@@ -143,12 +147,13 @@ pub async fn observe(observer: &mut impl Observer) -> Result<ClusterState, Error
 }
 
 /// Reconciles a cluster once.
-pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDeduplicator) -> Result<Outcome, Error> {
+pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -> Result<Outcome, Error> {
     let mut observed = observe(runtime.observer_mut()).await?;
     runtime.record_observation(&mut observed).await?;
-    for event in events.limits.sync(runtime.observer(), &mut observed).await {
+    for event in memory.limits.sync(runtime.observer(), &mut observed).await {
         runtime.emit(&event).await;
     }
+    memory.comparer.observe(&mut observed).await;
     let (desired, now) = (runtime.observer().desired(), runtime.observer().now());
     let mut plan = plan(&desired, &observed, now);
     if let Some(migration) = &mut plan.status.migration {
@@ -158,6 +163,18 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
         return Ok(Outcome::idle(false, Duration::ZERO));
     }
     runtime.persist(&plan.journal).await?;
+    memory.comparer.note_persisted();
+    if observed.journal.verification.difference.is_none()
+        && let Some(found) = plan
+            .status
+            .conditions
+            .iter()
+            .find(|c| c.kind == DATA_VERIFIED && c.status == "False")
+    {
+        runtime
+            .emit(&Event::warning("DataDiffers", found.message.clone()))
+            .await;
+    }
     if let Some(spec) = &plan.effective {
         runtime.use_spec(Arc::clone(spec));
     }
@@ -182,23 +199,33 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
     for due in &plan.background {
         let started = match due {
             BackgroundTask::Backup(request) => runtime.create_backup(request).await,
+            BackgroundTask::Compare { members } => {
+                memory.comparer.start(runtime.observer(), members);
+                Ok(())
+            }
             BackgroundTask::PurgeVolume { name, volume } => runtime.purge_volume(name, volume).await,
         };
         if let Err(error) = started {
             complaints.insert(format!("cannot {}: {error}", describe_due(due)));
         }
     }
-    events.complaints(runtime, complaints).await;
-    events.crashes(runtime, &observed).await;
-    events.space(runtime, &plan.next).await;
+    memory.complaints(runtime, complaints).await;
+    memory.crashes(runtime, &observed).await;
+    memory.space(runtime, &plan.next).await;
 
+    // No event announces the end of a comparison.
+    let pace = if memory.comparer.is_running() {
+        Pace::Waiting
+    } else {
+        Pace::of(&desired, &observed, &plan, now)
+    };
     let waiting = |settled, requeue| Outcome {
-        pace: Pace::of(&desired, &observed, &plan, now),
+        pace,
         ..Outcome::idle(settled, requeue)
     };
     match &plan.next {
         Next::Settled => {
-            events.blocked(runtime, None).await;
+            memory.blocked(runtime, None).await;
             Ok(waiting(true, REQUEUE_SETTLED))
         }
         Next::Wait {
@@ -206,14 +233,14 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
             requeue_after,
         } => {
             let failed = Some(why).filter(|why| why.name() == "StepFailed");
-            events.blocked(runtime, failed).await;
+            memory.blocked(runtime, failed).await;
             Ok(waiting(
                 false,
                 (*requeue_after).clamp(REQUEUE_IN_PROGRESS, REQUEUE_SETTLED),
             ))
         }
         Next::Blocked { reason: why } => {
-            events.blocked(runtime, Some(why)).await;
+            memory.blocked(runtime, Some(why)).await;
             Ok(waiting(false, REQUEUE_BLOCKED))
         }
         // Without its certificates or its token key the process would not start. They are retried first.
@@ -246,7 +273,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
                 Err(Error::Unusable(why)) if journal.recovery.is_some() => journal.note_unusable(why, now),
                 Err(error) => journal.note_failed(step, &error.to_string(), now),
             }
-            events.step(runtime, step, why, &result).await;
+            memory.step(runtime, step, why, &result).await;
             let released = matches!(step, Step::Release { .. }) && result.is_ok();
             if !released {
                 runtime.persist(&journal).await?;
@@ -271,7 +298,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, events: &mut EventDedu
     }
 }
 
-impl EventDeduplicator {
+impl Memory {
     async fn step<R: Runtime>(&mut self, runtime: &mut R, step: &Step, why: &Reason, result: &Result<(), Error>) {
         let event = match result {
             Ok(()) => {
@@ -375,6 +402,7 @@ fn out_of_space(next: &Next) -> bool {
 fn describe_due(due: &BackgroundTask) -> String {
     match due {
         BackgroundTask::Backup(request) => format!("create backup {}", request.name),
+        BackgroundTask::Compare { .. } => "compare the members".to_owned(),
         BackgroundTask::PurgeVolume { name, .. } => format!("delete the retired volume of {name}"),
     }
 }

@@ -112,6 +112,13 @@ spec:
         summary: 'EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} has an alarm: NOSPACE or CORRUPT'
         description: 'With NOSPACE, writes are rejected. The event SpaceUsed shows what fills the database.'
         runbook: docs/runbooks/nospace.md
+    - alert: QuorateDataDiffers
+      expr: max by (namespace, name, type) (quorate_cluster_condition{type="DataVerified"} == 0)
+      labels: {severity: critical}
+      annotations:
+        summary: 'the members of EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} have different data'
+        description: 'Clients may read wrong values. kubectl quorate explain names the members and the keys.'
+        runbook: docs/runbooks/corruption.md
     - alert: QuorateDiskFull
       expr: max by (namespace, name, type) (quorate_cluster_condition{type="DiskFull"} == 1)
       for: 1m

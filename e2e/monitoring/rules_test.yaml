@@ -378,3 +378,17 @@ tests:
         description: 'Some times cannot be restored. status.archive.gaps shows the cause.'
         runbook: docs/continuous-backup.md
   - {eval_time: 90m, alertname: QuorateArchiveGap}
+- name: different data fires, and unverified data does not
+  interval: 1m
+  input_series:
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="DataVerified"}', values: '-1 1 0'}
+  alert_rule_test:
+  - {eval_time: 0m, alertname: QuorateDataDiffers}
+  - eval_time: 2m
+    alertname: QuorateDataDiffers
+    exp_alerts:
+    - exp_labels: {severity: critical, namespace: n, name: db, type: DataVerified}
+      exp_annotations:
+        summary: 'the members of EtcdCluster n/db have different data'
+        description: 'Clients may read wrong values. kubectl quorate explain names the members and the keys.'
+        runbook: docs/runbooks/corruption.md

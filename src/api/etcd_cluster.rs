@@ -171,7 +171,7 @@ pub struct EtcdClusterSpec {
     /// What the operator may do when quorum is lost.
     #[serde(default)]
     pub recovery: Recovery,
-    /// Defragmentation and alarm handling.
+    /// Defragmentation, alarm handling and comparisons of the members.
     #[serde(default)]
     pub maintenance: Maintenance,
     /// How changes are rolled out.
@@ -720,7 +720,7 @@ pub enum FromBackup {
     Automatic,
 }
 
-/// Defragmentation and alarm handling.
+/// Defragmentation, alarm handling and comparisons of the members.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Maintenance {
     /// When members are defragmented.
@@ -729,6 +729,10 @@ pub struct Maintenance {
     /// How alarms are handled.
     #[serde(default)]
     pub alarms: Alarms,
+    /// Pause between two comparisons of the members' data, for each started GiB of data. Defaults to `1h`. `0s` disables all
+    /// comparisons, including those before a membership change.
+    #[serde(default, rename = "compareInterval", skip_serializing_if = "Option::is_none")]
+    pub compare_interval: Option<Duration>,
 }
 
 /// When members are defragmented.
@@ -795,7 +799,7 @@ pub struct Alarms {
     /// NOSPACE: `Automatic` compacts, defragments and disarms the alarm; `Detect` only reports it.
     #[serde(default)]
     pub nospace: NoSpacePolicy,
-    /// CORRUPT: `Replace` replaces corrupt members while they are a minority; `Detect` only reports them.
+    /// CORRUPT, and damage that a comparison finds: `Replace` replaces damaged members if others have the correct data; `Detect` only reports them.
     #[serde(default)]
     pub corrupt: CorruptPolicy,
 }

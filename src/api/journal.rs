@@ -3,6 +3,8 @@
 //! Invariants: a written journal reads back unchanged (times to the millisecond). An unreadable entry is dropped, which
 //! is harmless, see [`crate::planner::journal`].
 
+pub mod verification;
+
 use crate::planner::backup::Fingerprint;
 use crate::planner::continuous::Target;
 use crate::planner::journal::{Rejection, Replacement};
@@ -16,6 +18,7 @@ use crate::planner::journal::{
     RecoveryDecision, RecoverySource, Setbacks,
 };
 use crate::planner::spec::{MinorVersion, Program};
+use crate::planner::verification::Verification;
 use crate::planner::{ClusterId, MemberId, Timestamp};
 
 /// The operator's journal. Times are milliseconds since the Unix epoch, ids are hexadecimal.
@@ -72,6 +75,9 @@ pub struct JournalRecord {
     /// The last defragmentation of each member.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub defragmented: Vec<DefragmentationRecord>,
+    /// What the comparisons of the members have shown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verification: Option<verification::VerificationRecord>,
     /// The server that members run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub program: Option<ProgramRecord>,
@@ -125,7 +131,6 @@ pub struct SetbacksRecord {
 
 impl From<&Setbacks> for SetbacksRecord {
     fn from(setbacks: &Setbacks) -> Self {
-        let texts = |ids: &[MemberId]| ids.iter().map(MemberId::to_string).collect();
         SetbacksRecord {
             attempt: setbacks.attempt.into(),
             removed: texts(&setbacks.removed),
@@ -139,11 +144,10 @@ impl From<&Setbacks> for SetbacksRecord {
 
 impl From<&SetbacksRecord> for Setbacks {
     fn from(record: &SetbacksRecord) -> Self {
-        let parse = |text: &String| u64::from_str_radix(text, 16).ok().map(MemberId);
         Setbacks {
             attempt: record.attempt.try_into().unwrap_or(0),
-            removed: record.removed.iter().filter_map(parse).collect(),
-            failed_learners: record.failed_learners.iter().filter_map(parse).collect(),
+            removed: member_ids(&record.removed),
+            failed_learners: member_ids(&record.failed_learners),
             is_replacing: record.is_replacing,
             returns: record.returns.try_into().unwrap_or(0),
             stopped: record.stopped.clone(),
@@ -325,6 +329,14 @@ fn member_id(text: &str) -> Option<MemberId> {
     u64::from_str_radix(text, 16).ok().map(MemberId)
 }
 
+fn member_ids(texts: &[String]) -> Vec<MemberId> {
+    texts.iter().filter_map(|text| member_id(text)).collect()
+}
+
+fn texts(ids: &[MemberId]) -> Vec<String> {
+    ids.iter().map(MemberId::to_string).collect()
+}
+
 impl From<&Journal> for JournalRecord {
     fn from(j: &Journal) -> Self {
         JournalRecord {
@@ -346,6 +358,7 @@ impl From<&Journal> for JournalRecord {
             recovery: j.recovery.as_ref().map(RecoveryRecord::from),
             compacted: j.compacted.map(compaction),
             compact_next: j.compact_next.map(compaction),
+            verification: (j.verification != Verification::default()).then(|| (&j.verification).into()),
             adopted: j.adopted,
             keeps_history: j.keeps_history,
             setbacks: (j.setbacks != Setbacks::default()).then(|| (&j.setbacks).into()),
@@ -442,6 +455,7 @@ impl From<&JournalRecord> for Journal {
             recovery: t.recovery.as_ref().map(RecoveryDecision::from),
             compacted: t.compacted.as_ref().map(|c| (c.revision, moment(c.at))),
             compact_next: t.compact_next.as_ref().map(|c| (c.revision, moment(c.at))),
+            verification: t.verification.as_ref().map(Verification::from).unwrap_or_default(),
             adopted: t.adopted,
             keeps_history: t.keeps_history,
             setbacks: t.setbacks.as_ref().map(Setbacks::from).unwrap_or_default(),
@@ -618,6 +632,7 @@ mod tests {
     use super::*;
     use crate::planner::ClusterSpec;
     use crate::planner::spec::Engine;
+    use crate::planner::verification::{Difference, DifferentKeys, LastComparison};
 
     #[test]
     fn journal_round_trips() {
@@ -664,6 +679,25 @@ mod tests {
             })),
             compacted: Some((5, at)),
             compact_next: Some((7, at)),
+            verification: Verification {
+                last: Some(LastComparison {
+                    at,
+                    generation: 2,
+                    compared: vec![MemberId(1)],
+                    failed: vec![MemberId(3)],
+                    problem: Some("timed out".into()),
+                }),
+                verified: [(MemberId(1), at)].into(),
+                difference: Some(Difference {
+                    since: at,
+                    groups: vec![vec![MemberId(1)], vec![MemberId(u64::MAX)]],
+                    is_decided: true,
+                    keys: Some(DifferentKeys {
+                        count: 12,
+                        first: vec!["a".into()],
+                    }),
+                }),
+            },
             adopted: true,
             keeps_history: true,
             setbacks: Setbacks {

@@ -174,6 +174,10 @@ pub struct MemberStatus {
     /// Time of the observation.
     #[schemars(extend("format" = "date-time"))]
     pub observed_at: String,
+    /// When its data last agreed with that of another member. For a single member, when it last verified all of its checksums.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub verified_at: Option<String>,
     /// Version of the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
@@ -392,6 +396,7 @@ impl From<&planner::status::MemberStatus> for MemberStatus {
             message: text(&m.message),
             health_since: rfc3339(m.health_since),
             observed_at: rfc3339(m.observed_at),
+            verified_at: m.verified_at.map(rfc3339),
             version: m.version.clone(),
             engine: m.engine.map(|engine| format!("{engine:?}").to_lowercase()),
             node: text(&m.node),

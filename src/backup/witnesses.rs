@@ -1,13 +1,9 @@
 //! Asks other members whether they have the data of a snapshot. Its source cannot tell, because it may be damaged itself.
 
-use crate::etcd_client::{Error, HashKv, Member};
+use crate::etcd_client::comparison::once_applied;
+use crate::etcd_client::{HashKv, Member};
 use futures_util::future::join_all;
 use std::cmp::Ordering;
-use std::time::Duration;
-
-/// A follower may not have applied the revision yet.
-const ATTEMPTS: u32 = 4;
-const PAUSE: Duration = Duration::from_millis(500);
 
 /// A voting member, and its id.
 #[derive(Clone)]
@@ -28,7 +24,7 @@ pub(super) struct Testimony {
 impl Testimony {
     /// A hash is comparable only if it covers the same revisions.
     pub fn weigh(snapshot: HashKv, responses: &[(u64, HashKv)]) -> Testimony {
-        let comparable = responses.iter().filter(|(_, found)| is_comparable(snapshot, *found));
+        let comparable = responses.iter().filter(|(_, found)| snapshot.is_comparable(*found));
         let (agreeing, disagreeing): (Vec<_>, Vec<_>) = comparable.partition(|(_, found)| found.hash == snapshot.hash);
         let votes = |hash| disagreeing.iter().filter(|(_, found)| found.hash == hash).count();
         let rivals = disagreeing.iter().map(|(_, found)| votes(found.hash)).max();
@@ -41,30 +37,14 @@ impl Testimony {
     }
 }
 
-fn is_comparable(a: HashKv, b: HashKv) -> bool {
-    (a.revision, a.compact_revision) == (b.revision, b.compact_revision)
-}
-
-fn is_future_revision(error: &Error) -> bool {
-    error
-        .server_message()
-        .is_some_and(|text| text.contains("future revision"))
-}
-
 /// The hashes of the witnesses at a revision. Those that do not respond are left out.
 pub(super) async fn ask(witnesses: &[Voter], revision: i64) -> Vec<(u64, HashKv)> {
-    let ask_one = async |witness: &Voter| {
-        for attempt in 1..=ATTEMPTS {
-            match witness.member.hash_kv(revision).await {
-                Ok(hash) => return Some((witness.id, hash)),
-                Err(error) if is_future_revision(&error) && attempt < ATTEMPTS => tokio::time::sleep(PAUSE).await,
-                Err(error) => {
-                    tracing::info!(%error, revision, "could not compare the snapshot with another member");
-                    break;
-                }
-            }
+    let ask_one = async |witness: &Voter| match once_applied(|| witness.member.hash_kv(revision)).await {
+        Ok(hash) => Some((witness.id, hash)),
+        Err(error) => {
+            tracing::info!(%error, revision, "could not compare the snapshot with another member");
+            None
         }
-        None
     };
     join_all(witnesses.iter().map(ask_one))
         .await

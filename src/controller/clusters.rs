@@ -16,7 +16,7 @@ use crate::api::{EtcdBackup, EtcdCluster, decode};
 use crate::clock;
 use crate::reconciler::pace::Pace;
 use crate::reconciler::runtime::{Event, Runtime};
-use crate::reconciler::{EventDeduplicator, Outcome, reconcile};
+use crate::reconciler::{Memory, Outcome, reconcile};
 use crate::runtime::kubernetes::cache::Key;
 use crate::runtime::kubernetes::{KubernetesRuntime, status};
 use kube::ResourceExt;
@@ -152,7 +152,7 @@ fn label(result: &Result<Reconciled, String>) -> &'static str {
 struct ClusterWorker {
     uid: String,
     runtime: KubernetesRuntime,
-    events: EventDeduplicator,
+    memory: Memory,
     last_error: String,
 }
 
@@ -165,7 +165,7 @@ impl ClusterWorker {
                 Arc::clone(object),
                 context.runtime.clone(),
             ),
-            events: EventDeduplicator::default(),
+            memory: Memory::default(),
             last_error: String::new(),
         }
     }
@@ -193,7 +193,7 @@ impl ClusterWorker {
                 return refuse(context, &object, why).await.map(|()| Reconciled::Invalid);
             }
         }
-        let outcome = reconcile(&mut self.runtime, &mut self.events).await;
+        let outcome = reconcile(&mut self.runtime, &mut self.memory).await;
         self.runtime.release_restart_permit();
         let outcome = outcome.map_err(|error| error.to_string())?;
         if let Some(step) = &outcome.step {

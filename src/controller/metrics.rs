@@ -240,6 +240,11 @@ impl Objects {
             help: "Expiry of the oldest client Secret copy that may still be in use",
             samples: Vec::new(),
         };
+        let mut verified = Samples::<3> {
+            name: "member_verified_timestamp_seconds",
+            help: "When the data of a member was last verified; 0 if it never was",
+            samples: Vec::new(),
+        };
         for cluster in all {
             // The owner of an external cluster decides how many members it has.
             let voters = cluster.status.as_ref().map_or(0, |status| status.replicas);
@@ -260,6 +265,10 @@ impl Objects {
                 conditions
                     .samples
                     .push((named("type", &condition.kind), truth(condition)));
+            }
+            for member in &status.members {
+                let at = seconds(member.verified_at.as_deref()).unwrap_or(0.0);
+                verified.samples.push((named("member", &member.name), at));
             }
             for client in &status.clients {
                 let sample = |time| seconds(time).map(|at| (named("client", &client.name), at));
@@ -294,7 +303,7 @@ impl Objects {
             }
         }
         limits.encode(encoder)?;
-        for gauge in [&conditions, &blocked, &clients, &copies] {
+        for gauge in [&conditions, &blocked, &clients, &copies, &verified] {
             gauge.encode(encoder)?;
         }
         for gauge in [&desired, &ready, &quota, &revision, &ends] {

@@ -3,7 +3,8 @@
 use crate::api::status::{Condition, EtcdClusterStatus};
 
 /// Conditions that describe a problem of a cluster that works, by the status that they have then.
-const PROBLEMS: [(&str, &str); 10] = [
+const PROBLEMS: [(&str, &str); 11] = [
+    ("DataVerified", "False"),
     ("MembersCrashed", "True"),
     ("StorageReady", "False"),
     ("DiskFull", "True"),
@@ -20,7 +21,8 @@ const PROBLEMS: [(&str, &str); 10] = [
 pub fn problems(status: &EtcdClusterStatus) -> impl Iterator<Item = &Condition> {
     status.conditions.iter().filter(|condition| {
         // A new cluster has no backup yet.
-        PROBLEMS.contains(&(condition.kind.as_str(), condition.status.as_str())) && condition.reason != "NoneVerified"
+        let is_listed = PROBLEMS.contains(&(condition.kind.as_str(), condition.status.as_str()));
+        (is_listed && condition.reason != "NoneVerified") || condition.reason == "ComparisonFailed"
     })
 }
 

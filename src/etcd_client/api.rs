@@ -9,6 +9,8 @@ use etcd_client::{
     AlarmAction, AlarmOptions, AlarmType, AuthClient, Certificate, Channel, Client, CompactionOptions, ConnectOptions,
     DowngradeOptions, GetOptions, Identity, MemberAddOptions, SnapshotStreaming, TlsOptions,
 };
+use proto::etcdserverpb::StatusRequest;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use std::fmt::Debug;
 use std::future::Future;
 use std::pin::Pin;
@@ -96,30 +98,35 @@ impl Connection {
         Ok(Connection { client, channel })
     }
 
+    /// Uses the generated client, because `etcd_client` drops the response metadata.
     pub(super) fn status(&self) -> ResponseFuture<'_, Status> {
-        let mut client = self.client.maintenance_client();
+        let mut client = MaintenanceClient::new(self.channel());
         Box::pin(async move {
-            let response = client.status().await?;
-            let header = response.header().ok_or(CallError::Missing("header"))?;
+            let response = client.status(StatusRequest {}).await;
+            let (metadata, response, _) = response.map_err(etcd_client::Error::GRpcStatus)?.into_parts();
+            let header = response.header.ok_or(CallError::Missing("header"))?;
             Ok(Status {
-                member_id: header.member_id(),
-                cluster_id: header.cluster_id(),
-                revision: header.revision(),
-                term: response.raft_term(),
-                leader: response.leader(),
-                raft_index: response.raft_index(),
-                applied_index: response.raft_applied_index(),
-                is_learner: response.is_learner(),
-                version: response.version().to_owned(),
-                db_size: unsigned(response.db_size()),
-                db_size_in_use: unsigned(response.raft_used_db_size()),
-                db_size_quota: unsigned(response.db_size_quota()),
-                storage_version: response.storage_version().to_owned(),
+                member_id: header.member_id,
+                cluster_id: header.cluster_id,
+                revision: header.revision,
+                term: response.raft_term,
+                leader: response.leader,
+                raft_index: response.raft_index,
+                applied_index: response.raft_applied_index,
+                is_learner: response.is_learner,
+                version: response.version,
+                db_size: unsigned(response.db_size),
+                db_size_in_use: unsigned(response.db_size_in_use),
+                db_size_quota: unsigned(response.db_size_quota),
+                storage_version: response.storage_version,
                 downgrade: response
-                    .downgrade_info()
-                    .filter(|info| info.enabled())
-                    .map(|info| info.target_version().to_owned()),
-                errors: response.errors().to_vec(),
+                    .downgrade_info
+                    .filter(|info| info.enabled)
+                    .map(|info| info.target_version),
+                errors: response.errors,
+                scrubbed: metadata
+                    .get("quorate-scrubbed")
+                    .and_then(|value| value.to_str().ok()?.parse().ok()),
             })
         })
     }
@@ -258,6 +265,10 @@ impl Connection {
     /// Keys of `[from, end)` at a revision (0: the latest) from the member's own store.
     pub(super) fn range(&self, from: Vec<u8>, end: Vec<u8>, limit: i64, revision: i64) -> ResponseFuture<'_, Page> {
         let mut client = self.client.kv_client();
+        // One value may exceed the default limit if max-request-bytes was raised.
+        if limit == 1 {
+            client = client.max_decoding_message_size(usize::MAX);
+        }
         let options = GetOptions::new()
             .with_range(end)
             .with_limit(limit)
@@ -269,6 +280,7 @@ impl Connection {
             let (revision, more) = (header.revision(), response.more());
             let pairs = response.take_kvs().into_iter().map(|pair| {
                 let (version, created, modified) = (pair.version(), pair.create_revision(), pair.mod_revision());
+                let lease = pair.lease();
                 let (key, value) = pair.into_key_value();
                 Entry {
                     key,
@@ -276,6 +288,7 @@ impl Connection {
                     version,
                     created,
                     modified,
+                    lease,
                 }
             });
             Ok(Page {

@@ -121,7 +121,7 @@ impl KeySpace {
         while low < high {
             match self.touch(range, middle).await {
                 Ok(_) => high = middle,
-                Err(error) if is_compacted(&error) => low = middle + 1,
+                Err(error) if error.is_compacted() => low = middle + 1,
                 Err(error) => return Err(error),
             }
             middle = low + (high - low) / 2;
@@ -253,12 +253,6 @@ impl KeySpace {
             responses,
         })
     }
-}
-
-fn is_compacted(error: &Error) -> bool {
-    error
-        .server_message()
-        .is_some_and(|message| message.contains("has been compacted"))
 }
 
 impl Watch {

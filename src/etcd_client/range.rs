@@ -13,7 +13,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 const PAGE_BYTES: u64 = 512 * 1024;
 const PAGE_KEYS_MAX: i64 = 4096;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Entry {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
@@ -21,6 +21,7 @@ pub struct Entry {
     /// The revisions of the first and of the latest version.
     pub created: i64,
     pub modified: i64,
+    pub lease: i64,
 }
 
 impl Entry {
@@ -51,10 +52,14 @@ impl RangeReader {
     /// All keys with `prefix`, at the revision of the first page.
     pub fn with_prefix(prefix: &[u8]) -> RangeReader {
         let (from, end) = prefix_range(prefix);
+        RangeReader::new(from, end, 0)
+    }
+
+    pub fn new(from: Vec<u8>, end: Vec<u8>, revision: i64) -> RangeReader {
         RangeReader {
             from,
             end,
-            revision: 0,
+            revision,
             limit: 32,
             done: false,
         }
@@ -100,7 +105,8 @@ impl Member {
             reader.done = !page.more;
             let entries = page.entries;
             let bytes: u64 = entries.iter().map(Entry::size).sum();
-            if let Some(last) = entries.last() {
+            // A damaged member may return a key from before the range, which must not restart the reader.
+            if let Some(last) = entries.iter().rfind(|entry| entry.key >= reader.from) {
                 reader.from = last.key.clone();
                 reader.from.push(0);
                 let each = (bytes / entries.len() as u64).max(1);

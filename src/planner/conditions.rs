@@ -4,7 +4,8 @@
 //! member.
 
 use super::reason::{Reason, UseVolumes};
-use super::status::{Condition, VOLUMES_LEFT};
+use super::status::{Condition, DATA_VERIFIED, VOLUMES_LEFT};
+use super::verification::{self, Summary};
 use super::view::ClusterView;
 use super::{Journal, Next, backup, placement, rollout};
 use mutant::Bug;
@@ -17,7 +18,8 @@ const FROM_REPORTS: [&str; 4] = ["Available", "QuorumHealthy", "AlarmsClear", "S
 
 struct Draft {
     kind: &'static str,
-    on: bool,
+    /// `None` is `Unknown`.
+    on: Option<bool>,
     reason: String,
     message: String,
 }
@@ -26,9 +28,16 @@ impl Draft {
     fn new(kind: &'static str, on: bool, reason: &str, message: impl Into<String>) -> Draft {
         Draft {
             kind,
-            on,
+            on: Some(on),
             reason: reason.into(),
             message: message.into(),
+        }
+    }
+
+    fn unknown(kind: &'static str, reason: &str, message: String) -> Draft {
+        Draft {
+            on: None,
+            ..Draft::new(kind, false, reason, message)
         }
     }
 
@@ -59,7 +68,7 @@ pub(super) fn conditions(
     };
     let stuck = stuck(view, journal, next);
     let upgrading = upgrading(view, planned);
-    let ready = is_ready(view) && !upgrading.on && journal.recovery.is_none();
+    let ready = is_ready(view) && upgrading.on == Some(false) && journal.recovery.is_none();
     let mut drafts = vec![
         readiness(view, ready, planned),
         progress(
@@ -82,6 +91,7 @@ pub(super) fn conditions(
         degraded(view, next, planned, stuck),
         upgrading,
         alarms_clear(view),
+        data_verified(view),
         volume_gone(view),
         storage_ready(quota_percent),
         disk_full(view),
@@ -109,10 +119,14 @@ pub(super) fn conditions(
     drafts
         .into_iter()
         .map(|draft| {
-            let (draft, status) = match denied.as_ref().filter(|_| FROM_REPORTS.contains(&draft.kind)) {
-                Some(reason) => (Draft::planned(draft.kind, false, Some(reason), ""), "Unknown"),
-                None if draft.on => (draft, "True"),
-                None => (draft, "False"),
+            let draft = match denied.as_ref().filter(|_| FROM_REPORTS.contains(&draft.kind)) {
+                Some(reason) => Draft::unknown(draft.kind, reason.name(), reason.to_string()),
+                None => draft,
+            };
+            let status = match draft.on {
+                Some(true) => "True",
+                Some(false) => "False",
+                None => "Unknown",
             };
             Condition {
                 kind: draft.kind.into(),
@@ -143,7 +157,8 @@ fn needs_action(next: &Next) -> bool {
 /// All desired members serve. Maintenance of a healthy cluster does not change that.
 fn is_ready(view: &ClusterView<'_>) -> bool {
     let desired = view.desired_voters();
-    let serving = view.quorate && view.state.members.iter().any(|m| m.in_service);
+    let serving =
+        view.quorate && view.verification.difference.is_none() && view.state.members.iter().any(|m| m.in_service);
     match desired {
         0 => view.state.members.iter().all(|m| !m.may_run()),
         _ => serving && view.healthy_voters() == desired && view.voters().count() == desired,
@@ -205,6 +220,7 @@ fn degraded(view: &ClusterView<'_>, next: &Next, planned: Option<&Reason>, stuck
     let on = view.spec.replicas > 0
         && (needs_action(next)
             || stuck
+            || view.verification.difference.is_some()
             || view.healthy_voters() < view.voters().count()
             || (view.cluster_id().is_some() && !view.quorate));
     match (on, planned) {
@@ -240,6 +256,15 @@ fn alarms_clear(view: &ClusterView<'_>) -> Draft {
         .map(|a| format!("{:?} of {}", a.kind, view.name_of(a.member)))
         .collect();
     Draft::none_of("AlarmsClear", &alarms, "NoAlarms", "AlarmRaised")
+}
+
+fn data_verified(view: &ClusterView<'_>) -> Draft {
+    let kind = DATA_VERIFIED;
+    match verification::summary(view) {
+        Summary::Verified(reason) => Draft::new(kind, true, reason, ""),
+        Summary::Different(reason) => Draft::planned(kind, false, Some(&reason), ""),
+        Summary::Unknown { reason, message } => Draft::unknown(kind, reason, message),
+    }
 }
 
 fn volume_gone(view: &ClusterView<'_>) -> Draft {

@@ -24,6 +24,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
     None.or_else(|| processes::paused(view))
         .or_else(|| denied::decide(view, journal))
         .or_else(|| unreachable(view, journal))
+        .or_else(|| maintenance::while_members_differ(view, journal))
         .or_else(|| match maintenance::decide(view, journal) {
             // Its owner has to repair it, and maintenance follows.
             Some(

@@ -14,6 +14,7 @@ use super::state::{
     Alarm, ClusterState, Data, Health, HealthStatus, ListedMember, Member, MemberReport, Process, RetiredVolume, Route,
 };
 use super::step::{CreateMode, MemberRef, StartMode, Step};
+use super::verification::Comparison;
 use super::view::ClusterView;
 use super::{BackgroundTask, ClusterId, MemberId, Next, Timestamp, estimate, plan, resources};
 
@@ -139,6 +140,7 @@ impl Expected<'_> {
         let view = ClusterView::new(spec, state, now);
         let (list, leader, cluster) = (view.list.clone(), view.leader, view.cluster_id());
         let mut state = state.clone();
+        state.is_comparing = false;
         state.fresh_names = (1..=64).map(|number| format!("new-{number}")).collect();
         Expected {
             spec,
@@ -163,6 +165,7 @@ impl Expected<'_> {
             self.program = plan.program;
             self.template = resources::template(plan.effective.as_deref().unwrap_or(self.spec));
             self.take_backups(&plan.background);
+            self.state.comparison = self.comparison(&plan.background);
             match plan.next {
                 Next::Settled => return (steps, End::Settled),
                 Next::Blocked { reason } => return (steps, End::Blocked(reason)),
@@ -323,6 +326,21 @@ impl Expected<'_> {
         }
     }
 
+    /// A comparison is expected to find no new difference.
+    fn comparison(&self, tasks: &[BackgroundTask]) -> Option<Comparison> {
+        let members = tasks.iter().find_map(|task| match task {
+            BackgroundTask::Compare { members } => Some(members),
+            BackgroundTask::Backup(_) | BackgroundTask::PurgeVolume { .. } => None,
+        })?;
+        let known = &self.state.journal.verification;
+        let intact = members.iter().map(|(_, id)| *id).filter(|id| !known.is_damaged(*id));
+        (!known.is_undecided()).then(|| Comparison {
+            generation: self.spec.generation,
+            groups: vec![intact.collect()],
+            ..Comparison::default()
+        })
+    }
+
     fn end_downgrade(&mut self) {
         for report in self.state.members.iter_mut().filter_map(|m| m.report.as_mut()) {
             report.downgrade = None;
@@ -454,6 +472,7 @@ impl Expected<'_> {
                     .map_or_else(String::new, |report| report.storage_version.clone()),
                 downgrade: known.as_ref().and_then(|report| report.downgrade.clone()),
                 alarms: known.map_or_else(Vec::new, |report| report.alarms),
+                scrubbed: None,
                 linearizable: true,
                 members: self.list.clone(),
             });

@@ -11,6 +11,7 @@ use super::reason::Reason;
 use super::spec::BackupSource;
 use super::spec::{MinorVersion, Program};
 use super::step::Step;
+use super::verification::Verification;
 use super::{ClusterId, MemberId, Next, Timestamp};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -47,6 +48,7 @@ pub struct Journal {
     pub keeps_history: bool,
     pub setbacks: Setbacks,
     pub defragmented: Vec<Defragmentation>,
+    pub verification: Verification,
     /// The server that members run.
     pub program: Option<Program>,
     /// The one before, until no member runs it any more.

@@ -16,7 +16,7 @@ use super::state::{AlarmKind, Member, MemberReport};
 use super::status::percent;
 use super::step::Step;
 use super::view::ClusterView;
-use super::{Next, Timestamp, membership, safety};
+use super::{Next, Timestamp, membership, safety, verification};
 
 /// NOSPACE is disarmed if every member uses less than this share of its quota.
 const DISARM_BELOW_PERCENT: u32 = 90;
@@ -48,11 +48,22 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         .or_else(|| requested_leader(view, journal))
 }
 
+/// While members have different data, only NOSPACE is handled. A restarted member could receive the database of a damaged leader.
+pub(super) fn while_members_differ(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    let reason = verification::difference(view).filter(|_| view.quorate)?;
+    let remedy = nospace(view, journal).filter(|next| matches!(next, Next::Take { .. }));
+    remedy.or(Some(Next::Blocked { reason }))
+}
+
 /// Disarms the alarm of a removed member; corrupt members are replaced by the membership decider.
 fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
     let alarms: Vec<_> = view.alarms().filter(|a| a.kind == AlarmKind::Corrupt).collect();
     let listed = |id| view.list.iter().any(|l| l.id == id);
     if let Some(stale) = alarms.iter().find(|a| !listed(a.member)) {
+        // etcd names member 0 if no hash has a majority, so the cause of such an alarm may still exist.
+        if let Some(reason) = verification::reason_to_compare(view, None) {
+            return Some(membership::wait_for(reason));
+        }
         let step = Step::DisarmAlarm {
             member: stale.member,
             kind: stale.kind,

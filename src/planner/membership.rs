@@ -10,6 +10,7 @@
 //! - Membership changes only if a quorum confirmed the member list in this observation.
 //! - There is at most one learner, and at most one volume that is not in the member list yet.
 //! - A voter is removed only if `reason_unsafe_to_remove_member` allows it, and not while it leads.
+//! - Promotions, and removals of live voters, wait for a comparison of the data (see [`verification`]).
 //! - An unreachable member is kept until `repair.after`; a member whose data is lost is replaced immediately.
 //! - A voter is moved to another node or to a larger volume only if none has to be replaced for another reason.
 //! - A learner without progress is removed, with a longer timeout each time.
@@ -24,7 +25,7 @@ use super::spec::Reclaim;
 use super::state::{AlarmKind, Data, ListedMember, Member, NodeState, Origin, Process};
 use super::step::{CreateMode, Placement, StartMode, Step};
 use super::view::ClusterView;
-use super::{BackgroundTask, Next, bootstrap, migration, placement, processes, rollout, safety};
+use super::{BackgroundTask, Next, bootstrap, migration, placement, processes, rollout, safety, verification};
 
 /// Maximum requeue interval while waiting for members.
 const REQUEUE: Duration = Duration::from_secs(5);
@@ -34,7 +35,7 @@ const SNAPSHOT_BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 
 /// The next membership change, or `None` if there is nothing to change or members are still starting.
 pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
-    if !view.quorate {
+    if !view.quorate || (view.verification.is_undecided() && !migration::is_undone(view)) {
         return None;
     }
     placement::end_pause_without_room(view, journal);
@@ -42,16 +43,30 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if mutant::planted(Bug::AddMemberBeforeLastJoined) {
         return unlisted(view, &voter_set).or_else(|| start_next_change(view, journal, &voter_set));
     }
-    None.or_else(|| start_listed(view, &voter_set))
+    None.or_else(|| depose_damaged_leader(view))
+        .or_else(|| verification::disarm_wrong_alarm(view))
+        .or_else(|| start_listed(view, &voter_set))
         .or_else(|| learner(view, journal, &voter_set))
         .or_else(|| migration::external_learner(view))
         .or_else(|| unlisted(view, &voter_set))
         .or_else(|| start_next_change(view, journal, &voter_set))
 }
 
+/// New and lagging members copy the leader's database. While no intact voter can take over, only an intact learner may be promoted.
+fn depose_damaged_leader(view: &ClusterView<'_>) -> Option<Next> {
+    let is_damaged = |listed: &ListedMember| view.verification.is_damaged(listed.id);
+    let leader = view.voters().find(|l| view.leader == Some(l.id) && is_damaged(l))?;
+    let reason = verification::difference(view).filter(|_| !migration::is_undone(view))?;
+    match move_leader(view, leader, reason.clone()) {
+        step @ Next::Take { .. } => Some(step),
+        _ if view.learners().any(|learner| !is_damaged(learner)) => None,
+        _ => Some(Next::Blocked { reason }),
+    }
+}
+
 /// The voters to replace and those that remain.
 struct VoterSet<'a> {
-    /// With the cause; replacements requested by the user come first.
+    /// With the cause. Unhealthy voters come first, because the quorum may need the others; then damaged ones, then requests.
     to_replace: Vec<(&'a ListedMember, Cause)>,
     remaining: usize,
     desired: usize,
@@ -66,7 +81,14 @@ impl<'a> VoterSet<'a> {
             .filter_map(|l| cause(view, l).map(|c| (l, c)))
             .filter(|(_, cause)| view.spec.repair.automatic || *cause == Cause::Requested)
             .collect();
-        to_replace.sort_by_key(|(_, cause)| *cause != Cause::Requested);
+        to_replace.sort_by_key(|(listed, cause)| {
+            let is_healthy = view.member_for(listed).is_some_and(Member::healthy);
+            (
+                is_healthy,
+                !view.verification.is_damaged(listed.id),
+                *cause != Cause::Requested,
+            )
+        });
         let migrates = migration::active(view).is_some();
         // Also with one voter too many: a single voter leaves after its successor was promoted.
         if to_replace.is_empty() && view.voters().count() >= view.spec.replicas as usize && !migrates {
@@ -167,12 +189,10 @@ fn learner(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'
         Some(reason @ Reason::QuorumAtRisk { .. }) => {
             return match voter_set.to_replace.first() {
                 Some((to_replace, cause)) => remove_voter(view, to_replace, replace(view, to_replace, cause)),
-                None => Some(Next::Wait {
-                    reason,
-                    requeue_after: REQUEUE,
-                }),
+                None => Some(wait_for(reason)),
             };
         }
+        Some(reason @ Reason::Comparing { .. }) => return Some(wait_for(reason)),
         Some(reason @ Reason::LearnerCatchingUp { .. }) => {
             if let Some(idle) = stalled_for(view, journal, &name) {
                 return remove(&format!("no progress for {}", rounded(idle)));
@@ -224,6 +244,15 @@ fn stalled_for(view: &ClusterView<'_>, journal: &Journal, learner: &str) -> Opti
     (idle >= once * (1u32 << view.state.retired.len().min(8))).then_some(idle)
 }
 
+/// Waits until a veto ends. The comparison of a small database takes only a moment.
+pub(super) fn wait_for(reason: Reason) -> Next {
+    let requeue_after = match reason {
+        Reason::Comparing { .. } => Duration::from_millis(100),
+        _ => REQUEUE,
+    };
+    Next::Wait { reason, requeue_after }
+}
+
 fn replace(view: &ClusterView<'_>, to_replace: &ListedMember, cause: &Cause) -> Reason {
     Reason::Replace {
         member: view.name_of(to_replace.id),
@@ -268,10 +297,7 @@ fn start_next_change(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &
         && let Some((leaving, reason)) = migration::next_to_leave(view)
     {
         return match migration::reason_unsafe_to_leave(view, leaving) {
-            Some(veto) => Some(Next::Wait {
-                reason: veto,
-                requeue_after: REQUEUE,
-            }),
+            Some(veto) => Some(wait_for(veto)),
             None => remove_voter(view, leaving, reason),
         };
     }
@@ -301,7 +327,7 @@ fn start_next_change(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &
     None
 }
 
-/// The voter to remove at scale-in: one that needs replacement, else an unhealthy one, else the newest.
+/// The voter to remove at scale-in: one that needs replacement, else an unhealthy or damaged one, else the newest.
 fn scale_in_candidate<'a>(view: &'a ClusterView<'_>, voter_set: &VoterSet<'a>) -> Option<&'a ListedMember> {
     let rank = |l: &&ListedMember| {
         let to_replace = voter_set.to_replace.iter().any(|(d, _)| d.id == l.id);
@@ -310,6 +336,7 @@ fn scale_in_candidate<'a>(view: &'a ClusterView<'_>, voter_set: &VoterSet<'a>) -
         (
             to_replace,
             !healthy,
+            view.verification.is_damaged(l.id),
             member.map(|m| m.volume.created),
             view.name_of(l.id),
         )
@@ -319,11 +346,9 @@ fn scale_in_candidate<'a>(view: &'a ClusterView<'_>, voter_set: &VoterSet<'a>) -
 
 /// Removes a voter if that is safe, after transferring leadership away from it.
 fn remove_voter(view: &ClusterView<'_>, gone: &ListedMember, reason: Reason) -> Option<Next> {
-    if let Some(veto) = safety::reason_unsafe_to_remove_member(view, gone) {
-        return Some(Next::Wait {
-            reason: veto,
-            requeue_after: REQUEUE,
-        });
+    let may_be_last_copy = || verification::reason_to_keep(view, gone).filter(|_| !migration::is_undone(view));
+    if let Some(veto) = safety::reason_unsafe_to_remove_member(view, gone).or_else(may_be_last_copy) {
+        return Some(wait_for(veto));
     }
     let name = view.name_of(gone.id);
     if view.leader == Some(gone.id) {
@@ -346,7 +371,11 @@ pub(super) fn move_leader(view: &ClusterView<'_>, from: &ListedMember, goal: Rea
         .voters()
         .filter(|l| l.id != from.id)
         .filter_map(|l| view.member_for(l).map(|m| (l, m)))
-        .filter(|(l, m)| m.healthy() && cause(view, l).is_none() && !migration::leaves(view, l))
+        .filter(|(l, m)| m.healthy() && !view.verification.is_damaged(l.id))
+        // A voter that is about to leave is still a better leader than a damaged one.
+        .filter(|(l, _)| {
+            view.verification.is_damaged(from.id) || (cause(view, l).is_none() && !migration::leaves(view, l))
+        })
         // Prefer an up-to-date member, so that leadership moves only once during a rolling restart; then the one with
         // the highest applied index, then the oldest.
         .max_by_key(|(_, m)| {
@@ -414,9 +443,14 @@ pub(super) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cau
         Data::Foreign { .. } | Data::Lost | Data::Corrupt { .. } => return None,
         Data::Unknown | Data::Fresh | Data::Present => {}
     }
-    if view
-        .alarms()
-        .any(|a| a.member == listed.id && a.kind == AlarmKind::Corrupt)
+    if view.verification.is_damaged(listed.id) && (listed.learner || view.spec.maintenance.corrupt_replace) {
+        return Some(Cause::Outvoted);
+    }
+    // The operator's comparison takes precedence over that of the members.
+    if view.verification.difference.is_none()
+        && view
+            .alarms()
+            .any(|a| a.member == listed.id && a.kind == AlarmKind::Corrupt)
         && may_replace_corrupt(view)
     {
         return Some(Cause::Corrupt("alarm CORRUPT".into()));
@@ -564,6 +598,7 @@ pub(super) fn volumes_to_purge(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
         && voters == view.spec.replicas as usize
         && view.healthy_voters() == voters
         && view.alarms().next().is_none()
+        && view.verification.difference.is_none()
         && !view.spec.paused;
     if !well {
         return Vec::new();

@@ -24,7 +24,7 @@ use super::spec::{AutoCompaction, ClusterSpec, Goal, Migration, Mode};
 use super::state::{ListedMember, Member, Process, Route};
 use super::step::Step;
 use super::view::ClusterView;
-use super::{Next, failure_backoff, program, safety};
+use super::{Next, failure_backoff, membership, program, safety};
 pub use checks::{Check, Outcome};
 
 /// A learner that has run for this long without a leader is probably not reached by the old members.
@@ -63,6 +63,11 @@ fn goal(view: &ClusterView<'_>) -> Option<Goal> {
         Some(_) => Goal::Leave,
         None => migration.goal,
     })
+}
+
+/// Whether the operator's members leave because an adoption is undone or the cluster is deleted. Nothing may prevent that.
+pub(super) fn is_undone(view: &ClusterView<'_>) -> bool {
+    goal(view) == Some(Goal::Leave) && (view.spec.adopts() || view.spec.deleting.is_some())
 }
 
 fn sides<'a>(view: &'a ClusterView<'_>) -> (Vec<&'a ListedMember>, Vec<&'a ListedMember>) {
@@ -249,23 +254,24 @@ pub(super) fn external_learner(view: &ClusterView<'_>) -> Option<Next> {
     let listed = view.learners().find(|listed| view.is_external(listed))?;
     let name = view.name_of(listed.id);
     let member = view.member_for(listed);
-    Some(
-        match member.filter(|m| safety::reason_unsafe_to_promote(view, m).is_none()) {
-            Some(member) => Next::Take {
-                step: Step::Promote {
-                    member: view.member_ref(member),
-                },
-                reason: Reason::LearnerReady { member: name },
+    Some(match member.map(|m| (m, safety::reason_unsafe_to_promote(view, m))) {
+        Some((member, None)) => Next::Take {
+            step: Step::Promote {
+                member: view.member_ref(member),
             },
-            None => Next::Wait {
-                reason: Reason::LearnerElsewhere {
-                    member: name,
-                    version: program::data_version(view),
-                },
-                requeue_after: Duration::from_secs(1),
-            },
+            reason: Reason::LearnerReady { member: name },
         },
-    )
+        Some((_, Some(reason @ (Reason::Comparing { .. } | Reason::DataDamaged { .. })))) => {
+            membership::wait_for(reason)
+        }
+        Some(_) | None => Next::Wait {
+            reason: Reason::LearnerElsewhere {
+                member: name,
+                version: program::data_version(view),
+            },
+            requeue_after: Duration::from_secs(1),
+        },
+    })
 }
 
 /// Whether all of the operator's members are healthy voters.
@@ -286,7 +292,7 @@ pub(super) fn desired_voters(view: &ClusterView<'_>) -> Option<usize> {
     })
 }
 
-/// The next voter to leave: an unhealthy one, else a follower, else the leader.
+/// The next voter to leave: an unhealthy or damaged one, else a follower, else the leader.
 pub(super) fn next_to_leave<'a>(view: &'a ClusterView<'_>) -> Option<(&'a ListedMember, Reason)> {
     let (own, external) = sides(view);
     let (leaving, reason) = match goal(view)? {
@@ -296,7 +302,12 @@ pub(super) fn next_to_leave<'a>(view: &'a ClusterView<'_>) -> Option<(&'a Listed
     };
     let rank = |listed: &&ListedMember| {
         let healthy = view.member_for(listed).is_some_and(Member::healthy);
-        (healthy, view.leader == Some(listed.id), view.name_of(listed.id))
+        (
+            healthy,
+            !view.verification.is_damaged(listed.id),
+            view.leader == Some(listed.id),
+            view.name_of(listed.id),
+        )
     };
     Some((leaving.into_iter().min_by_key(rank)?, reason))
 }

@@ -6,6 +6,7 @@
 //! quorum holds it. A wiped volume forgets.
 
 mod check;
+mod damage;
 mod external;
 mod faults;
 mod forecasts;
@@ -101,6 +102,8 @@ struct SimMember {
     data_version: MinorVersion,
     /// Somebody else runs it.
     external: bool,
+    /// Members with the same number have the same data; 0 is the correct data.
+    damage: u64,
 }
 
 /// Faults during a reconcile.
@@ -413,13 +416,19 @@ impl World {
     /// One reconcile: observe, plan, check, persist, act. The operator may crash in between.
     fn reconcile(&mut self, faults: Faults) -> Next {
         let faulty = faults != Faults::None;
-        let state = self.observe();
+        let mut state = self.observe();
         if faults == Faults::World && self.random.one_in(6) {
             // The observation becomes stale before the plan is carried out.
             self.inject_fault();
             self.tick();
         }
-        let plan = plan(&self.spec, &state, self.now);
+        let first = plan(&self.spec, &state, self.now);
+        state.comparison = self.compare(&first);
+        let plan = if state.comparison.is_some() {
+            plan(&self.spec, &state, self.now)
+        } else {
+            first
+        };
         let wrong = check(&self.spec, &state, &plan);
         assert!(
             wrong.is_empty(),
@@ -442,6 +451,7 @@ impl World {
                     self.retired.retain(|(r, _)| r.name != *name || r.volume != *volume);
                 }
                 BackgroundTask::Backup(action) => self.apply_backup(action),
+                BackgroundTask::Compare { .. } => {}
             }
         }
         if let Next::Take { step, reason } = &plan.next {

@@ -178,6 +178,23 @@ pub enum Reason {
         expected: Option<ClusterId>,
     },
 
+    // --- verification
+    /// A step waits for a comparison of the members.
+    Comparing {
+        /// Why the last one failed.
+        problem: Option<String>,
+    },
+    /// Members have different data, and it is unknown which is correct.
+    MembersDisagree {
+        difference: String,
+        token: String,
+    },
+    /// Members have different data, and it is known which is damaged.
+    DataDamaged {
+        difference: String,
+        remedy: String,
+    },
+
     // --- quorum lost
     QuorumLost {
         /// Voters that respond or can be started.
@@ -374,6 +391,8 @@ pub enum Reason {
 pub enum Cause {
     DataLost,
     Corrupt(String),
+    /// A comparison has decided against its data.
+    Outvoted,
     VolumeGone,
     /// The node that the volume is bound to is gone.
     NodeGone,
@@ -392,6 +411,7 @@ impl fmt::Display for Cause {
         match self {
             Cause::DataLost => f.write_str("its data directory is lost"),
             Cause::Corrupt(reason) => f.write_str(damage(reason)),
+            Cause::Outvoted => f.write_str("its data differs from that of the intact members"),
             Cause::VolumeGone => f.write_str("its volume was deleted"),
             Cause::NodeGone => f.write_str("the node that its volume is bound to is gone"),
             Cause::Unreachable(since) => write!(f, "unreachable for {} s", since.as_secs()),
@@ -476,6 +496,9 @@ impl Reason {
             Reason::SettlingDown { .. } => "SettlingDown",
             Reason::FarBehind { .. } => "FarBehind",
             Reason::SplitBrain { .. } => "SplitBrain",
+            Reason::Comparing { .. } => "Comparing",
+            Reason::MembersDisagree { .. } => "MembersDisagree",
+            Reason::DataDamaged { .. } => "DataDamaged",
             Reason::QuorumLost { .. } => "QuorumLost",
             Reason::AccessDenied { .. } => "AccessDenied",
             Reason::ClusterUnreachable => "ClusterUnreachable",
@@ -627,6 +650,18 @@ impl fmt::Display for Reason {
                 }
                 f.write_str(": manual action required, decide which data to keep")
             }
+            Reason::Comparing { problem: None } => f.write_str("comparing the data of the members"),
+            Reason::Comparing { problem: Some(problem) } => write!(
+                f,
+                "comparing the data of the members again, because the last attempt failed: {problem}. To continue without \
+                 comparisons, set spec.maintenance.compareInterval to 0s"
+            ),
+            Reason::MembersDisagree { difference, token } => write!(
+                f,
+                "{difference}. No independent member can decide, so none is replaced: read the keys from each member, then name \
+                 a correct one in the annotation quorate.dev/trust=MEMBER@{token}"
+            ),
+            Reason::DataDamaged { difference, remedy } => write!(f, "{difference}: {remedy}"),
             Reason::QuorumLost { alive, quorum, missing } => write!(
                 f,
                 "quorum is lost: {alive} of {quorum} required voters are available; missing: {}",

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::reason::Reason;
 use super::state::{AlarmKind, ListedMember, Member};
+use super::verification;
 use super::view::ClusterView;
 
 /// A member with at most this lag counts as caught up. etcd requires 90% of the leader's index; an absolute limit is
@@ -48,7 +49,7 @@ pub(super) fn reason_unsafe_to_stop_member(view: &ClusterView<'_>, member: &Memb
     })
 }
 
-/// Requires that the learner is healthy and caught up, and that quorum holds with it as a voter.
+/// Requires that the learner is healthy, caught up and compared, and that quorum holds with it as a voter.
 pub(super) fn reason_unsafe_to_promote(view: &ClusterView<'_>, learner: &Member) -> Option<Reason> {
     if !learner.healthy() {
         let (member, detail) = (learner.name.clone(), learner.health.message.clone());
@@ -60,6 +61,13 @@ pub(super) fn reason_unsafe_to_promote(view: &ClusterView<'_>, learner: &Member)
             member: learner.name.clone(),
             lag,
         });
+    }
+    let listed = view.listed_for(learner);
+    if listed.is_some_and(|listed| view.verification.is_damaged(listed.id)) {
+        return verification::difference(view);
+    }
+    if let Some(reason) = verification::reason_to_compare(view, listed) {
+        return Some(reason);
     }
     let healthy = view.healthy_voters() + 1;
     let quorum = quorum_of(view.voters().count() + 1);

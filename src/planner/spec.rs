@@ -71,6 +71,8 @@ pub struct ClusterSpec {
     /// The `quorate.dev/move-leader` annotation: a member name, optionally followed by a space and a token that makes
     /// the request unique. Each request is fulfilled once; later elections are not reverted.
     pub move_leader: Option<String>,
+    /// The `quorate.dev/trust` annotation: the member with the correct data, `@`, and the token of the difference that it decides.
+    pub trust: Option<String>,
     /// A step or wait that takes longer is reported as stuck.
     pub progress_deadline: Duration,
     /// `EtcdBackup` policies of this cluster.
@@ -435,6 +437,8 @@ pub struct Maintenance {
     pub nospace_auto: bool,
     /// Replace corrupt members while they are a minority; otherwise only report them.
     pub corrupt_replace: bool,
+    /// The pause between two comparisons of the members, for each GiB of data. `None` disables all comparisons.
+    pub compare_interval: Option<Duration>,
 }
 
 /// When to defragment.
@@ -620,6 +624,7 @@ impl ClusterSpec {
                 },
                 nospace_auto: true,
                 corrupt_replace: true,
+                compare_interval: Some(HOUR),
             },
             update: Update {
                 rolling: true,
@@ -632,6 +637,7 @@ impl ClusterSpec {
             defrag_token: String::new(),
             replace_member: None,
             move_leader: None,
+            trust: None,
             progress_deadline: Duration::from_secs(600),
             backups: Vec::new(),
 

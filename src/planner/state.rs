@@ -38,6 +38,9 @@ pub struct ClusterState {
     pub services: Vec<AdoptedService>,
     /// The use of the limits of clients; empty if no member has reported it.
     pub limits: Vec<super::limits::LimitUsage>,
+    /// The comparison of members that has finished since the journal was last persisted.
+    pub comparison: Option<super::verification::Comparison>,
+    pub is_comparing: bool,
 }
 
 /// A Service through which clients reach an adopted cluster.
@@ -325,6 +328,8 @@ pub struct MemberReport {
     pub storage_version: String,
     /// The version that the cluster is being downgraded to.
     pub downgrade: Option<String>,
+    /// When it last verified the checksums of its whole database. Only this project's server has checksums.
+    pub scrubbed: Option<Timestamp>,
     /// Alarms of all members, as listed by this one.
     pub alarms: Vec<Alarm>,
     /// The member list was read linearizably, so a quorum confirmed it.

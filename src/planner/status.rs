@@ -8,13 +8,15 @@ use std::fmt;
 use super::conditions::conditions;
 use super::maintenance::quota;
 use super::migration::{self, MigrationStatus};
-use super::reason::Reason;
+use super::reason::{Cause, Reason};
 use super::state::{AlarmKind, Data, HealthStatus, Member, Process};
 use super::view::ClusterView;
 use super::{ClusterId, Journal, MemberId, Next, Timestamp, cause};
 
 /// The condition of a cluster beside volumes of an earlier one with the same name.
 pub const VOLUMES_LEFT: &str = "VolumesLeft";
+/// The condition that reports whether the members have the same, intact data.
+pub const DATA_VERIFIED: &str = "DataVerified";
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
@@ -72,6 +74,8 @@ pub struct MemberStatus {
     pub message: String,
     pub health_since: Timestamp,
     pub observed_at: Timestamp,
+    /// See [`Verification::verified`](super::verification::Verification::verified).
+    pub verified_at: Option<Timestamp>,
     pub version: Option<String>,
     /// Unknown for external members and those without a process.
     pub engine: Option<Engine>,
@@ -128,7 +132,11 @@ pub struct Condition {
 pub(super) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next) -> Status {
     let spec = view.spec;
     let state = view.state;
-    let healthy_voters = view.healthy_voters();
+    let intact = view.voters().filter(|listed| !view.verification.is_damaged(listed.id));
+    let healthy_voters = intact
+        .filter_map(|l| view.member_for(l))
+        .filter(|m| m.healthy())
+        .count();
     let reports = || state.members.iter().filter_map(|m| m.report.as_ref());
     let fullest = reports().max_by_key(|a| a.db_bytes);
     let percent = fullest.map_or(0, |a| percent(a.db_bytes, quota(spec, a)));
@@ -227,6 +235,11 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
         .map(|m| {
             let listed = view.listed_for(m);
             let id = listed.map(|l| l.id).or(m.id());
+            let (health, message) = if m.healthy() && id.is_some_and(|id| view.verification.is_damaged(id)) {
+                (HealthStatus::Unhealthy, Cause::Outvoted.to_string())
+            } else {
+                (m.health.status, message(view, m))
+            };
             MemberStatus {
                 name: m.name.clone(),
                 id,
@@ -237,8 +250,9 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
                 }
                 .into(),
                 leader: id.is_some() && id == view.leader,
-                health: m.health.status,
-                message: message(view, m),
+                health,
+                message,
+                verified_at: id.and_then(|id| view.verification.verified_at(id)),
                 health_since: m.health.since,
                 observed_at: m.health.at,
                 version: m.report.as_ref().map(|a| a.version.clone()),
@@ -267,6 +281,7 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
             },
             health_since: view.now,
             observed_at: view.now,
+            verified_at: None,
             version: None,
             engine: None,
             node: String::new(),

@@ -9,6 +9,7 @@ use super::backup::{self, Lineage, Run};
 use super::journal::{Journal, KnownMember, LastLeader, LearnerProgress};
 use super::spec::ClusterSpec;
 use super::state::{Alarm, ClusterState, Data, ListedMember, Member, MemberReport, NodeState, Origin, Process};
+use super::verification::{self, Verification};
 use super::{ClusterId, MemberId, MemberRef, Timestamp, migration};
 
 pub(super) struct ClusterView<'a> {
@@ -22,7 +23,9 @@ pub(super) struct ClusterView<'a> {
     /// `None` without quorum.
     pub leader: Option<MemberId>,
     /// The report that contains `list`.
-    confirmed: Option<&'a MemberReport>,
+    pub confirmed: Option<&'a MemberReport>,
+    /// Includes the comparison that has just finished.
+    pub verification: Verification,
 }
 
 impl<'a> ClusterView<'a> {
@@ -37,7 +40,7 @@ impl<'a> ClusterView<'a> {
             Some(report) => (report.members.clone(), report.leader),
             None => (last_known_members(state), None),
         };
-        ClusterView {
+        let mut view = ClusterView {
             spec,
             state,
             now,
@@ -45,7 +48,10 @@ impl<'a> ClusterView<'a> {
             list,
             leader,
             confirmed,
-        }
+            verification: Verification::default(),
+        };
+        view.verification = verification::updated(&view);
+        view
     }
 
     /// The same observation with another spec.
@@ -186,6 +192,7 @@ impl<'a> ClusterView<'a> {
     /// The journal updated with this observation.
     pub fn updated_journal(&self) -> Journal {
         let mut journal = self.state.journal.clone();
+        journal.verification = self.verification.clone();
         let revision = reports(self.state).map(|a| a.revision).max().unwrap_or(0);
         journal.revision_high_water = journal.revision_high_water.max(revision);
         // Without quorum, a member does not know what others acknowledge.

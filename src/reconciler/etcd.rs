@@ -56,6 +56,7 @@ async fn observe(
         version: status.version.clone(),
         storage_version: status.storage_version.clone(),
         downgrade: status.downgrade.clone(),
+        scrubbed: status.scrubbed.map(Timestamp::from_seconds),
         alarms: Vec::new(),
         linearizable: false,
         members: Vec::new(),

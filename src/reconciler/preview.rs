@@ -92,10 +92,13 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
         None => Vec::new(),
     };
     notes.extend(estimate::effects(forecast.steps.iter().chain(later)));
-    let mut background: Vec<String> = current.background.iter().map(describe).collect();
+    let mut background: Vec<String> = current.background.iter().filter_map(describe).collect();
     for policy in spec.backups.iter().filter(|_| spec.deleting.is_none()) {
         let due = backup::plan(policy, &state.backups, spec.created, now);
-        background.extend(due.create.map(|request| describe(&BackgroundTask::Backup(request))));
+        background.extend(
+            due.create
+                .and_then(|request| describe(&BackgroundTask::Backup(request))),
+        );
         background.extend(due.prune.iter().map(|name| format!("delete expired backup {name}")));
     }
     Ok(ClusterPlan {
@@ -125,11 +128,13 @@ fn planned(expected: &ExpectedStep) -> PlannedStep {
     }
 }
 
-fn describe(task: &BackgroundTask) -> String {
+/// `None` for a task that changes nothing.
+fn describe(task: &BackgroundTask) -> Option<String> {
     match task {
         BackgroundTask::Backup(backup::Request { policy, name, .. }) => {
-            format!("take backup {name} of policy {policy}")
+            Some(format!("take backup {name} of policy {policy}"))
         }
-        BackgroundTask::PurgeVolume { name, .. } => format!("delete the retired volume of {name}"),
+        BackgroundTask::Compare { .. } => None,
+        BackgroundTask::PurgeVolume { name, .. } => Some(format!("delete the retired volume of {name}")),
     }
 }

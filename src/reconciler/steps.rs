@@ -125,7 +125,7 @@ async fn execute_on_any_cluster<R: Runtime>(runtime: &mut R, step: &Step) -> Res
             Ok(leader.move_leader(known_id(to)?.0).await?)
         }
         Step::Compact { revision } => match leader(runtime).await?.0.compact(*revision, true).await {
-            Err(error) if error_contains(&error, "has been compacted") => Ok(()),
+            Err(error) if error.is_compacted() => Ok(()),
             other => Ok(other?),
         },
         Step::Defragment { member, .. } => {

@@ -140,7 +140,12 @@ impl Runtime for LocalRuntime {
 
     async fn record_observation(&mut self, state: &mut ClusterState) -> Result<(), Error> {
         let voters = state.members.iter().filter(|member| member.healthy());
-        let voters = voters.filter(|member| member.report.as_ref().is_some_and(|report| !report.learner));
+        let voters = voters.filter(|member| {
+            member
+                .report
+                .as_ref()
+                .is_some_and(|report| !report.learner && !state.journal.verification.is_damaged(report.member_id))
+        });
         let cluster_id = voters
             .clone()
             .find_map(|member| Some(member.report.as_ref()?.cluster_id));
@@ -462,7 +467,7 @@ fn random_uid() -> String {
 mod tests {
     use super::*;
 
-    use crate::reconciler::{EventDeduplicator, reconcile};
+    use crate::reconciler::{Memory, reconcile};
 
     #[tokio::test]
     async fn reconciles_when_the_status_cannot_be_written() {
@@ -475,9 +480,7 @@ mod tests {
             .update(&serde_yaml::from_str(text).unwrap(), Arc::default())
             .unwrap();
         std::fs::create_dir(runtime.layout().file("status.yaml")).unwrap();
-        let outcome = reconcile(&mut runtime, &mut EventDeduplicator::default())
-            .await
-            .unwrap();
+        let outcome = reconcile(&mut runtime, &mut Memory::default()).await.unwrap();
         assert_eq!(
             outcome.step.map(|step| (step.kind, step.succeeded)),
             Some(("Record", true))

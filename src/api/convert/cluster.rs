@@ -23,6 +23,8 @@ pub const DEFRAG_ANNOTATION: &str = "quorate.dev/defrag";
 pub const REPLACE_ANNOTATION: &str = "quorate.dev/replace-member";
 /// Transfers leadership to the named member. An optional token after a space makes the request unique.
 pub const MOVE_LEADER_ANNOTATION: &str = "quorate.dev/move-leader";
+/// Names the member with the correct data when members disagree.
+const TRUST_ANNOTATION: &str = "quorate.dev/trust";
 /// Approves the recovery plan with this hash, like `spec.recovery.acknowledge`.
 pub const RECOVER_ANNOTATION: &str = "quorate.dev/recover";
 /// `Join`: external members may join the cluster. `Leave`: they keep it, and those of the operator leave.
@@ -53,6 +55,7 @@ pub fn cluster_spec<'a>(
     result.defrag_token = annotation(DEFRAG_ANNOTATION).unwrap_or_default();
     result.replace_member = annotation(REPLACE_ANNOTATION);
     result.move_leader = annotation(MOVE_LEADER_ANNOTATION);
+    result.trust = annotation(TRUST_ANNOTATION);
     result.restore = annotation(RESTORE_ANNOTATION)
         .filter(|text| !text.is_empty())
         .map(plan::RestoreRequest);
@@ -211,6 +214,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         defrag_token: String::new(),
         replace_member: None,
         move_leader: None,
+        trust: None,
         progress_deadline: std::time::Duration::from_secs(progress),
         backups: Vec::new(),
 
@@ -470,6 +474,10 @@ fn maintenance(check: &mut Checker, maintenance: &spec::Maintenance) -> plan::Ma
             "use a percentage, e.g. \"80%\"",
         );
     }
+    let compare_interval = match &maintenance.compare_interval {
+        Some(interval) => check.duration("spec.maintenance.compareInterval", interval),
+        None => std::time::Duration::from_secs(3600),
+    };
     plan::Maintenance {
         defrag: plan::Defrag {
             free_above_bytes: check.bytes(&format!("{path}.rule.freeSpaceAbove"), &defrag.rule.free_space_above),
@@ -482,5 +490,6 @@ fn maintenance(check: &mut Checker, maintenance: &spec::Maintenance) -> plan::Ma
         },
         nospace_auto: maintenance.alarms.nospace == spec::NoSpacePolicy::Auto,
         corrupt_replace: maintenance.alarms.corrupt == spec::CorruptPolicy::Replace,
+        compare_interval: Some(compare_interval).filter(|interval| !interval.is_zero()),
     }
 }

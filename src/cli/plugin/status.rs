@@ -176,7 +176,7 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
         Some(pids) => pids.get(&member.name).map(i32::to_string),
         None => member.node.clone(),
     };
-    let rows: Vec<[Cell; 10]> = status
+    let rows: Vec<[Cell; 11]> = status
         .members
         .iter()
         .map(|member| row(member, place(member), now))
@@ -191,6 +191,7 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
         "DB",
         "ALARMS",
         "CERT DAYS",
+        "VERIFIED",
         if pids.is_some() { "PID" } else { "NODE" },
     ];
     text.push_str(&indented(&table::table(heading, &rows, colors)));
@@ -236,7 +237,7 @@ fn backups_text(backups: &[EtcdBackup], output: Format, colors: bool) -> String 
 }
 
 /// `place` is the node or the process of the member.
-fn row(member: &MemberStatus, place: Option<String>, now: i64) -> [Cell; 10] {
+fn row(member: &MemberStatus, place: Option<String>, now: i64) -> [Cell; 11] {
     let dash = || plain("-");
     let text = |text: &Option<String>| text.clone().map_or_else(dash, plain);
     let health = match member.health.as_str() {
@@ -275,6 +276,11 @@ fn row(member: &MemberStatus, place: Option<String>, now: i64) -> [Cell; 10] {
             false => (member.alarms.join(","), Paint::Bad),
         },
         certificate,
+        member
+            .verified_at
+            .as_deref()
+            .and_then(parse_rfc3339)
+            .map_or_else(dash, |at| plain(format!("{} ago", age(at)))),
         text(&place),
     ]
 }

@@ -22,6 +22,8 @@ impl World {
         let fresh_names = (0..12).map(|i| self.name(self.names_used + i)).collect();
         ClusterState {
             limits: Vec::new(),
+            comparison: None,
+            is_comparing: false,
             members,
             retired,
             fresh_names,
@@ -128,6 +130,7 @@ impl World {
             version: format!("{}.3", m.server_version),
             storage_version: format!("{}.0", m.data_version),
             downgrade: self.downgrade.map(|to| format!("{to}.0")),
+            scrubbed: None,
             alarms: self.alarms.clone(),
             linearizable: follows.is_some(),
             members: follows.map_or(d.config.clone(), |l| l.config.clone()),

@@ -18,6 +18,7 @@
 //! - `predecessor volumes|running NAME..`, `predecessor restored on|off`: what is left of an earlier cluster
 //! - Faults of the named members: `kill`, `crash` (repeatedly), `lose-disk`, `partition`, `delete-node` (with its
 //!   volume), `delete-volume` (while the process runs). `heal` ends the partition of the named members, or of all
+//! - `flip NAME` damages data without the member noticing; `trust NAME` decides a difference in favour of that member
 //! - `silence NAME SECONDS`: the member serves, but does not respond to the operator
 //! - `reject login|certificate|connection SECONDS`: all members serve, but deny the operator access
 //! - `data NAME lost|corrupt|foreign`, `alarm NAME nospace|corrupt`, `db NAME SIZE USED LIVE` (MiB), `leader NAME`
@@ -88,6 +89,8 @@ impl Script {
             "handover" => {
                 self.world.spec.mode = Mode::Migrating(Migration::new(goal(rest[0])?, None));
             }
+            "flip" => self.each(rest, World::flip_bit)?,
+            "trust" => self.each(rest, World::trust)?,
             "expel" => self.each(rest, super::World::expel)?,
             "service" => {
                 let (name, route) = (rest[0].into(), Route::OldMembers);
@@ -456,13 +459,18 @@ impl Script {
             "Ready",
             "QuorumHealthy",
             "AlarmsClear",
+            "DataVerified",
             "PlatformReady",
             "StorageReady",
             "CertificatesValid",
             "BackupReady",
             "Spread",
         ];
-        for c in &status.conditions {
+        for c in status
+            .conditions
+            .iter()
+            .filter(|c| c.kind != "DataVerified" || c.status == "False")
+        {
             if (c.status == "True") != good.contains(&c.kind.as_str()) {
                 let _ = writeln!(out, "{}={} {}: {}", c.kind, c.status, c.reason, c.message);
             }

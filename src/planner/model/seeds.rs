@@ -10,7 +10,7 @@ use crate::planner::{Next, backup, backup_search, resources};
 
 /// `count` seeds starting at `first`; built with `QUORATE_SEEDS=20`, twenty times as many. (The variable is read at
 /// compile time, because the planner and its tests do not read the environment.)
-fn seeds(first: u64, count: u64) -> std::ops::Range<u64> {
+pub(super) fn seeds(first: u64, count: u64) -> std::ops::Range<u64> {
     let times = option_env!("QUORATE_SEEDS")
         .and_then(|text| text.parse::<u64>().ok())
         .unwrap_or(1);

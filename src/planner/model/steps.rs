@@ -147,6 +147,7 @@ impl World {
             server_version: self.program.minor_version(),
             data_version: self.program.minor_version(),
             external: false,
+            damage: 0,
         };
         if let CreateMode::Restored { .. } = create {
             let id = MemberId(1000 + self.counter);
@@ -205,8 +206,10 @@ impl World {
             StartMode::Resume => None,
         };
         self.schedule(&name, &placement);
+        let inherited = self.leader(false).map_or(0, |leader| self.members[leader].damage);
         let member = self.find(reference)?;
         if let Some(disk) = disk {
+            member.damage = inherited;
             member.volume.member_id = Some(disk.id);
             member.volume.cluster_id = Some(disk.cluster);
             member.disk = Some(disk);

@@ -103,6 +103,10 @@ impl Proposal {
 
 fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Proposal {
     let mut candidates: Vec<(&ListedMember, &Member)> = loss.alive.clone();
+    let is_suspect =
+        |listed: &ListedMember| view.verification.is_undecided() || view.verification.is_damaged(listed.id);
+    let has_intact = candidates.iter().any(|(listed, _)| !is_suspect(listed));
+    candidates.retain(|(listed, _)| !has_intact || !is_suspect(listed));
     candidates.sort_by_key(|(listed, member)| std::cmp::Reverse(completeness(journal, listed, member)));
     let names: Vec<String> = candidates.iter().map(|(_, m)| m.name.clone()).collect();
     let best = candidates.first().map(|(listed, member)| (*listed, *member));
@@ -131,6 +135,8 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
     };
     let approval_reason = if !view.spec.recovery.automatic {
         Some("recovery.mode is Manual".into())
+    } else if !has_intact {
+        Some("the surviving data differed from that of other members, and may be damaged: consider recovery.from: Backup".into())
     } else if journal.members.is_empty() {
         Some(UNCONFIRMED.into())
     } else if loss.unreachable.is_empty() {

@@ -166,18 +166,17 @@ impl KubernetesObserver {
         let own = self.backups.iter().filter(|backup| backup.is_of(&render.desired.name));
         let backups = own.filter_map(|backup| convert::run(backup)).collect();
         Ok(ClusterState {
-            limits: Vec::new(),
             members,
             retired,
             fresh_names: self.fresh_names(&claims, render.desired.replicas as usize + 1),
             journal: record.journal,
             backups,
             defrag_tick: convert::defrag_tick(&render.object.spec, at),
-            restart_limit_reached: false,
             problems: complaints,
             usable_nodes,
             predecessor,
             services,
+            ..ClusterState::default()
         })
     }
 

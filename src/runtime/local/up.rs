@@ -15,7 +15,7 @@ use crate::api::schedule::rfc3339;
 use crate::files;
 use crate::process::Programs;
 use crate::reconciler::runtime::{Event, Runtime};
-use crate::reconciler::{EventDeduplicator, reconcile};
+use crate::reconciler::{Memory, reconcile};
 use futures_util::FutureExt;
 use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -229,7 +229,7 @@ async fn manage(
     mut stop: watch::Receiver<bool>,
     wake: Arc<Notify>,
 ) -> Ended {
-    let mut events = EventDeduplicator::default();
+    let mut memory = Memory::default();
     let mut failed: Option<String> = None;
     let mut serves = false;
     loop {
@@ -239,7 +239,7 @@ async fn manage(
         }
         let next = tokio::select! {
             // An interrupted step is resumed by the next operator, as after a crash.
-            next = once(&mut runtime, &cluster, manifests, &mut events) => next,
+            next = once(&mut runtime, &cluster, manifests, &mut memory) => next,
             _ = stop.wait_for(|stop| *stop) => break,
         };
         let pause = match next {
@@ -281,13 +281,13 @@ async fn once(
     runtime: &mut LocalRuntime,
     cluster: &EtcdCluster,
     manifests: Arc<Manifests>,
-    events: &mut EventDeduplicator,
+    memory: &mut Memory,
 ) -> Result<Option<(Duration, bool)>, String> {
     runtime
         .observer
         .update(cluster, manifests)
         .map_err(|error| error.to_string())?;
-    let outcome = reconcile(runtime, events).await.map_err(|error| error.to_string())?;
+    let outcome = reconcile(runtime, memory).await.map_err(|error| error.to_string())?;
     if outcome.released {
         forget_deletion(runtime.layout()).map_err(|error| error.to_string())?;
     }

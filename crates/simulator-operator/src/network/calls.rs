@@ -187,12 +187,28 @@ fn count_keys(context: &mut Context<'_>, request: pb::RangeRequest) -> Result<pb
 }
 
 fn hash_kv(context: &mut Context<'_>, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Status> {
-    let writes: Vec<String> = context.data.writes().map(|id| id.to_string()).collect();
+    let latest = context.data.revision();
+    let revision = if request.revision == 0 {
+        latest
+    } else {
+        request.revision
+    };
+    if revision > latest {
+        return Err(Status::out_of_range(
+            "etcdserver: mvcc: required revision is a future revision",
+        ));
+    }
+    let mut writes: Vec<String> = context.data.writes().map(|id| id.to_string()).collect();
+    writes.truncate(
+        writes
+            .len()
+            .saturating_sub(usize::try_from(latest - revision).unwrap_or(0)),
+    );
     let hash = hash_id(&writes.iter().map(String::as_str).collect::<Vec<_>>());
     Ok(pb::HashKvResponse {
         header: Some(context.header()),
         hash: u32::try_from(hash & 0xffff_ffff).unwrap_or(0),
-        hash_revision: request.revision,
+        hash_revision: revision,
         compact_revision: 0,
     })
 }

@@ -32,6 +32,10 @@ pub(crate) struct Facts {
     pub backups: Backups,
     /// Recent crashes of members, as the operator reports them.
     pub crashes: Option<String>,
+    /// A difference between the members, as the operator reports it.
+    pub difference: Option<String>,
+    /// When the operator last verified each member, by name, in seconds since the epoch.
+    pub verified: BTreeMap<String, u64>,
     pub alerting: Alerting,
     /// The recent load; `None` if the members do not report it.
     pub load: Option<crate::etcd_client::load::Load>,

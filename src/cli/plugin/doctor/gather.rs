@@ -9,6 +9,7 @@ use super::facts::{AnonymousAccess, Backups, CertificateFacts, Facts, Managed, M
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::parse_rfc3339;
+use crate::api::status::Condition;
 use crate::cli::plugin::Selection;
 use crate::cli::plugin::exposition::Samples;
 use crate::cli::plugin::status::now;
@@ -16,6 +17,7 @@ use crate::describe::conditions::problems;
 use crate::describe::windows;
 use crate::etcd_client::Member;
 use crate::etcd_client::range::RangeReader;
+use crate::planner::status::DATA_VERIFIED;
 use crate::platform::fetch::HttpResponse;
 use crate::platform::{KnownCluster, MemberConnections, MemberEndpoint};
 use anyhow::{Context, bail};
@@ -53,6 +55,14 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
             };
             facts.backups.problem = problem("BackupReady").or_else(|| problem("BackupsLeft"));
             facts.crashes = problem("MembersCrashed");
+            let is_different = |found: &&Condition| found.kind == DATA_VERIFIED && found.status == "False";
+            facts.difference = problems(&known.status)
+                .find(is_different)
+                .map(|found| found.message.clone());
+            for member in &known.status.members {
+                let at = member.verified_at.as_deref().and_then(parse_rfc3339);
+                facts.verified.extend(at.map(|at| (member.name.clone(), at.0 / 1000)));
+            }
             facts.alerting = platform.alerting().await;
             api_server_cas = platform.api_server_cas().to_vec();
             platform.connect(&known).await?

@@ -1,10 +1,12 @@
 //! Health checks that are not in the guide.
 
-use super::super::facts::Facts;
+use super::super::facts::{Facts, MemberFacts};
 use super::super::{Finding, Section, Verdict};
 use super::{finding, joined, pass_if, remedy, serves_plain_text, statuses};
 use crate::etcd_client::Alarm;
+use crate::planner::reason::rounded;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 const DAY: i64 = 86_400;
 
@@ -122,17 +124,35 @@ pub(super) fn versions(facts: &Facts) -> Finding {
     )
 }
 
+/// Compares the hashes of this moment, and adds when a scrub or the operator last verified each member.
 pub(super) fn same_data(facts: &Facts) -> Finding {
+    let mut finding = same_hashes(facts);
+    if let Some(difference) = &facts.difference {
+        finding.verdict = Verdict::Fail;
+        finding.remedy.clone_from(difference);
+    }
+    let last_verified = |member: &MemberFacts| {
+        let scrubbed = member.status.as_ref().and_then(|status| status.scrubbed);
+        let at = scrubbed.max(facts.verified.get(&member.name).copied())?;
+        let age = Duration::from_secs(facts.now.unsigned_abs().saturating_sub(at));
+        Some(format!("{} {} ago", member.name, rounded(age)))
+    };
+    let times = joined(facts.members.iter().filter_map(last_verified));
+    if !times.is_empty() {
+        finding.seen += &format!("; last verified: {times}");
+    }
+    finding
+}
+
+fn same_hashes(facts: &Facts) -> Finding {
     let hashes: Vec<_> = facts
         .members
         .iter()
         .filter_map(|member| member.hash.map(|hash| (member, hash)))
         .collect();
-    let comparable = hashes.first().is_some_and(|(_, first)| {
-        hashes
-            .iter()
-            .all(|(_, hash)| (hash.revision, hash.compact_revision) == (first.revision, first.compact_revision))
-    });
+    let comparable = hashes
+        .first()
+        .is_some_and(|(_, first)| hashes.iter().all(|(_, hash)| hash.is_comparable(*first)));
     let check = "all members hold the same data";
     if !comparable || hashes.len() < 2 {
         let seen = if facts.list.len() == 1 {
@@ -167,7 +187,7 @@ pub(super) fn same_data(facts: &Facts) -> Finding {
                 .map(|(member, hash)| format!("{}: {:08x}", member.name, hash.hash)),
         ),
     };
-    let fix = "replace the member whose hash differs from the majority's: its data is corrupt";
+    let fix = "replace the member whose hash differs from the majority's, unless that majority was copied from one member: see docs/runbooks/corruption.md";
     finding(Section::Health, check, pass_if(values.len() == 1), seen, fix)
 }
 

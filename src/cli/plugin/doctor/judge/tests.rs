@@ -58,6 +58,7 @@ fn healthy() -> Facts {
             db_size_in_use: 90 << 20,
             db_size_quota: 8 << 30,
             storage_version: "3.7.0".into(),
+            scrubbed: None,
             downgrade: None,
             errors: Vec::new(),
         }),
