@@ -10,6 +10,7 @@
 //! - A store that cannot be read proves nothing: only a segment that was read and found wrong counts as damaged.
 
 pub mod backlog;
+mod difference;
 mod maintenance;
 pub mod query;
 pub mod recorder;

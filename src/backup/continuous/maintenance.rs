@@ -3,6 +3,7 @@
 //!
 //! Invariant: the parts of a merge are deleted only after the result was read back.
 
+use super::difference::different_keys;
 use super::recorder::Recording;
 use super::replay::Replay;
 use super::{failure, now, read_segment, spool_segment, upload};
@@ -302,7 +303,8 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
         revision: newest.revision,
         ..Point::snapshot(before)
     };
-    let hash = match replay.download(before, &directory.path().join("snapshot.db")).await? {
+    let scratch = directory.path().join("snapshot.db");
+    let hash = match replay.download(before, &scratch).await? {
         Some(snapshot) => replay.hash(&snapshot, &point, manifest.compact_revision).await?,
         None => None,
     };
@@ -320,16 +322,27 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
     };
     upload_mark(recording, &listing, format!("{}{}", timeline.directory, proof.name())).await?;
     let (from, to) = (proof.from, proof.to);
-    match proof.holds {
-        true => tracing::info!("the replay from revision {from} to {to} has the hash of the snapshot"),
-        false => tracing::warn!(
-            "the replay from revision {from} to {to} has hash {hash}, but the snapshot has {}",
-            manifest.hash
-        ),
+    if proof.holds {
+        tracing::info!("the replay from revision {from} to {to} has the hash of the snapshot");
+        return Ok(());
     }
-    recording
-        .state()
-        .disproved
-        .extend((!proof.holds).then_some(timeline.id));
+    tracing::warn!(
+        "the replay from revision {from} to {to} has hash {hash}, but the snapshot has {}",
+        manifest.hash
+    );
+    recording.state().disproved.insert(timeline.id);
+    if let Some(keys) = different_keys(&mut replay, [point, Point::snapshot(newest)], &scratch).await? {
+        let witnesses = if manifest.confirmed_by.is_empty() {
+            "no other member confirms the snapshot, so either may be correct"
+        } else {
+            "another member confirms the snapshot"
+        };
+        let difference = format!(
+            "the replay up to revision {to} differs from backup {} in {keys}; {witnesses}",
+            manifest.backup
+        );
+        tracing::warn!("{difference}");
+        recording.state().differences.insert(timeline.id, difference);
+    }
     Ok(())
 }

@@ -75,6 +75,8 @@ pub(super) struct State {
     /// Why timelines have ended.
     pub breaks: BTreeMap<TimelineId, String>,
     pub disproved: BTreeSet<TimelineId>,
+    /// The keys in which the timelines that this process has disproved differ from their snapshots.
+    pub differences: BTreeMap<TimelineId, String>,
     pub watch_problem: Option<String>,
     upload_problem: Option<String>,
     listing_problem: Option<String>,
@@ -209,7 +211,10 @@ impl State {
                     timeline.and_then(Timeline::disproof),
                     timeline.and_then(|known| self.breaks.get(&known.id)),
                 ) {
-                    (Some(proof), _) => format!("the replay up to revision {} differs from the snapshot", proof.to),
+                    (Some(proof), _) => timeline
+                        .and_then(|known| self.differences.get(&known.id))
+                        .cloned()
+                        .unwrap_or_else(|| format!("the replay up to revision {} differs from the snapshot", proof.to)),
                     _ if before.timeline == window.timeline => "a segment is damaged or missing".to_owned(),
                     _ if before.cluster_id != window.cluster_id => "the cluster was restored or replaced".to_owned(),
                     (None, Some(why)) => why.clone(),
