@@ -9,6 +9,7 @@
 //! 3. The members are always stopped, and the directory is removed unless `--keep` is set.
 
 mod continuous;
+mod damage;
 mod stage;
 mod writer;
 
@@ -124,16 +125,13 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
     let lost = stage.follower()?;
     let since = Instant::now();
     delete(stage, &lost)?;
-    let name = lost.clone();
-    stage
-        .wait("its replacement", Duration::from_secs(60), move |status| {
-            ready(3)(status) && status.members.iter().all(|member| member.name != name)
-        })
-        .await?;
+    stage.wait_for_replacement(&lost).await?;
     stage.passed(format!(
         "replaced by a new member after {:.1} s",
         since.elapsed().as_secs_f64()
     ));
+
+    damage::run_step(stage, &mut writer).await?;
 
     stage.step("Scale from three members to five and back under load");
     writer.reset_gap();

@@ -122,7 +122,7 @@ impl Stage {
     /// Writes the manifest. The first call also starts the operator.
     pub fn write_manifest(&mut self) -> anyhow::Result<()> {
         let mut text = format!(
-            "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata:\n  name: {CLUSTER}\nspec:\n  replicas: {}\n  recovery:\n    fromBackup: Automatic\n",
+            "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata:\n  name: {CLUSTER}\nspec:\n  replicas: {}\n  recovery:\n    fromBackup: Automatic\n  extraArgs:\n    scrub-interval: 2s\n",
             self.replicas
         );
         if let Some(store) = &self.store {
@@ -193,6 +193,12 @@ impl Stage {
         done: impl Fn(&EtcdClusterStatus) -> bool,
     ) -> anyhow::Result<()> {
         self.wait_in(self.layout(), 0, what, timeout, done).await
+    }
+
+    pub async fn wait_for_replacement(&mut self, member: &str) -> anyhow::Result<()> {
+        let is_replaced =
+            |status: &EtcdClusterStatus| ready(3)(status) && status.members.iter().all(|other| other.name != member);
+        self.wait("the replacement", Duration::from_secs(90), is_replaced).await
     }
 
     pub async fn wait_other(
