@@ -45,9 +45,6 @@ use super::status::EtcdClusterStatus;
     printcolumn(json_path = ".status.plan.nextAction", name = "Next", type_ = "string", priority = 1),
     printcolumn(json_path = ".status.plan.blockedBy", name = "Blocked by", type_ = "string", priority = 1),
     printcolumn(json_path = ".metadata.creationTimestamp", name = "Age", type_ = "date"),
-    // A wrong storage class can be corrected until the cluster has an id, because its volumes are still empty.
-    validation = Rule::new("!has(self.status) || !has(self.status.clusterID) || (has(self.spec.storage.storageClassName) == has(oldSelf.spec.storage.storageClassName) && (!has(self.spec.storage.storageClassName) || self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName))")
-        .message("storage.storageClassName cannot be changed, because volumes keep their class: restore the previous value, or create a new EtcdCluster and restore a backup into it"),
     // Volumes that could not grow are still as large as before.
     validation = Rule::new("quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(self.status) && has(self.status.volumeSize) && quantity(string(self.spec.storage.size)).asApproximateFloat() >= double(self.status.volumeSize))")
         .message("storage.size cannot shrink: use the current size or a larger one (if the volumes could not grow, status.volumeSize is their size)"),
@@ -221,7 +218,8 @@ pub struct Storage {
     /// a time by one with a new volume: for drivers that expand only detached volumes, or none at all.
     #[serde(default)]
     pub expansion: Expansion,
-    /// Storage class. Defaults to the default class of the Kubernetes cluster.
+    /// Storage class. Defaults to the default class of the Kubernetes cluster. Members whose volume has another class than
+    /// the one named here are replaced, one at a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,

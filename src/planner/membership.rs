@@ -12,7 +12,7 @@
 //! - A voter is removed only if `reason_unsafe_to_remove_member` allows it, and not while it leads.
 //! - Promotions, and removals of live voters, wait for a comparison of the data (see [`verification`]).
 //! - An unreachable member is kept until `repair.after`; a member whose data is lost is replaced immediately.
-//! - A voter is moved to another node or to a larger volume only if none has to be replaced for another reason.
+//! - A voter is moved to another node or to another volume only if none has to be replaced for another reason.
 //! - A learner without progress is removed, with a longer timeout each time.
 
 use std::time::Duration;
@@ -92,7 +92,7 @@ impl<'a> VoterSet<'a> {
         let migrates = migration::active(view).is_some();
         // Also with one voter too many: a single voter leaves after its successor was promoted.
         if to_replace.is_empty() && view.voters().count() >= view.spec.replicas as usize && !migrates {
-            to_replace.extend(rollout::voter_with_small_volume(view));
+            to_replace.extend(rollout::voter_with_outdated_volume(view));
         }
         let is_complete = view.voters().count() == view.spec.replicas as usize && !migrates;
         if to_replace.is_empty() && is_complete && view.spec.repair.automatic {
@@ -180,6 +180,9 @@ fn learner(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'
     let waits = matches!(member.process, Process::Pending { .. });
     if let Some(cause) = cause(view, listed).filter(|cause| !(waits && matches!(cause, Cause::Unreachable(_)))) {
         return remove(&cause.to_string());
+    }
+    if !view.spec.storage.accepts(&member.volume.classes) {
+        return remove(&Cause::OtherStorageClass.to_string());
     }
     if !voter_set.needs_voter() {
         return remove("it is no longer needed");

@@ -404,6 +404,7 @@ pub enum Cause {
     SharesNode(String),
     /// Its volume is smaller than the spec says, and is not expanded in place.
     VolumeTooSmall,
+    OtherStorageClass,
 }
 
 impl fmt::Display for Cause {
@@ -417,6 +418,9 @@ impl fmt::Display for Cause {
             Cause::Unreachable(since) => write!(f, "unreachable for {} s", since.as_secs()),
             Cause::NoVolume => f.write_str("it is in the member list but has no volume"),
             Cause::VolumeTooSmall => f.write_str("its volume is smaller than spec.storage.size"),
+            Cause::OtherStorageClass => {
+                f.write_str("its volume does not have the class in spec.storage.storageClassName")
+            }
             Cause::Requested => f.write_str("replacement requested"),
             Cause::SharesNode(node) => write!(
                 f,

@@ -70,7 +70,8 @@ fn expand(view: &ClusterView<'_>, journal: &Journal, held_back: bool) -> Option<
     }
     let bytes = view.spec.storage.size_bytes;
     let member = view.state.members.iter().find(|m| {
-        is_small(view, m) && m.volume.requested_bytes != bytes && !m.volume.deleted && m.data == Data::Present
+        let stays = !m.volume.deleted && view.spec.storage.accepts(&m.volume.classes);
+        is_small(view, m) && m.volume.requested_bytes != bytes && stays && m.data == Data::Present
     })?;
     let step = Step::ExpandVolume {
         member: view.member_ref(member),
@@ -82,18 +83,21 @@ fn expand(view: &ClusterView<'_>, journal: &Journal, held_back: bool) -> Option<
     (failure_backoff(&step, journal, view.now).is_some() == held_back).then_some(Next::Take { step, reason })
 }
 
-/// The next voter to get a larger volume by replacement: unhealthy ones first, the leader last. Unlike stopping a member until its
+/// The next voter to get a larger volume or another storage class by replacement: unhealthy ones first, the leader last. Unlike stopping a member until its
 /// detached volume has grown, this never leaves the cluster without a spare voter for long.
-pub(super) fn voter_with_small_volume<'a>(view: &'a ClusterView<'_>) -> Option<(&'a ListedMember, Cause)> {
-    if view.spec.storage.expands_in_place {
-        return None;
-    }
-    let (listed, _) = view
+pub(super) fn voter_with_outdated_volume<'a>(view: &'a ClusterView<'_>) -> Option<(&'a ListedMember, Cause)> {
+    let storage = &view.spec.storage;
+    let cause = |member: &Member| {
+        let is_too_small = !storage.expands_in_place && is_small(view, member);
+        let other_class = (!storage.accepts(&member.volume.classes)).then_some(Cause::OtherStorageClass);
+        other_class.or(is_too_small.then_some(Cause::VolumeTooSmall))
+    };
+    let (listed, member) = view
         .voters()
         .filter_map(|listed| Some((listed, view.member_for(listed)?)))
-        .filter(|(_, member)| is_small(view, member))
+        .filter(|(_, member)| cause(member).is_some())
         .min_by_key(|(listed, member)| (member.healthy(), view.leader == Some(listed.id), &member.name))?;
-    Some((listed, Cause::VolumeTooSmall))
+    Some((listed, cause(member)?))
 }
 
 fn is_small(view: &ClusterView<'_>, member: &Member) -> bool {

@@ -211,6 +211,13 @@ pub struct Storage {
     pub retain_for: Duration,
 }
 
+impl Storage {
+    /// Whether a volume with these [classes](super::state::Volume::classes) may stay.
+    pub fn accepts(&self, classes: &[String]) -> bool {
+        classes.is_empty() || self.class.as_ref().is_none_or(|class| classes.contains(class))
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reclaim {
     /// Retained for `retain_for`, then deleted once the cluster is healthy.

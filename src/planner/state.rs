@@ -158,6 +158,8 @@ pub struct Volume {
     pub size_bytes: u64,
     /// The size that was asked for, which it may never reach; 0 if unknown.
     pub requested_bytes: u64,
+    /// Its storage class, and the one that was requested for it, which admission may have changed. Empty if unknown.
+    pub classes: Vec<String>,
     /// The volume is being deleted or gone, but a process may still use it.
     pub deleted: bool,
     /// Hash of the completed recovery, recorded together with its result.
@@ -448,6 +450,7 @@ impl Member {
                 bound_to_node: false,
                 size_bytes: 0,
                 requested_bytes: 0,
+                classes: Vec::new(),
                 deleted: false,
                 recovered: None,
                 recovering: None,

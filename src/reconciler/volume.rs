@@ -136,6 +136,7 @@ impl VolumeState {
             bound_to_node: false,
             size_bytes: 0,
             requested_bytes: 0,
+            classes: Vec::new(),
             deleted: false,
         }
     }

@@ -117,11 +117,13 @@ fn pending_cluster(state: &State, key: &Key, cluster: &Value) -> Option<String> 
         .filter(|(_, pod)| pod["metadata"]["ownerReferences"][0]["uid"] == *uid)
         .count();
     let claims = state.store.list("persistentvolumeclaims", Some(&key.namespace));
+    let class = &cluster["spec"]["storage"]["storageClassName"];
     let volumes = claims
         .iter()
         .filter(|(_, claim)| {
             claim["metadata"]["annotations"]["quorate.dev/cluster-uid"] == *uid
                 && claim["metadata"]["labels"]["quorate.dev/retired"].is_null()
+                && (class.is_null() || claim["spec"]["storageClassName"] == *class)
         })
         .count();
     if pods != replicas || volumes != replicas {

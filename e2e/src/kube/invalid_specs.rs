@@ -103,14 +103,6 @@ pub async fn bad_specs(k8s: &Kubernetes) -> anyhow::Result<String> {
         bail!("a key was lost");
     }
     fixed.push(format!("a running cluster in {:.1} s", start.elapsed().as_secs_f64()));
-    // Once a cluster exists, its storage class is immutable.
-    let other = SMALL.replace("1Gi}", "1Gi, storageClassName: other}");
-    let output = k8s
-        .try_apply(namespace, &small_cluster("no-class", &other), true)
-        .await?;
-    if !output.stderr.contains("storage.storageClassName cannot be changed") {
-        bail!("the storage class of an existing cluster can be changed: {output:?}");
-    }
     k8s.delete_namespace(namespace).await?;
     Ok(format!("fixed: {}", fixed.join(", ")))
 }

@@ -34,11 +34,6 @@ pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, created: bool)
         CHANGED_MESSAGE,
     );
     check.require(
-        !created || old.storage.storage_class_name == new.storage.storage_class_name,
-        "spec.storage.storageClassName",
-        "storage.storageClassName cannot be changed, because volumes keep their class: restore the previous value, or create a new EtcdCluster and restore a backup into it",
-    );
-    check.require(
         old.tls.insecure == new.tls.insecure,
         "spec.tls.insecure",
         "tls.insecure cannot be changed, because members with and without TLS cannot communicate: create a new EtcdCluster and restore a backup into it",

@@ -6,7 +6,7 @@
 //! 2. It is removed from the record before it is deleted, so that a crash in between leaves a claim that is found again.
 
 use super::record::Record;
-use super::volumes::is_unbound;
+use super::volumes::{classes, is_unbound};
 use super::{Failure, KubernetesRuntime, apply};
 use crate::planner::ClusterSpec;
 use crate::reconciler::runtime::Runtime;
@@ -14,11 +14,6 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use kube::api::Api;
 use std::collections::BTreeMap;
-
-fn has_other_class(claim: &PersistentVolumeClaim, desired: &ClusterSpec) -> bool {
-    let class = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
-    desired.storage.class.is_some() && class != desired.storage.class.as_ref()
-}
 
 /// Whether the observed claims include one that may have to be created again.
 pub(super) fn has_unusable(
@@ -31,7 +26,7 @@ pub(super) fn has_unusable(
         let claim = claims
             .get(name)
             .filter(|claim| claim.uid().as_deref() == Some(&volume.uid));
-        claim.is_none_or(|claim| is_unbound(claim) && has_other_class(claim, desired))
+        claim.is_none_or(|claim| is_unbound(claim) && !desired.storage.accepts(&classes(claim)))
     })
 }
 
@@ -58,7 +53,9 @@ impl KubernetesRuntime {
         for (name, live) in untouched {
             let wrong = match &live {
                 None => retry,
-                Some(claim) => is_unbound(claim) && (retry || has_other_class(claim, &self.observer.render.desired)),
+                Some(claim) => {
+                    is_unbound(claim) && (retry || !self.observer.render.desired.storage.accepts(&classes(claim)))
+                }
             };
             if wrong {
                 tracing::info!(claim = name, "recreating an unusable claim");

@@ -285,6 +285,7 @@ impl KubernetesObserver {
                 bound_to_node: host.is_some(),
                 size_bytes: claim.and_then(volumes::usable_bytes).unwrap_or(0),
                 requested_bytes: claim.and_then(volumes::requested_bytes).unwrap_or(0),
+                classes: claim.map(volumes::classes).unwrap_or_default(),
                 deleted: claim.is_none_or(|claim| claim.metadata.deletion_timestamp.is_some()),
                 ..state.observed(&volume.uid, Timestamp(volume.created))
             },

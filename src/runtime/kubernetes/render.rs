@@ -8,8 +8,8 @@
 
 use super::Settings;
 use super::names::{
-    CLIENT_PORT, CLUSTER_UID, INITIAL_CLUSTER, INITIAL_STATE, MEMBER, METRICS_PORT, Names, PEER_PORT, ROLE, SHAPE,
-    TEMPLATE,
+    CLIENT_PORT, CLUSTER_UID, INITIAL_CLUSTER, INITIAL_STATE, MEMBER, METRICS_PORT, Names, PEER_PORT, REQUESTED_CLASS,
+    ROLE, SHAPE, TEMPLATE,
 };
 use super::{containers, pod_security};
 use crate::api::parts::PodTemplate;
@@ -129,6 +129,13 @@ impl Render {
                 serde_json::to_string(state).unwrap_or_default(),
             ),
         ]));
+        let requested = self
+            .desired
+            .storage
+            .class
+            .clone()
+            .map(|class| (REQUESTED_CLASS.to_owned(), class));
+        metadata.annotations.get_or_insert_default().extend(requested);
         let size = Quantity(self.spec().storage.size.to_string());
         PersistentVolumeClaim {
             metadata,

@@ -41,6 +41,13 @@ pub fn usable_bytes(claim: &PersistentVolumeClaim) -> Option<u64> {
     }
 }
 
+/// See [`Volume::classes`](crate::planner::state::Volume::classes).
+pub fn classes(claim: &PersistentVolumeClaim) -> Vec<String> {
+    let actual = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.clone());
+    let requested = claim.annotations().get(super::names::REQUESTED_CLASS).cloned();
+    requested.into_iter().chain([actual.unwrap_or_default()]).collect()
+}
+
 impl KubernetesRuntime {
     /// The member's claim, if it still is the one with this uid.
     pub(super) async fn live_claim(&self, member: &str, uid: &str) -> Result<Option<PersistentVolumeClaim>, Failure> {
