@@ -30,11 +30,12 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
         }
     }
     // These cases have small clusters, and wait most of the time.
-    let (quota, owner, old_lost, new_lost, separate) = tokio::join!(
+    let (quota, owner, old_lost, new_lost, new_killed, separate) = tokio::join!(
         Box::pin(harm::quota(programs)),
         Box::pin(harm::owner(programs)),
         Box::pin(harm::old_side_lost(programs)),
         Box::pin(harm::new_side_lost(programs)),
+        Box::pin(harm::new_members_killed(programs)),
         Box::pin(authorities::separate(programs))
     );
     report.check(
@@ -44,6 +45,7 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
     report.check("an owner that removes a new member stops the adoption", owner);
     report.check("the old side is lost, and the new one is recovered", old_lost);
     report.check("the new side is lost, and the old one continues", new_lost);
+    report.check("the old members accept writes without the new ones", new_killed);
     report.check("separate CAs with PKCS#1 keys are adopted, and not rotated", separate);
     report.check(
         "the runbook fits the files of kubeadm",
@@ -100,11 +102,11 @@ async fn move_there_and_back(programs: &Programs, report: &mut Report, with_tls:
         &named("nothing joins while an old member is down"),
         refuse(&local, &mut servers).await,
     );
-    report.check(&named("new members join"), wait(&local, "Joined", 6).await);
+    report.check(&named("new members join"), wait(&local, "Joined", 5).await);
 
     let load = Load::start(local.target(), "load/", INTERVAL, Duration::from_secs(3))?;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let steps = [("undone", "Leave", "Left", 3), ("joined again", "Join", "Joined", 6)];
+    let steps = [("undone", "Leave", "Left", 3), ("joined again", "Join", "Joined", 5)];
     for (title, goal, stage, voters) in steps {
         load.reset();
         local.write_spec(&spec(&servers, with_tls, goal))?;

@@ -82,6 +82,11 @@ pub struct Adopt {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub attempt: Option<i32>,
+    /// How many new members become voters while the goal is `Join`, up to `replicas`. Defaults to one less than there are old
+    /// voters, so that those remain a quorum by themselves. With more, the cluster stops if the new members fail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub voters: Option<i32>,
     /// `Join`: the new members join, and the old ones stay until all clients know the new endpoints. `Replace`: the old
     /// members are removed, one at a time. `Leave`: the new members leave again, which is possible until the last old one
     /// was removed.

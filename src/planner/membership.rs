@@ -72,6 +72,8 @@ struct VoterSet<'a> {
     desired: usize,
     /// An adoption may add no member, and remove no voter.
     is_on_hold: bool,
+    /// See [`migration::keeps_learner`].
+    keeps_learner: bool,
 }
 
 impl<'a> VoterSet<'a> {
@@ -104,11 +106,16 @@ impl<'a> VoterSet<'a> {
             remaining,
             desired: migration::desired_voters(view).unwrap_or(view.spec.replicas as usize),
             is_on_hold: migration::hold(view, journal).is_some(),
+            keeps_learner: migration::keeps_learner(view),
         }
     }
 
-    fn needs_voter(&self) -> bool {
-        self.remaining < self.desired && !self.is_on_hold
+    fn needs_member(&self) -> bool {
+        (self.remaining < self.desired || self.keeps_learner) && !self.is_on_hold
+    }
+
+    fn is_resting(&self, view: &ClusterView<'_>) -> bool {
+        self.keeps_learner && view.learners().next().is_some()
     }
 
     fn addition_reason(&self, view: &ClusterView<'_>) -> Reason {
@@ -184,8 +191,11 @@ fn learner(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'
     if !view.spec.storage.accepts(&member.volume.classes) {
         return remove(&Cause::OtherStorageClass.to_string());
     }
-    if !voter_set.needs_voter() {
+    if !voter_set.needs_member() {
         return remove("it is no longer needed");
+    }
+    if voter_set.keeps_learner && safety::reason_not_caught_up(view, member).is_none() {
+        return None;
     }
     match safety::reason_unsafe_to_promote(view, member) {
         None => {}
@@ -269,7 +279,7 @@ fn unlisted(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
     let mut unlisted = own.filter(|m| view.listed_for(m).is_none());
     let member = unlisted.next()?;
     let never_added = member.volume.origin == Origin::Joiner && member.id().is_none() && member.data == Data::Fresh;
-    if never_added && voter_set.needs_voter() && !member.volume.deleted {
+    if never_added && !voter_set.is_resting(view) && voter_set.needs_member() && !member.volume.deleted {
         let step = Step::AddLearner {
             member: view.member_ref(member),
             peer_url: member.peer_url.clone(),
@@ -292,7 +302,7 @@ fn unlisted(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
 
 /// All listed members have volumes and there is no learner: start the next change.
 fn start_next_change(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'_>) -> Option<Next> {
-    if voter_set.is_on_hold {
+    if voter_set.is_on_hold || voter_set.is_resting(view) {
         return None;
     }
     let voters = view.voters().count();
@@ -311,7 +321,7 @@ fn start_next_change(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &
         };
         return remove_voter(view, scale_in_candidate(view, voter_set)?, reason);
     }
-    if voter_set.needs_voter() {
+    if voter_set.needs_member() {
         let reason = voter_set.addition_reason(view);
         placement::note_start(view, journal, voter_set.to_replace.first().map(|(_, cause)| cause));
         return Some(match view.state.fresh_names.first() {

@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! - Nothing joins before all checks have passed.
+//! - Until the goal is `Replace`, the old members of an adopted cluster remain a quorum by themselves, unless the spec sets more voters.
 //! - External members are removed only once all of the operator's are healthy voters. The operator's members leave only if the external
 //!   ones keep a quorum.
 //! - While both sides are members, no recovery starts without approval: the other side may still run.
@@ -281,13 +282,49 @@ fn is_complete(view: &ClusterView<'_>) -> bool {
     own.len() == view.spec.replicas as usize && own.iter().all(is_healthy)
 }
 
+/// How many of the operator's members should vote while both sides stay. Those that already vote are not demoted.
+fn joined_voters(view: &ClusterView<'_>) -> usize {
+    let (own, external) = sides(view);
+    let adoption = adoption(view).filter(|adoption| adoption.goal == Goal::Join);
+    let limit = adoption.map(|adoption| adoption.voters.unwrap_or(external.len().saturating_sub(1)));
+    limit
+        .unwrap_or(usize::MAX)
+        .max(own.len())
+        .min(view.spec.replicas as usize)
+}
+
+/// Beside a single old member, no new one can vote. A learner shows instead that the new members can join.
+pub(super) fn keeps_learner(view: &ClusterView<'_>) -> bool {
+    goal(view) == Some(Goal::Join) && joined_voters(view) == 0
+}
+
+/// Describes the stage `Joined` of an adoption.
+fn joined_message(view: &ClusterView<'_>) -> String {
+    let (own, external) = sides(view);
+    let (own, external) = (own.len(), external.len());
+    let state = if own == 0 {
+        "a new member follows the old cluster as a learner, which serves no clients".to_owned()
+    } else if own < external {
+        format!("{own} of the new members serve beside the {external} old ones, which remain a quorum by themselves")
+    } else {
+        format!("{own} of the new members serve beside the {external} old ones, which have no quorum without them")
+    };
+    let others = match own {
+        0 => "set bootstrap.adopt.voters to 1 and move them to the new endpoints",
+        _ => "move them to the new endpoints",
+    };
+    format!(
+        "{state}. If there are clients that do not use bootstrap.adopt.services, {others}. Then set bootstrap.adopt.goal to Replace"
+    )
+}
+
 /// How many voters there should be; `None` without a migration.
 pub(super) fn desired_voters(view: &ClusterView<'_>) -> Option<usize> {
     let (_, external) = sides(view);
     let replicas = view.spec.replicas as usize;
     Some(match goal(view)? {
         Goal::Replace if is_complete(view) => replicas,
-        Goal::Join | Goal::Replace => replicas + external.len(),
+        Goal::Join | Goal::Replace => joined_voters(view) + external.len(),
         Goal::Leave => external.len(),
     })
 }
@@ -336,7 +373,9 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<Migrat
     let goal = goal(view).filter(|_| view.spec.has_external_members(journal))?;
     let (own, external) = sides(view);
     let has_members = view.state.members.iter().any(|m| m.external_url.is_none());
-    let replicas = view.spec.replicas as usize;
+    let replicas = joined_voters(view);
+    let mut learners = view.learners().filter_map(|listed| view.member_for(listed));
+    let has_learner = learners.any(|learner| safety::reason_not_caught_up(view, learner).is_none());
     let adopts = view.spec.adopts();
     let leave = match adopts {
         true => "to undo the adoption, set bootstrap.adopt.goal to Leave",
@@ -357,22 +396,10 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<Migrat
             format!("{} of {replicas} new members are voters; {leave}", own.len()),
         ),
         Goal::Replace => ("Replacing", format!("{} old members are left; {leave}", external.len())),
-        Goal::Join if adopts && !view.state.services.is_empty() => (
-            "Joined",
-            format!(
-                "the new members serve beside the {} old ones. Set bootstrap.adopt.goal to Replace: clients of \
-                 bootstrap.adopt.services then follow, others must use the new endpoints first; {leave}",
-                external.len()
-            ),
-        ),
-        Goal::Join if adopts => (
-            "Joined",
-            format!(
-                "the new members serve beside the {} old ones. Let all clients use the new endpoints, then set \
-                 bootstrap.adopt.goal to Replace; {leave}",
-                external.len()
-            ),
-        ),
+        Goal::Join if keeps_learner(view) && !has_learner => {
+            ("Joining", format!("a new member is catching up; {leave}"))
+        }
+        Goal::Join if adopts => ("Joined", format!("{}; {leave}", joined_message(view))),
         Goal::Join => (
             "Joined",
             format!("{} external members are voters; {leave}", external.len()),

@@ -49,18 +49,22 @@ pub(super) fn reason_unsafe_to_stop_member(view: &ClusterView<'_>, member: &Memb
     })
 }
 
-/// Requires that the learner is healthy, caught up and compared, and that quorum holds with it as a voter.
-pub(super) fn reason_unsafe_to_promote(view: &ClusterView<'_>, learner: &Member) -> Option<Reason> {
+pub(super) fn reason_not_caught_up(view: &ClusterView<'_>, learner: &Member) -> Option<Reason> {
     if !learner.healthy() {
         let (member, detail) = (learner.name.clone(), learner.health.message.clone());
         return Some(Reason::OtherUnhealthy { member, detail });
     }
     let lag = view.lag(learner).unwrap_or(u64::MAX);
-    if lag > LAG_MAX {
-        return Some(Reason::LearnerCatchingUp {
-            member: learner.name.clone(),
-            lag,
-        });
+    (lag > LAG_MAX).then(|| Reason::LearnerCatchingUp {
+        member: learner.name.clone(),
+        lag,
+    })
+}
+
+/// Requires that the learner is healthy, caught up and compared, and that quorum holds with it as a voter.
+pub(super) fn reason_unsafe_to_promote(view: &ClusterView<'_>, learner: &Member) -> Option<Reason> {
+    if let Some(reason) = reason_not_caught_up(view, learner) {
+        return Some(reason);
     }
     let listed = view.listed_for(learner);
     if listed.is_some_and(|listed| view.verification.is_damaged(listed.id)) {

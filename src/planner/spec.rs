@@ -101,6 +101,8 @@ pub struct Migration {
     pub via: Vec<Program>,
     /// A change continues an adoption that has stopped.
     pub attempt: u32,
+    /// How many new members of an adoption vote while the goal is `Join`. `None`: fewer than old ones.
+    pub voters: Option<usize>,
 }
 
 impl Migration {
@@ -110,6 +112,7 @@ impl Migration {
             from,
             via: Vec::new(),
             attempt: 0,
+            voters: None,
         }
     }
 }

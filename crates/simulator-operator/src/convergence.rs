@@ -102,7 +102,10 @@ fn pending_cluster(state: &State, key: &Key, cluster: &Value) -> Option<String> 
     let (replicas, expected) = match adopt["goal"].as_str() {
         Some("Leave") => (0, external.max(1)),
         Some("Replace") => (replicas, replicas),
-        _ if adopt.is_object() => (replicas, replicas + external.max(1)),
+        _ if adopt.is_object() => {
+            let joined = replicas.min(external.saturating_sub(1));
+            (joined, joined + external.max(1))
+        }
         _ => (replicas, replicas),
     };
     if voters != expected || members != expected {

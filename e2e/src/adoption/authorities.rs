@@ -124,7 +124,7 @@ pub async fn kubeadm(programs: &Programs) -> anyhow::Result<String> {
     adoption.old.add_flags(flags.map(str::to_owned));
     adoption.local.extra_documents = tls.secret("client")? + &tls.ca_secret("ca")?;
     adoption.start("", &format!("{SECRETS}, rotateCAs: [Peer]")).await?;
-    wait(&adoption.local, "Joined", 2).await?;
+    wait(&adoption.local, "Joined", 1).await?;
     adoption.write("", &format!("{SECRETS}, rotateCAs: [Peer], goal: Replace"))?;
     adoption.finished().await?;
     adoption

@@ -1,12 +1,14 @@
 //! Adoptions that go wrong. The old cluster keeps its data and its history, and there is a way out.
 
 use super::old_cluster::{Adoption, PLAIN};
-use super::{TIMEOUT, wait};
+use super::{INTERVAL, TIMEOUT, wait};
+use crate::harness::load::{Load, Target};
 use crate::harness::local::Status;
 use crate::harness::process::Programs;
 use anyhow::{Context, ensure};
 use etcd_client::GetOptions;
 use nix::sys::signal::Signal;
+use std::time::Duration;
 
 const VALUE_BYTES: usize = 1 << 20;
 
@@ -19,19 +21,19 @@ pub async fn quota(programs: &Programs) -> anyhow::Result<String> {
     for _ in 0..6 {
         client.put("big", vec![b'x'; VALUE_BYTES], None).await?;
     }
-    adoption.write(&spec(4), "goal: Join")?;
+    adoption.write(&spec(4), "goal: Join, voters: 1")?;
     adoption.local.start_operator()?;
     adoption.blocked_by("would stop the writes").await?;
     ensure!(adoption.local.member_names().is_empty(), "a member was created");
 
-    adoption.write(&spec(16), "goal: Join")?;
+    adoption.write(&spec(16), "goal: Join, voters: 1")?;
     wait(&adoption.local, "Joined", 2).await?;
     // With two voters a restart costs the quorum, so only Leave is a remedy here.
     let mut written = 0;
     while client.put("big", vec![b'x'; VALUE_BYTES], None).await.is_ok() {
         written += 1;
         ensure!(written < 100, "the new member raised no alarm");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
     adoption.blocked_by("has exceeded its quota").await?;
     adoption.write(&spec(16), "goal: Leave")?;
@@ -48,7 +50,7 @@ pub async fn quota(programs: &Programs) -> anyhow::Result<String> {
 pub async fn owner(programs: &Programs) -> anyhow::Result<String> {
     let mut adoption = Adoption::prepare(programs, "etcd", 1, None)?;
     adoption.old.add_flags(["--strict-reconfig-check=false".to_owned()]);
-    adoption.start(PLAIN, "goal: Join").await?;
+    adoption.start(PLAIN, "goal: Join, voters: 1").await?;
     wait(&adoption.local, "Joined", 2).await?;
     let mut client = adoption.old.access().client().await?;
     let members = client.member_list().await?;
@@ -57,16 +59,39 @@ pub async fn owner(programs: &Programs) -> anyhow::Result<String> {
     adoption.blocked_by("another client removed").await?;
     let count = client.member_list().await?.members().len();
     ensure!(count == 1, "the cluster has {count} members");
-    adoption.write(PLAIN, "goal: Join, attempt: 1")?;
+    adoption.write(PLAIN, "goal: Join, voters: 1, attempt: 1")?;
     let joined = wait(&adoption.local, "Joined", 2).await?;
     adoption.old.stop_all().await?;
     Ok(format!("joined again {joined} after the next attempt was requested"))
 }
 
+/// With the default number of voters, the old members need none of the new ones.
+pub async fn new_members_killed(programs: &Programs) -> anyhow::Result<String> {
+    for old in [1, 3] {
+        let mut adoption = Adoption::prepare(programs, "etcd", old, None)?;
+        adoption.start(PLAIN, "goal: Join").await?;
+        wait(&adoption.local, "Joined", 2 * old - 1).await?;
+        adoption.local.kill_operator().await?;
+        for member in adoption.local.member_names() {
+            adoption.local.signal(&member, Signal::SIGKILL);
+        }
+        let load = Load::start(
+            Target::Fixed(adoption.old.access()),
+            "after/",
+            INTERVAL,
+            Duration::from_secs(3),
+        )?;
+        load.wait_for_write(TIMEOUT).await?;
+        load.stop().await;
+        adoption.old.stop_all().await?;
+    }
+    Ok("with one and with three old members".to_owned())
+}
+
 /// One old and one new voter, and an acknowledged write.
 async fn joined(programs: &Programs, spec: &str) -> anyhow::Result<Adoption> {
     let mut adoption = Adoption::prepare(programs, "etcd", 1, None)?;
-    adoption.start(spec, "goal: Join").await?;
+    adoption.start(spec, "goal: Join, voters: 1").await?;
     wait(&adoption.local, "Joined", 2).await?;
     adoption.old.access().client().await?.put("kept", "x", None).await?;
     Ok(adoption)

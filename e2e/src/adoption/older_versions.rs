@@ -12,7 +12,7 @@ use std::time::Duration;
 pub async fn adopt(programs: &Programs) -> anyhow::Result<String> {
     let mut adoption = Adoption::prepare(programs, "etcd-3.5", 3, None)?;
     adoption.start(PLAIN, "goal: Join").await?;
-    wait(&adoption.local, "Joined", 6).await?;
+    wait(&adoption.local, "Joined", 5).await?;
     let members = adoption.local.status().context("no status")?.members;
     ensure!(members.iter().all(|m| m.version.starts_with("3.5.")), "{members:?}");
     let load = Load::start(adoption.local.target(), "load/", INTERVAL, Duration::from_secs(3))?;

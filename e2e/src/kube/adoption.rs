@@ -150,7 +150,7 @@ pub async fn there_and_back(k8s: &Kubernetes) -> anyhow::Result<String> {
     let mut stages = Stages::start(&load, None);
     let cluster = Cluster::new(k8s, namespace, "db");
     k8s.apply(namespace, &manifest(&old)).await?;
-    wait_stage(&cluster, "Joined", 6).await?;
+    wait_stage(&cluster, "Joined", 5).await?;
     stages.finish("joined").await?;
     use_endpoints(&clients, cluster.access().await?).await;
     stages.finish("clients moved").await?;

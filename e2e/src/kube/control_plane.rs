@@ -197,7 +197,7 @@ pub async fn there_and_back(k8s: &Kubernetes) -> anyhow::Result<String> {
     machines.start_nat().await?;
     let cluster = Cluster::new(k8s, namespace, "plane");
     k8s.apply(namespace, &machines.manifest(&tls)?).await?;
-    wait_stage(&cluster, "Joined", 6).await?;
+    wait_stage(&cluster, "Joined", 5).await?;
     stages.finish("joined").await?;
     replace_api_server(&balancer, &mut server, k8s, &Store::of_cluster(&cluster).await?).await?;
     use_endpoints(&clients, cluster.access().await?).await;

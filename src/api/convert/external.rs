@@ -109,6 +109,9 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
         },
         via: via(check, adopt),
         attempt: check.count(&format!("{path}.attempt"), adopt.attempt.unwrap_or(0)),
+        voters: adopt
+            .voters
+            .map(|voters| check.count(&format!("{path}.voters"), voters)),
         from: Some(plan::External {
             login: None,
             endpoints: without_slash(&adopt.endpoints),
