@@ -17,7 +17,7 @@ SUITES ?= ci simulate-operator schema-edits mutants fuzz powercuts e2e-local e2e
   overload chaos conformance
 
 .PHONY: ci test-all list-suites schema-edits e2e-dockerfile \
-  help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-fleet mutants fuzz powercuts \
+  help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bench bench-size large conformance
 
 help: ## list the targets
@@ -66,6 +66,9 @@ simulate-operator: ## run the operator simulator: every fault in every scenario 
 
 simulate-fleet: ## run the operator simulator with 100 and 1,000 clusters that lose a tenth of their nodes
 	cargo run --profile explore -p simulator-operator -- fleet
+
+simulate-upgrade: ## run the operator simulator with 1,000 clusters that get three bad default images and a good one
+	cargo run --profile explore -p simulator-operator -- upgrade
 
 schema-edits: ## set, change and remove every field of both CRDs on the oldest supported API server (SEED=1, VALUES=2 per field)
 	e2e/tools/build.sh $(TOOLS) kube

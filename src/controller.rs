@@ -92,6 +92,9 @@ pub struct Options {
     /// Scheduled backups wait while this many backups are being taken. 0: no limit.
     #[arg(long, env = "QUORATE_MAX_CONCURRENT_BACKUPS", default_value_t = 20)]
     pub max_concurrent_backups: usize,
+    /// Seconds that a cluster must stay healthy with a new default image before more clusters get it.
+    #[arg(long, env = "QUORATE_UPDATE_SOAK_SECONDS", default_value_t = 300)]
+    pub update_soak_seconds: u32,
     /// Address of the metrics and health endpoints. Empty: disabled.
     #[arg(long, env = "QUORATE_METRICS_ADDRESS", default_value = "[::]:8080")]
     pub metrics_address: String,
@@ -209,6 +212,7 @@ pub async fn run_in(
         proxy_variables: environment.proxies().inherited(),
     };
     let routine = Guard::new(gate.clone(), Arc::clone(&metrics));
+    let clusters = Cache::default();
     let context = Arc::new(Context {
         turns: Turns::new(routine.in_flight.clone()),
         clients: Clients {
@@ -221,13 +225,14 @@ pub async fn run_in(
             environment: Arc::clone(&environment),
             events: Recorder::new(client.clone(), &identity, Arc::clone(&environment)),
             watched: Watched::default(),
-            restarts: Arc::new(tokio::sync::Semaphore::new(clusters::RESTARTS_MAX)),
+            fleet: kubernetes::fleet::Fleet::new(clusters.clone()),
+            update_soak: Duration::from_secs(options.update_soak_seconds.into()),
             release: options
                 .leader_elect
                 .then(|| format!("{namespace}/{}", options.lease_name)),
             managed_elsewhere: kubernetes::ManagedElsewhere::default(),
         },
-        clusters: Cache::default(),
+        clusters,
         backups: Cache::indexed(backups::cluster_name),
         backup_workers: backups::Shared::new(options.max_concurrent_backups),
         metrics: Arc::clone(&metrics),

@@ -24,6 +24,7 @@ pub mod continuous;
 mod denied;
 pub mod estimate;
 mod external;
+pub mod fleet;
 pub mod forecast;
 pub mod journal;
 pub mod limits;
@@ -42,6 +43,7 @@ pub mod spec;
 pub mod state;
 pub mod status;
 pub mod step;
+pub mod update;
 pub mod verification;
 mod view;
 
@@ -153,6 +155,8 @@ pub struct Plan {
     /// The spec that members are started with, if it is not the one that was planned for.
     pub effective: Option<Arc<ClusterSpec>>,
     pub status: Status,
+    /// What other clusters need to know about its update.
+    pub standing: fleet::Standing,
     /// Persist it **before** `next` is carried out, and return it in [`ClusterState::journal`].
     pub journal: Journal,
 }
@@ -168,6 +172,19 @@ pub enum Next {
     Wait { reason: Reason, requeue_after: Duration },
     /// Requires manual action or a change of the spec; the reason names the remedy.
     Blocked { reason: Reason },
+}
+
+impl Next {
+    /// Whether the cluster has nothing to do, except for an update that may have to wait for days.
+    pub fn is_idle(&self) -> bool {
+        match self {
+            Next::Wait {
+                reason: Reason::UpdateHeld(hold),
+                ..
+            } => hold.is_idle(),
+            next => *next == Next::Settled,
+        }
+    }
 }
 
 /// A task that disrupts no member.
@@ -192,9 +209,13 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     let state = disowned.as_ref().unwrap_or(state);
     let view = view::ClusterView::new(spec, state, now);
     let selection = program::select(&view);
-    let mut effective = migration::restrained(spec, &state.journal);
-    if selection.program != spec.program() {
-        effective = Cow::Owned(effective.with_program(&selection.program));
+    let restrained = migration::restrained(spec, &state.journal);
+    let mut view = view.with_spec(&restrained);
+    view.update = update::decide(&view, &selection.program);
+    let program = view.update.kept.as_ref().unwrap_or(&selection.program).clone();
+    let mut effective = restrained.clone();
+    if program != spec.program() {
+        effective = Cow::Owned(effective.with_program(&program));
     }
     let spec = &*effective;
     let view = view.with_spec(spec);
@@ -213,12 +234,20 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
         },
         (next, _) => next,
     };
+    let mut ensure = resources::ensure(spec, state, &journal);
+    ensure.extend(
+        state
+            .operator
+            .as_ref()
+            .map(|_| Ensure::ImageTrial(view.update.trial.clone())),
+    );
     Plan {
-        ensure: resources::ensure(spec, state, &journal),
+        ensure,
+        standing: view.update.standing.clone(),
         background: background(&view, &selection, &journal, &next),
         status: status::status(&view, &mut journal, &next),
         next,
-        program: selection.program,
+        program,
         effective: match effective {
             Cow::Owned(spec) => Some(Arc::new(spec)),
             Cow::Borrowed(_) => None,
@@ -261,6 +290,7 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal:
         .or_else(|| rollout::wait_for_quota(view))
         .or_else(|| selection.wait(view, journal))
         .or_else(|| membership::wait(view))
+        .or_else(|| view.update.wait().filter(|_| view.spec.rejected.is_none()))
         .unwrap_or(Next::Settled)
 }
 

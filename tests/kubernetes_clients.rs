@@ -73,6 +73,7 @@ impl Cluster {
             cluster_domain: Some("cluster.local".into()),
             resync_seconds: 1,
             max_concurrent_backups: 20,
+            update_soak_seconds: 300,
             metrics_address: String::new(),
             leader_elect: true,
             lease_name: "operator".into(),

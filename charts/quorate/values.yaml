@@ -14,6 +14,9 @@ serverImage:
   # Default: the chart's appVersion.
   tag: dev
 
+# Seconds that a cluster must stay healthy with a new default image before more clusters get it.
+updateSoakSeconds: 300
+
 # Default image repository of members with engine etcd. The tag is v followed by spec.version.
 etcdRepository: registry.k8s.io/etcd
 

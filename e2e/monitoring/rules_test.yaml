@@ -392,3 +392,17 @@ tests:
         summary: 'the members of EtcdCluster n/db have different data'
         description: 'Clients may read wrong values. kubectl quorate explain names the members and the keys.'
         runbook: docs/runbooks/corruption.md
+- name: only the cluster that halts an update fires
+  interval: 1m
+  input_series:
+  - {series: 'quorate_cluster_update_failed{namespace="n", name="db"}', values: '1x5'}
+  - {series: 'quorate_cluster_update_failed{namespace="n", name="waiting"}', values: '0x5'}
+  alert_rule_test:
+  - eval_time: 3m
+    alertname: QuorateUpdateHalted
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: n, name: db}
+      exp_annotations:
+        summary: 'an update from the operator failed in EtcdCluster n/db'
+        description: 'No other cluster gets it. kubectl quorate explain shows the failure.'
+        runbook: docs/runbooks/upgrade.md

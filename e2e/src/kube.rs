@@ -48,6 +48,7 @@ mod second_failure;
 mod stateful_set;
 mod tenants;
 mod undelete;
+mod upgrade;
 
 use crate::harness::load::{Load, Target};
 use crate::harness::report::{Report, summarize};
@@ -229,6 +230,8 @@ enum Case {
     RetainedVolumes,
     /// A namespace of this Kubernetes is deleted, its history compacted, and one command brings it back
     Undelete,
+    /// The default image changes to a missing, a crashing and a good one under three clusters. Then one changes its storage class
+    Upgrade,
     /// The operator's role was sufficient so far, and equals the documented one
     Rbac,
     /// A settled cluster causes no writes
@@ -358,6 +361,7 @@ impl Suite {
             Case::Continuous => continuous::restores(k8s).await,
             Case::Rebuild => rebuild::same_manifests(k8s).await,
             Case::RetainedVolumes => rebuild::retained_volumes(k8s).await,
+            Case::Upgrade => upgrade::default_images(k8s).await,
             Case::Undelete => undelete::namespace(k8s).await,
             Case::BadSpecs => invalid_specs::bad_specs(k8s).await,
             Case::UnhealthyNeighbors => invalid_specs::unhealthy_neighbors(k8s).await,

@@ -13,6 +13,7 @@ mod external;
 mod options;
 mod store;
 mod tls;
+mod update;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,6 +36,7 @@ pub use cluster::{
 };
 pub use continuous::{continuous, restore_target};
 pub(super) use options::{EXTRA_ARGS_MESSAGE, EXTRA_ARGS_RULE};
+pub use update::update_stage;
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct FieldError {

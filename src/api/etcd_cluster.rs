@@ -820,8 +820,9 @@ pub enum CorruptPolicy {
 }
 
 /// How changes are rolled out.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("has(self.schedule) || !(has(self.timeZone) || has(self.window))").message(UPDATE_SCHEDULE_MESSAGE))]
 pub struct UpdateStrategy {
     /// `Rolling` restarts one member at a time; `OnDelete` applies changes only when something else restarts a member.
     #[serde(default, rename = "type")]
@@ -830,7 +831,26 @@ pub struct UpdateStrategy {
     #[serde(default = "defaults::min_ready")]
     #[schemars(range(min = 0))]
     pub min_ready_seconds: i32,
+    /// When updates may start: a cron schedule with five fields, or `@daily` and the like. Defaults to any time. Repairs, reverting
+    /// edits, and edits of a cluster that is full or whose members crash do not wait for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new(SCHEDULE_RULE).message(SCHEDULE_MESSAGE))]
+    #[schemars(length(max = 128))]
+    pub schedule: Option<String>,
+    /// Time zone of the schedule, e.g. `Europe/Berlin`. Defaults to UTC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64))]
+    pub time_zone: Option<String>,
+    /// How long after a tick of the schedule an update may start, e.g. `2h`. By default, a tick counts until the update that was
+    /// waiting for it has started, however late that is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('1m')").message(UPDATE_WINDOW_MESSAGE))]
+    pub window: Option<Duration>,
 }
+
+pub(super) const UPDATE_SCHEDULE_MESSAGE: &str =
+    "updateStrategy.timeZone and window are valid only with updateStrategy.schedule: set a schedule, or remove them";
+pub(super) const UPDATE_WINDOW_MESSAGE: &str = "updateStrategy.window must be at least 1m: use e.g. 2h";
 
 /// How changes are rolled out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -3,6 +3,7 @@
 //! Invariants: a written journal reads back unchanged (times to the millisecond). An unreadable entry is dropped, which
 //! is harmless, see [`crate::planner::journal`].
 
+pub mod updates;
 pub mod verification;
 
 use crate::planner::backup::Fingerprint;
@@ -78,6 +79,9 @@ pub struct JournalRecord {
     /// What the comparisons of the members have shown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verification: Option<verification::VerificationRecord>,
+    /// The settings that members may be restarted with, and the update that waits or is being watched.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub updates: Option<updates::UpdatesRecord>,
     /// The server that members run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub program: Option<ProgramRecord>,
@@ -359,6 +363,7 @@ impl From<&Journal> for JournalRecord {
             compacted: j.compacted.map(compaction),
             compact_next: j.compact_next.map(compaction),
             verification: (j.verification != Verification::default()).then(|| (&j.verification).into()),
+            updates: j.updates.clone().map(Into::into),
             adopted: j.adopted,
             keeps_history: j.keeps_history,
             setbacks: (j.setbacks != Setbacks::default()).then(|| (&j.setbacks).into()),
@@ -456,6 +461,7 @@ impl From<&JournalRecord> for Journal {
             compacted: t.compacted.as_ref().map(|c| (c.revision, moment(c.at))),
             compact_next: t.compact_next.as_ref().map(|c| (c.revision, moment(c.at))),
             verification: t.verification.as_ref().map(Verification::from).unwrap_or_default(),
+            updates: t.updates.clone().map(Into::into),
             adopted: t.adopted,
             keeps_history: t.keeps_history,
             setbacks: t.setbacks.as_ref().map(Setbacks::from).unwrap_or_default(),
@@ -632,6 +638,7 @@ mod tests {
     use super::*;
     use crate::planner::ClusterSpec;
     use crate::planner::spec::Engine;
+    use crate::planner::update::{Probation, Updates};
     use crate::planner::verification::{Difference, DifferentKeys, LastComparison};
 
     #[test]
@@ -698,6 +705,25 @@ mod tests {
                     }),
                 }),
             },
+            updates: Some(Updates {
+                started: "b".into(),
+                image: Some("server:1".into()),
+                restart_token: "1".into(),
+                started_at: at,
+                previous: Some("a".into()),
+                requested: "c".into(),
+                release: "r".into(),
+                is_inherited: true,
+                pending_since: Some(at),
+                admitted: Some("d".into()),
+                probation: Some(Probation {
+                    origin: "server:2".into(),
+                    template: "d".into(),
+                    since: at,
+                    is_proven: true,
+                    failure: Some("crashed".into()),
+                }),
+            }),
             adopted: true,
             keeps_history: true,
             setbacks: Setbacks {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::journal::JournalRecord;
 use super::schedule::rfc3339;
 use crate::planner::state::HealthStatus;
+use crate::planner::status::UPDATE_HALTED;
 use crate::planner::{self, Plan};
 
 /// Observed state of an etcd cluster.
@@ -105,6 +106,14 @@ pub struct EtcdClusterStatus {
     /// The operator's internal state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal: Option<JournalRecord>,
+}
+
+impl EtcdClusterStatus {
+    /// Whether a change of the operator has failed in this cluster, so that no other cluster gets it.
+    pub fn halts_updates(&self) -> bool {
+        let is_own_halt = |condition: &Condition| condition.kind == UPDATE_HALTED && condition.reason == "UpdateFailed";
+        self.conditions.iter().any(is_own_halt)
+    }
 }
 
 /// The certificate of a client.
@@ -221,6 +230,16 @@ pub struct PlanStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub since: Option<String>,
+    /// Whether nothing is left to do but an update that waits or is halted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub update_held: bool,
+}
+
+impl PlanStatus {
+    /// Whether all repairs, requests and maintenance are done.
+    pub fn is_at_rest(&self) -> bool {
+        self.update_held || self.next_action == "Settled"
+    }
 }
 
 /// The progress of an adoption or handover.
@@ -332,6 +351,7 @@ impl From<&Plan> for EtcdClusterStatus {
                 next_action: status.next_action.clone(),
                 blocked_by: status.blocked_by.clone(),
                 since: status.next_since.map(rfc3339),
+                update_held: status.is_update_held,
             }),
             recovery: status.recovery.as_ref().map(|r| RecoveryStatus {
                 hash: r.hash.clone(),

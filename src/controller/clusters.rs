@@ -14,6 +14,7 @@ use crate::api::status::Condition;
 use crate::api::status::{EtcdClusterStatus, PlanStatus};
 use crate::api::{EtcdBackup, EtcdCluster, decode};
 use crate::clock;
+use crate::planner::fleet::Standing;
 use crate::reconciler::pace::Pace;
 use crate::reconciler::runtime::{Event, Runtime};
 use crate::reconciler::{Memory, Outcome, reconcile};
@@ -29,9 +30,6 @@ const RECONCILE_TIMEOUT: Duration = Duration::from_secs(900);
 const RECONCILE_STUCK: Duration = Duration::from_secs(960);
 /// The first pause after a failure, and the longest.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-
-/// The global limit on members that are restarted to update them.
-pub const RESTARTS_MAX: usize = 10;
 
 /// The worker of a cluster, if the cluster exists.
 pub fn work(context: Arc<Context>, key: Key, requeue: Requeue) -> Option<Work> {
@@ -85,13 +83,23 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
         let started = clock::now();
         let handle = context.watchdog.watch(format!("reconcile of {key}"), RECONCILE_STUCK);
         // Boxed, so that a worker at rest does not hold the memory of this future.
-        let work = Box::pin(clock::timeout(RECONCILE_TIMEOUT, current.reconcile(&context, object)));
+        let work = Box::pin(clock::timeout(
+            RECONCILE_TIMEOUT,
+            current.reconcile(&context, Arc::clone(&object)),
+        ));
         let result = match turn {
             Some(turn) => turn.run(work).await,
             None => work.await,
         };
         let result = result.unwrap_or_else(|_| Err(format!("timed out after {RECONCILE_TIMEOUT:?}")));
         drop(handle);
+        let is_elsewhere = context.runtime.managed_elsewhere.contains(&key.namespace, &key.name);
+        match &result {
+            Ok(Reconciled::Done(_)) => {}
+            Err(_) if !is_elsewhere => context.runtime.fleet.report_error(&object),
+            Ok(_) | Err(_) => drop(context.runtime.fleet.report(&object, Standing::default())),
+        }
+        drop(object);
         context.metrics.reconcile(label(&result), clock::since(started));
         let (pause, min_pause) = match &result {
             // The object disappears in a moment, and its worker with it.
@@ -194,7 +202,6 @@ impl ClusterWorker {
             }
         }
         let outcome = reconcile(&mut self.runtime, &mut self.memory).await;
-        self.runtime.release_restart_permit();
         let outcome = outcome.map_err(|error| error.to_string())?;
         if let Some(step) = &outcome.step {
             context.metrics.step(step.kind, step.succeeded);
@@ -241,7 +248,7 @@ async fn refuse(context: &Context, object: &EtcdCluster, why: &str) -> Result<()
         plan: Some(PlanStatus {
             next_action: "wait for a spec change".to_owned(),
             blocked_by: Some(why.to_owned()),
-            since: None,
+            ..PlanStatus::default()
         }),
         ..object.status.clone().unwrap_or_default()
     };

@@ -220,6 +220,10 @@ impl Objects {
             "cluster_quota_used_ratio",
             "Share of the quota that the largest database uses",
         );
+        let mut failed = simple(
+            "cluster_update_failed",
+            "1 while a failure in this cluster halts an update from the operator",
+        );
         let mut revision = simple("cluster_revision", "Revision of the key space");
         let mut ends = simple(
             "cluster_certificate_expiry_timestamp_seconds",
@@ -261,6 +265,9 @@ impl Objects {
             ready
                 .samples
                 .push((labels(cluster.as_ref()), f64::from(status.ready_replicas)));
+            failed
+                .samples
+                .push((labels(cluster.as_ref()), f64::from(status.halts_updates())));
             for condition in &status.conditions {
                 conditions
                     .samples
@@ -306,7 +313,7 @@ impl Objects {
         for gauge in [&conditions, &blocked, &clients, &copies, &verified] {
             gauge.encode(encoder)?;
         }
-        for gauge in [&desired, &ready, &quota, &revision, &ends] {
+        for gauge in [&desired, &ready, &quota, &revision, &ends, &failed] {
             gauge.encode(encoder)?;
         }
         Ok(())

@@ -19,7 +19,11 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
     let watched = &context.runtime.watched;
 
     let ((cluster_workers, backup_workers), known_backups) = (workers(), context.backups.clone());
+    let fleet = context.runtime.fleet.clone();
     watches.cache(&context.clusters, move |change| {
+        if let (Some(deleted), None) = (change.before, change.now) {
+            fleet.forget(deleted);
+        }
         let needs_reconcile = clusters::needs_reconcile(&change);
         // A policy is kept for the last backup of its cluster, and may have been created first. A backup waits for a healthy member.
         if needs_reconcile || clusters::starts_serving(&change) {

@@ -4,14 +4,14 @@
 //! member.
 
 use super::reason::{Reason, UseVolumes};
-use super::status::{Condition, DATA_VERIFIED, VOLUMES_LEFT};
+use super::status::{Condition, DATA_VERIFIED, UPDATE_HALTED, VOLUMES_LEFT};
 use super::verification::{self, Summary};
 use super::view::ClusterView;
-use super::{Journal, Next, backup, placement, rollout};
+use super::{Journal, Next, backup, placement, resources, rollout};
 use mutant::Bug;
 
 /// `StorageReady` turns `False` at this share of the quota, in percent.
-const QUOTA_NEARLY_USED_PERCENT: u32 = 85;
+pub(super) const QUOTA_NEARLY_USED_PERCENT: u32 = 85;
 
 /// Conditions that only members can answer. They are `Unknown` while the members deny access.
 const FROM_REPORTS: [&str; 4] = ["Available", "QuorumHealthy", "AlarmsClear", "StorageReady"];
@@ -68,7 +68,10 @@ pub(super) fn conditions(
     };
     let stuck = stuck(view, journal, next);
     let upgrading = upgrading(view, planned);
-    let ready = is_ready(view) && upgrading.on == Some(false) && journal.recovery.is_none();
+    let is_rolling =
+        view.update.allows(&resources::template(view.spec)) && rollout::outdated_members(view).next().is_some();
+    let is_deferred = view.update.is_deferred && !is_rolling;
+    let ready = is_ready(view) && (upgrading.on == Some(false) || is_deferred) && journal.recovery.is_none();
     let mut drafts = vec![
         readiness(view, ready, planned),
         progress(
@@ -102,6 +105,11 @@ pub(super) fn conditions(
     drafts.extend(volumes_left(view));
     drafts.extend(backups_left(view));
     drafts.extend(spread(view));
+    drafts.extend(
+        view.update
+            .halt()
+            .map(|halt| Draft::new(UPDATE_HALTED, true, halt.name(), halt.to_string())),
+    );
     drafts.extend(crashes(view));
     drafts.extend(within_limits(view));
     drafts.push(paused(view));
@@ -142,7 +150,7 @@ pub(super) fn conditions(
 /// The same step or wait has taken longer than the progress deadline.
 fn stuck(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> bool {
     let started = journal.next_since.as_ref().map_or(view.now, |(_, since)| *since);
-    in_progress(next) && view.now.since(started) >= view.spec.progress_deadline
+    in_progress(next) && !next.is_idle() && view.now.since(started) >= view.spec.progress_deadline
 }
 
 fn in_progress(next: &Next) -> bool {
@@ -244,7 +252,7 @@ fn upgrading(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
         planned => planned.is_some_and(is_upgrade),
     };
     let unfinished = !view.spec.paused && rollout::outdated_members(view).next().is_some();
-    match rolling || unfinished {
+    match rolling || unfinished || view.update.hold.is_some() {
         true => Draft::planned(kind, true, planned, "Outdated"),
         false => Draft::new(kind, false, "UpToDate", ""),
     }

@@ -140,6 +140,7 @@ impl Expected<'_> {
         let view = ClusterView::new(spec, state, now);
         let (list, leader, cluster) = (view.list.clone(), view.leader, view.cluster_id());
         let mut state = state.clone();
+        state.operator = None;
         state.is_comparing = false;
         state.fresh_names = (1..=64).map(|number| format!("new-{number}")).collect();
         Expected {

@@ -49,6 +49,8 @@ pub struct Journal {
     pub setbacks: Setbacks,
     pub defragmented: Vec<Defragmentation>,
     pub verification: Verification,
+    /// `None` until the cluster has formed.
+    pub updates: Option<super::update::Updates>,
     /// The server that members run.
     pub program: Option<Program>,
     /// The one before, until no member runs it any more.

@@ -14,6 +14,7 @@ mod observe;
 mod scripts;
 mod seeds;
 mod steps;
+mod updates;
 mod versions;
 
 use super::state::AdoptedService;
@@ -134,7 +135,7 @@ struct World {
     loss_accepted: bool,
     recovered: bool,
     backups: Vec<backup::Run>,
-    restart_limit_reached: bool,
+    operator: Option<super::update::Operator>,
     /// Followers never lag.
     no_delays: bool,
     /// Started members wait for a node.
@@ -193,7 +194,7 @@ impl World {
             loss_accepted: false,
             recovered: false,
             backups: Vec::new(),
-            restart_limit_reached: false,
+            operator: None,
             no_delays: false,
             unschedulable: false,
             stall_learners: false,

@@ -159,8 +159,9 @@ impl Selection {
     /// Records what members run, and a requested downgrade.
     pub fn note(&self, view: &ClusterView<'_>, journal: &mut Journal) {
         journal.data_version = self.data_version;
-        if self.pending.is_none() && journal.program.as_ref() != Some(&self.program) {
-            journal.previous_program = journal.program.replace(self.program.clone());
+        let running = view.spec.program();
+        if journal.program.as_ref() != Some(&running) {
+            journal.previous_program = journal.program.replace(running);
         }
         let template = resources::template(view.spec);
         let is_current = |member: &Member| member.template.as_ref().is_none_or(|used| *used == template);
@@ -221,7 +222,7 @@ impl Selection {
 
     /// What the change of the program waits for.
     pub fn wait(&self, view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-        if !view.quorate {
+        if !view.quorate || view.update.hold.is_some() {
             return None;
         }
         let is_upgrading = self.is_intermediate && migration::adoption(view).is_none();

@@ -288,10 +288,7 @@ pub enum Reason {
         from: MinorVersion,
         to: MinorVersion,
     },
-    /// The member is outdated, but too many members of other clusters are restarting.
-    OthersFirst {
-        member: String,
-    },
+    UpdateHeld(super::update::Hold),
     VolumeTooSmall {
         member: String,
     },
@@ -520,7 +517,7 @@ impl Reason {
             Reason::JoinsDuringDowngrade { .. } => "JoinsDuringDowngrade",
             Reason::ChangeUnfinished { .. } => "ChangeUnfinished",
             Reason::VersionTooFar { .. } => "VersionTooFar",
-            Reason::OthersFirst { .. } => "OthersFirst",
+            Reason::UpdateHeld(hold) => hold.name(),
             Reason::VolumeTooSmall { .. } => "VolumeTooSmall",
             Reason::DiskFull { .. } => "DiskFull",
             Reason::VolumeNotGrown { .. } => "VolumeNotGrown",
@@ -741,10 +738,7 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
                 "the members' data has version {from}, and etcd moves by one minor version at a time: change to a version \
                  between it and {to} first"
             ),
-            Reason::OthersFirst { member } => write!(
-                f,
-                "{member} is out of date and waiting: too many members are restarting across clusters"
-            ),
+            Reason::UpdateHeld(hold) => hold.fmt(f),
             Reason::VolumeTooSmall { member } => write!(f, "the volume of {member} is smaller than spec.storage.size"),
             Reason::DiskFull { member } => write!(
                 f,

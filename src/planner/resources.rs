@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::ClusterId;
 use super::access::{Client, Passwords};
 use super::journal::Journal;
-use super::spec::{AutoCompaction, ClientService, ClusterSpec, DeletionPolicy, Engine, Tls};
+use super::spec::{AutoCompaction, ClientService, ClusterSpec, DeletionPolicy, Engine, Program, Tls};
 use super::state::ClusterState;
 
 /// A resource to keep in place. A runtime ignores what it does not support, such as Services on the local runtime.
@@ -50,6 +50,8 @@ pub enum Ensure {
         external_peers: bool,
     },
     NoNetworkPolicy,
+    /// A pod that shows whether the image of this program runs. Any other such pod is deleted.
+    ImageTrial(Option<Program>),
 }
 
 impl Ensure {
@@ -61,6 +63,7 @@ impl Ensure {
             Ensure::Access { .. } => "users and permissions",
             Ensure::ClientSecrets(_) => "client Secrets",
             Ensure::UnboundVolumes => "unbound PersistentVolumeClaims",
+            Ensure::ImageTrial(_) => "trial pod",
             Ensure::PeerService => "peer Service",
             Ensure::ClientService(_) => "client Service",
             Ensure::OrdinalNames | Ensure::NoOrdinalNames => "ordinal names",

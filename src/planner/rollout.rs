@@ -3,8 +3,7 @@
 //!
 //! Invariants:
 //! - A healthy member is restarted only if all others are healthy and caught up, and have been for
-//!   `updateStrategy.minReadySeconds`, so a bad change stops at the first member; and only if few members of other
-//!   clusters are restarting, because a new default image changes all clusters at once.
+//!   `updateStrategy.minReadySeconds`, so a bad change stops at the first member. [`super::update`] decides when that one may restart.
 //! - A member that is down is restarted without these checks: that costs no availability, and the change may fix the member. One that has
 //!   failed to respond once is not down.
 //! - Volumes are expanded at any time. One that cannot be expanded blocks nothing but the restart of its member with a quota that
@@ -175,17 +174,12 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
     let member = outdated_members(view).min_by_key(rank)?;
     let reason = outdated(view, journal, member);
     if !is_down(view, member) {
+        if !view.update.allows(&template) {
+            return None;
+        }
         if let Some(veto) = safety::reason_unsafe_to_disrupt(view, member, view.spec.update.min_ready) {
             return Some(Next::Wait {
                 reason: veto,
-                requeue_after: Duration::from_secs(1),
-            });
-        }
-        if view.state.restart_limit_reached {
-            return Some(Next::Wait {
-                reason: Reason::OthersFirst {
-                    member: member.name.clone(),
-                },
                 requeue_after: Duration::from_secs(1),
             });
         }

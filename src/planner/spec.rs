@@ -476,6 +476,29 @@ pub struct Update {
     pub rolling: bool,
     /// A restarted member must be healthy for this long before the next one.
     pub min_ready: Duration,
+    /// `None`: updates start at any time.
+    pub window: Option<Window>,
+    /// Changes of the operator reach lower stages first.
+    pub stage: u32,
+}
+
+/// The maintenance window for updates.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Window {
+    /// The ticks of its schedule before and after the time of the observation.
+    pub last: Option<Timestamp>,
+    pub next: Option<Timestamp>,
+    /// `None`: a tick counts until the update that was waiting for it has started.
+    pub length: Option<Duration>,
+}
+
+impl Window {
+    pub fn is_open(&self, waiting_since: Timestamp, now: Timestamp) -> bool {
+        self.last.is_some_and(|tick| {
+            self.length
+                .map_or(tick >= waiting_since, |length| now.since(tick) < length)
+        })
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -639,6 +662,8 @@ impl ClusterSpec {
             update: Update {
                 rolling: true,
                 min_ready: Duration::from_secs(10),
+                window: None,
+                stage: u32::MAX,
             },
             paused: false,
             deleting: None,

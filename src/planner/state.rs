@@ -26,8 +26,8 @@ pub struct ClusterState {
     pub backups: Vec<backup::Run>,
     /// Latest past tick of `maintenance.defrag.schedule`.
     pub defrag_tick: Option<Timestamp>,
-    /// The limit on concurrent rolling restarts across clusters has been reached.
-    pub restart_limit_reached: bool,
+    /// `None` on the local runtime and in previews.
+    pub operator: Option<super::update::Operator>,
     /// Problems of the runtime to report, such as an exceeded quota or a missing storage class.
     pub problems: Vec<String>,
     /// Names of the nodes that could run another member. Determined only while two members share a node.

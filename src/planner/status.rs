@@ -17,6 +17,8 @@ use super::{ClusterId, Journal, MemberId, Next, Timestamp, cause};
 pub const VOLUMES_LEFT: &str = "VolumesLeft";
 /// The condition that reports whether the members have the same, intact data.
 pub const DATA_VERIFIED: &str = "DataVerified";
+/// The condition of clusters in which a change of the operator has failed, or that it does not reach because of that.
+pub const UPDATE_HALTED: &str = "UpdateHalted";
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
@@ -52,6 +54,8 @@ pub struct Status {
     /// A step, `Settled` or a wait.
     pub next_action: String,
     pub blocked_by: Option<String>,
+    /// Nothing is left to do but an update that cannot start or continue.
+    pub is_update_held: bool,
     /// Start of the current step or wait.
     pub next_since: Option<Timestamp>,
     pub recovery: Option<RecoveryStatus>,
@@ -160,6 +164,7 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
         next_since: journal.next_since.as_ref().map(|(_, since)| *since),
         last_backup: view.newest_backup().map(|run| run.name.clone()),
         last_defrag: journal.defragmented.iter().map(|d| d.at).max(),
+        is_update_held: Some(next) == view.update.wait().as_ref(),
         recovery: recovery(journal, next),
         migration: migration::status(view, journal),
         ..Status::default()

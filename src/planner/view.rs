@@ -10,7 +10,7 @@ use super::journal::{Journal, KnownMember, LastLeader, LearnerProgress};
 use super::spec::ClusterSpec;
 use super::state::{Alarm, ClusterState, Data, ListedMember, Member, MemberReport, NodeState, Origin, Process};
 use super::verification::{self, Verification};
-use super::{ClusterId, MemberId, MemberRef, Timestamp, migration};
+use super::{ClusterId, MemberId, MemberRef, Timestamp, migration, update};
 
 pub(super) struct ClusterView<'a> {
     pub spec: &'a ClusterSpec,
@@ -26,6 +26,7 @@ pub(super) struct ClusterView<'a> {
     pub confirmed: Option<&'a MemberReport>,
     /// Includes the comparison that has just finished.
     pub verification: Verification,
+    pub update: update::Decision,
 }
 
 impl<'a> ClusterView<'a> {
@@ -49,6 +50,7 @@ impl<'a> ClusterView<'a> {
             leader,
             confirmed,
             verification: Verification::default(),
+            update: update::Decision::default(),
         };
         view.verification = verification::updated(&view);
         view
@@ -193,6 +195,7 @@ impl<'a> ClusterView<'a> {
     pub fn updated_journal(&self) -> Journal {
         let mut journal = self.state.journal.clone();
         journal.verification = self.verification.clone();
+        journal.updates = self.update.updates.clone();
         let revision = reports(self.state).map(|a| a.revision).max().unwrap_or(0);
         journal.revision_high_water = journal.revision_high_water.max(revision);
         // Without quorum, a member does not know what others acknowledge.

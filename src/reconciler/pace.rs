@@ -13,7 +13,7 @@ pub enum Pace {
     Active,
     /// The cluster waits for its members or for a timer. Neither causes an event.
     Waiting,
-    /// The cluster is healthy, or waits for restarts in other clusters.
+    /// The cluster is healthy, and at most waits for the turn or the window of an update.
     Routine,
     /// The cluster is paused or hibernated, or none of its members has started yet. Without an event, nothing is due for this long.
     Dormant(Duration),
@@ -29,11 +29,7 @@ impl Pace {
         match &plan.next {
             Next::Settled if spec.replicas == 0 && !spec.is_external() => Pace::Dormant(dormant),
             Next::Blocked { reason: Reason::Paused } => Pace::Dormant(dormant),
-            Next::Settled
-            | Next::Wait {
-                reason: Reason::OthersFirst { .. },
-                ..
-            } => Pace::Routine,
+            next if next.is_idle() => Pace::Routine,
             Next::Wait {
                 reason: Reason::Starting { .. },
                 ..
@@ -46,7 +42,7 @@ impl Pace {
                         .map_or(dormant, |left| left.min(dormant)),
                 )
             }
-            Next::Take { .. } | Next::Wait { .. } | Next::Blocked { .. } => Pace::Waiting,
+            Next::Settled | Next::Take { .. } | Next::Wait { .. } | Next::Blocked { .. } => Pace::Waiting,
         }
     }
 

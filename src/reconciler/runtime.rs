@@ -142,6 +142,7 @@ pub trait Runtime: Send + Sync {
     fn record_observation(&mut self, state: &mut ClusterState) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Whether a plan may be carried out. False if it would change something, and is based on a cache that turns out to be stale.
+    /// Also false if the turn of its update has changed.
     fn confirm(&mut self, _plan: &Plan) -> impl Future<Output = Result<bool, Error>> + Send {
         std::future::ready(Ok(true))
     }

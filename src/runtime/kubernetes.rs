@@ -21,7 +21,8 @@
 //! adopted_services  Services of an adopted cluster   cache        the objects of one watched kind
 //! watched   the caches that all clusters share     source         cached or live reads, and their confirmation
 //! jobs      builds and supervises every job pod    cluster_jobs   the job pods of a cluster (pure)
-//! digest    detects changed values (pure)
+//! digest    detects changed values (pure)          fleet          the turns of all clusters for updates
+//! image_trial  tries an image before a member runs it
 //! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
 //! ```
 //! Invariants:
@@ -52,6 +53,8 @@ pub mod events;
 mod eviction;
 mod external;
 mod external_addresses;
+pub mod fleet;
+mod image_trial;
 pub mod jobs;
 mod members;
 pub mod names;
@@ -79,14 +82,13 @@ pub mod watched;
 use self::apply::Creation;
 use crate::api::decode::Decoded;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
-use crate::clock::{self, Instant};
+use crate::clock::Instant;
 use crate::environment::Environment;
 use crate::planner::ClusterSpec;
 use crate::planner::backup::Request;
-use crate::planner::migration::restrained;
-use crate::planner::resources::template;
-use crate::planner::state::Member;
+use crate::planner::fleet::Turn;
 use crate::planner::step::{CreateMode, StartMode};
+use crate::planner::update::{Operator, Trial};
 use crate::planner::{ClusterState, Ensure, Journal, Next, Plan};
 use crate::reconciler::access::AccessSync;
 use crate::reconciler::passwords::ClientPasswords;
@@ -108,11 +110,7 @@ pub use settings::Settings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use watched::Watched;
-
-/// A restarting member counts against the global limit for this long. It is usually back by then.
-const RESTART_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -162,9 +160,9 @@ pub struct Shared {
     pub environment: Arc<dyn Environment>,
     pub events: Recorder,
     pub watched: Watched,
-    /// The global limit on members that are restarted to update them. A new release of the operator changes the default image of
-    /// every cluster, which would overload nodes and registries.
-    pub restarts: Arc<Semaphore>,
+    pub fleet: fleet::Fleet,
+    /// See [`Operator::soak`].
+    pub update_soak: Duration,
     /// Namespace and name of the Lease by which others recognize this release of the operator; `None` without leader election.
     pub release: Option<String>,
     pub managed_elsewhere: ManagedElsewhere,
@@ -175,7 +173,9 @@ pub struct KubernetesRuntime {
     observer: KubernetesObserver,
     client: Client,
     shared: Shared,
-    restart_permit: Option<OwnedSemaphorePermit>,
+    turn: Turn,
+    /// The image whose trial pod the API server has rejected.
+    trial_rejection: Option<(String, Trial)>,
     other_release: releases::OtherRelease,
     /// The finalizer was added, although the cached object may not show it yet.
     has_finalizer: bool,
@@ -201,7 +201,8 @@ impl KubernetesRuntime {
             observer,
             client,
             shared,
-            restart_permit: None,
+            turn: Turn::default(),
+            trial_rejection: None,
             other_release: releases::OtherRelease::default(),
             has_finalizer: false,
             clients: clients::PublishedClients::default(),
@@ -282,24 +283,6 @@ impl KubernetesRuntime {
         }
     }
 
-    /// Call it after a reconciliation: other clusters may restart their members now.
-    pub fn release_restart_permit(&mut self) {
-        self.restart_permit = None;
-    }
-
-    /// Reserves one of the concurrent restarts if a member is out of date. Returns whether the limit is reached.
-    fn reserve_restart(&mut self, state: &ClusterState) -> bool {
-        self.restart_permit = None;
-        let template = template(&restrained(&self.observer.render.desired, &state.journal));
-        let is_outdated =
-            |member: &Member| member.healthy() && member.template.as_ref().is_some_and(|used| *used != template);
-        if !self.observer.render.desired.update.rolling || !state.members.iter().any(is_outdated) {
-            return false;
-        }
-        self.restart_permit = Arc::clone(&self.shared.restarts).try_acquire_owned().ok();
-        self.restart_permit.is_none()
-    }
-
     async fn ensure_object(&mut self, what: &Ensure) -> Result<(), Failure> {
         let render = Arc::clone(&self.observer.render);
         match what {
@@ -314,6 +297,7 @@ impl KubernetesRuntime {
             Ensure::OrdinalNames => self.publish_ordinal_names().await,
             Ensure::NoOrdinalNames => self.remove_ordinal_names().await,
             Ensure::UnboundVolumes => self.recreate_unusable_claims().await,
+            Ensure::ImageTrial(program) => self.ensure_trial(program.as_ref()).await,
             Ensure::PeerService => self.apply(&render.peer_service()).await,
             Ensure::ClientService(settings) => self.apply(&render.client_service(settings)).await,
             Ensure::DisruptionBudget { min_available, .. } => {
@@ -346,11 +330,27 @@ impl Runtime for KubernetesRuntime {
         self.must_be_managed_here().await?;
         state.problems.extend(self.do_chores().await?);
         state.problems.extend(self.ensure_errors.values().cloned());
-        state.restart_limit_reached = self.reserve_restart(state);
+        let render = &self.observer.render;
+        state.operator = Some(Operator {
+            release: render.settings.release(),
+            default_image: render.default_image(),
+            is_image_default: render.spec().image.is_none(),
+            soak: self.shared.update_soak,
+            turn: self.turn.clone(),
+            trial: self.trial_result(),
+        });
         Ok(())
     }
 
     async fn confirm(&mut self, plan: &Plan) -> Result<bool, Error> {
+        let turn = self
+            .shared
+            .fleet
+            .report(&self.observer.render.object, plan.standing.clone());
+        let planned_with = std::mem::replace(&mut self.turn, turn.clone().unwrap_or_default());
+        if turn.is_some_and(|turn| turn != planned_with) {
+            return Ok(false);
+        }
         let acts = matches!(plan.next, Next::Take { .. })
             || !plan.background.is_empty()
             || (self.observer.record.as_ref()).is_none_or(|record| record.is_changed_by(&plan.journal));
@@ -507,12 +507,6 @@ impl MemberRuntime for KubernetesRuntime {
     }
 
     async fn resize_in_place(&mut self, member: &str) -> Result<bool, Error> {
-        if let Some(permit) = self.restart_permit.take() {
-            tokio::spawn(async move {
-                clock::sleep(RESTART_TIME).await;
-                drop(permit);
-            });
-        }
         Ok(self.resize(member).await?)
     }
 

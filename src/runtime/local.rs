@@ -262,6 +262,7 @@ impl MemberRuntime for LocalRuntime {
             | Ensure::ClientService(_)
             | Ensure::OrdinalNames
             | Ensure::NoOrdinalNames
+            | Ensure::ImageTrial(_)
             | Ensure::DisruptionBudget { .. }
             | Ensure::UnboundVolumes
             | Ensure::NoDisruptionBudget

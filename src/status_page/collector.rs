@@ -81,7 +81,7 @@ struct Listed {
 impl Listed {
     fn is_settled(&self) -> bool {
         let plan = self.cluster.status.plan.as_ref();
-        plan.is_none_or(|plan| plan.next_action == "Settled")
+        plan.is_none_or(|plan| plan.is_at_rest())
     }
 
     /// Whether `NAMESPACE/NAME` contains the text.

@@ -241,6 +241,12 @@ spec:
                           type: object
                         maxItems: 8
                         type: array
+                      voters:
+                        description: How many new members become voters while the goal is `Join`, up to `replicas`. Defaults to one less than there are old voters, so that those remain a quorum by themselves. With more, the cluster stops if the new members fail.
+                        format: int32
+                        maximum: 2147483647.0
+                        minimum: 0.0
+                        type: integer
                     required:
                     - endpoints
                     type: object
@@ -2328,7 +2334,7 @@ spec:
                     - message: 'a size must be a number of bytes or a number with a suffix: use a value such as 512Mi, 8Gi or 100G'
                       rule: string(self).matches('^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                   storageClassName:
-                    description: Storage class. Defaults to the default class of the Kubernetes cluster.
+                    description: Storage class. Defaults to the default class of the Kubernetes cluster. Members whose volume has another class than the one named here are replaced, one at a time.
                     maxLength: 253
                     type: string
                 type: object
@@ -2620,6 +2626,17 @@ spec:
                     maximum: 2147483647.0
                     minimum: 0.0
                     type: integer
+                  schedule:
+                    description: 'When updates may start: a cron schedule with five fields, or `@daily` and the like. Defaults to any time. Repairs, reverting edits, and edits of a cluster that is full or whose members crash do not wait for it.'
+                    maxLength: 128
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'schedule must have five fields: minute hour day month weekday, e.g. "30 3 * * *"; or use @daily, @hourly, @weekly'
+                      rule: self.matches('^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|(\\S+ +){4}\\S+)$')
+                  timeZone:
+                    description: Time zone of the schedule, e.g. `Europe/Berlin`. Defaults to UTC.
+                    maxLength: 64
+                    type: string
                   type:
                     default: Rolling
                     description: '`Rolling` restarts one member at a time; `OnDelete` applies changes only when something else restarts a member. Default: Rolling.'
@@ -2627,7 +2644,19 @@ spec:
                     - Rolling
                     - OnDelete
                     type: string
+                  window:
+                    description: How long after a tick of the schedule an update may start, e.g. `2h`. By default, a tick counts until the update that was waiting for it has started, however late that is.
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
+                      rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
+                    - message: 'updateStrategy.window must be at least 1m: use e.g. 2h'
+                      rule: duration(self) >= duration('1m')
                 type: object
+                x-kubernetes-validations:
+                - message: 'updateStrategy.timeZone and window are valid only with updateStrategy.schedule: set a schedule, or remove them'
+                  rule: has(self.schedule) || !(has(self.timeZone) || has(self.window))
               version:
                 description: Version of etcd, e.g. `3.7.3`. Required for engine `etcd`. It selects the image unless `image` is set; in that case change both. It can change by one minor version at a time, up or down.
                 maxLength: 64
@@ -3151,6 +3180,59 @@ spec:
                     - removed
                     - returns
                     type: object
+                  updates:
+                    description: The settings that members may be restarted with, and the update that waits or is being watched.
+                    properties:
+                      admitted:
+                        type: string
+                      image:
+                        type: string
+                      isInherited:
+                        type: boolean
+                      pendingSince:
+                        format: int64
+                        type: integer
+                      previous:
+                        type: string
+                      probation:
+                        description: How the cluster has fared with a change of the operator.
+                        properties:
+                          failure:
+                            type: string
+                          isProven:
+                            type: boolean
+                          origin:
+                            type: string
+                          since:
+                            format: int64
+                            type: integer
+                          template:
+                            type: string
+                        required:
+                        - isProven
+                        - origin
+                        - since
+                        - template
+                        type: object
+                      release:
+                        type: string
+                      requested:
+                        type: string
+                      restartToken:
+                        type: string
+                      started:
+                        type: string
+                      startedAt:
+                        format: int64
+                        type: integer
+                    required:
+                    - isInherited
+                    - release
+                    - requested
+                    - restartToken
+                    - started
+                    - startedAt
+                    type: object
                   verification:
                     description: What the comparisons of the members have shown.
                     properties:
@@ -3405,6 +3487,9 @@ spec:
                     description: Start of the current step or wait.
                     format: date-time
                     type: string
+                  updateHeld:
+                    description: Whether nothing is left to do but an update that waits or is halted.
+                    type: boolean
                 required:
                 - nextAction
                 type: object
@@ -3504,8 +3589,6 @@ spec:
         title: EtcdCluster
         type: object
         x-kubernetes-validations:
-        - message: 'storage.storageClassName cannot be changed, because volumes keep their class: restore the previous value, or create a new EtcdCluster and restore a backup into it'
-          rule: '!has(self.status) || !has(self.status.clusterID) || (has(self.spec.storage.storageClassName) == has(oldSelf.spec.storage.storageClassName) && (!has(self.spec.storage.storageClassName) || self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName))'
         - message: 'storage.size cannot shrink: use the current size or a larger one (if the volumes could not grow, status.volumeSize is their size)'
           rule: quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(self.status) && has(self.status.volumeSize) && quantity(string(self.spec.storage.size)).asApproximateFloat() >= double(self.status.volumeSize))
         - message: 'bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the previous value, or create a new EtcdCluster'

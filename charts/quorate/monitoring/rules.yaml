@@ -116,6 +116,14 @@ groups:
       summary: 'the members of EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} have different data'
       description: 'Clients may read wrong values. kubectl quorate explain names the members and the keys.'
       runbook: docs/runbooks/corruption.md
+  - alert: QuorateUpdateHalted
+    expr: max by (namespace, name) (quorate_cluster_update_failed == 1)
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: 'an update from the operator failed in EtcdCluster {{ $labels.namespace }}/{{ $labels.name }}'
+      description: 'No other cluster gets it. kubectl quorate explain shows the failure.'
+      runbook: docs/runbooks/upgrade.md
   - alert: QuorateDiskFull
     expr: max by (namespace, name, type) (quorate_cluster_condition{type="DiskFull"} == 1)
     for: 1m

@@ -52,6 +52,10 @@ spec:
         - name: QUORATE_MAX_CONCURRENT_BACKUPS
           value: {{ .Values.maxConcurrentBackups | quote }}
         {{- end }}
+        {{- if hasKey .Values "updateSoakSeconds" }}
+        - name: QUORATE_UPDATE_SOAK_SECONDS
+          value: {{ .Values.updateSoakSeconds | int | quote }}
+        {{- end }}
         - name: QUORATE_LEADER_ELECT
           value: {{ .Values.leaderElection | quote }}
         - name: QUORATE_LEASE_NAME

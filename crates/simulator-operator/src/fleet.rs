@@ -2,6 +2,8 @@
 //!
 //! Each cluster has a namespace of its own. All invariants of [`crate::checks`] are checked, as in a script.
 
+mod upgrade;
+
 use crate::api::object::{Key, text};
 use crate::checks::{Invariant, Violation};
 use crate::convergence::{self, CONVERGENCE_TIMEOUT};
@@ -15,6 +17,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
+pub use upgrade::{Upgrade, upgrade};
 
 /// Longer than in scripts, because every tick visits every pod.
 const TICK: Duration = Duration::from_secs(1);

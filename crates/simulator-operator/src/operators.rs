@@ -99,6 +99,12 @@ impl OperatorDeployment {
         }
     }
 
+    /// Ends all processes at once, without releasing the lease.
+    pub fn kill(&self) {
+        let callers: Vec<Caller> = self.state().processes.iter().map(|process| process.caller).collect();
+        self.world.lock().faults.crashed.extend(callers);
+    }
+
     /// Stops all processes gracefully; their replacements use another server image, if one is given.
     pub fn restart(&self, server_image: Option<&str>) {
         let mut state = self.state();
@@ -136,6 +142,7 @@ fn options(caller: Caller, namespace: &str, server_image: &str) -> Options {
         cluster_domain: Some("cluster.local".to_owned()),
         resync_seconds: 15,
         max_concurrent_backups: MAX_CONCURRENT_BACKUPS,
+        update_soak_seconds: 300,
         metrics_address: String::new(),
         leader_elect: true,
         lease_name: "quorate".to_owned(),

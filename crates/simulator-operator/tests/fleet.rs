@@ -21,3 +21,10 @@ fn clusters_at_rest_cause_no_requests() {
 fn backups_with_the_same_schedule_stay_within_the_limit() {
     assert_eq!(fleet::share_schedule(10).unwrap(), MAX_CONCURRENT_BACKUPS);
 }
+
+#[test]
+fn bad_default_image_harms_at_most_one_cluster() {
+    let result = fleet::upgrade(4).unwrap();
+    println!("{result}");
+    assert_eq!(result.harmed, [0, 1, 1]);
+}

@@ -75,6 +75,34 @@ pub async fn chart(k8s: &Kubernetes) -> anyhow::Result<String> {
     Ok(format!("ready in {ready:.1} s, {} rules", rules.len()))
 }
 
+/// Upgrades the installed release to this chart, with another server image.
+pub async fn upgrade(k8s: &Kubernetes, server_tag: &str) -> anyhow::Result<()> {
+    k8s.kubectl(&[
+        "apply",
+        "--server-side",
+        "--force-conflicts",
+        "-f",
+        "charts/quorate/crds",
+    ])
+    .await?;
+    let values = format!("serverImage.tag={server_tag},updateSoakSeconds=20");
+    let mut upgrade = vec![
+        "upgrade",
+        "quorate",
+        "charts/quorate",
+        "-n",
+        NAMESPACE,
+        "--reset-then-reuse-values",
+        "--wait",
+    ];
+    upgrade.extend(VALUES);
+    upgrade.extend(["--set", &values]);
+    k8s.run_tool("helm", &upgrade, Duration::from_secs(320))
+        .await?
+        .success()
+        .map(drop)
+}
+
 /// Installs a second release of the chart, with another server image.
 pub async fn other_release(k8s: &Kubernetes, namespace: &str) -> anyhow::Result<()> {
     let mut install = vec![

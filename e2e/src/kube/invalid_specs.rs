@@ -89,7 +89,7 @@ pub async fn bad_specs(k8s: &Kubernetes) -> anyhow::Result<String> {
         cluster.wait_settled(1, TIMEOUT).await?;
         fixed.push(format!("{} in {:.1} s", spec.name, start.elapsed().as_secs_f64()));
     }
-    // In a running cluster the only member stops, and with it the quorum.
+    // In a running cluster the trial of the image fails.
     let cluster = Cluster::new(k8s, namespace, "no-image");
     let mut client = cluster.access().await?.client().await?;
     client.put("kept", "yes", None).await?;

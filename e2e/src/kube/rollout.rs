@@ -162,7 +162,7 @@ pub async fn resources(cluster: &Cluster, load: &Load) -> anyhow::Result<String>
     ))
 }
 
-/// The rollout of an image that does not exist stops at the first member, and can be rolled back.
+/// An image that does not exist touches no member, and can be rolled back.
 pub async fn bad_image(cluster: &Cluster, load: &Load) -> anyhow::Result<String> {
     let before = cluster.wait_settled(3, TIMEOUT).await?;
     cluster.patch(r#"{"spec":{"image":"localhost/absent:2"}}"#).await?;
@@ -171,8 +171,8 @@ pub async fn bad_image(cluster: &Cluster, load: &Load) -> anyhow::Result<String>
     let next_write = load.wait_for_write(TIMEOUT).await?;
     let pods = cluster.pods().await?;
     let is_unchanged = |pod: &&Pod| pod.ready && before.iter().any(|old| old.uid == pod.uid);
-    if pods.iter().filter(is_unchanged).count() != 2 {
-        bail!("more than one member was restarted: {before:?}, then {pods:?}");
+    if pods.iter().filter(is_unchanged).count() != 3 {
+        bail!("a member was restarted: {before:?}, then {pods:?}");
     }
     let start = Instant::now();
     cluster.patch(r#"{"spec":{"image":null}}"#).await?;
@@ -182,7 +182,7 @@ pub async fn bad_image(cluster: &Cluster, load: &Load) -> anyhow::Result<String>
     }
     let reported: String = reported.chars().take(160).collect();
     Ok(format!(
-        "two members kept serving (a write took {:.2} s); rolled back in {:.1} s; reported: {reported}",
+        "all members kept serving (a write took {:.2} s); rolled back in {:.1} s; reported: {reported}",
         next_write.as_secs_f64(),
         start.elapsed().as_secs_f64()
     ))

@@ -8,6 +8,7 @@ use super::external::{adopt, external, handover};
 use super::options::{extra_args, options};
 use super::store::store;
 use super::tls::tls;
+use super::update::{update_stage, window};
 use super::{Checker, FieldError, Invalid, canonical, pod_template, reject_reserved_keys};
 use crate::api::etcd_backup::EtcdBackup;
 use crate::api::etcd_cluster::{self as spec, EtcdCluster, EtcdClusterSpec, IpFamilyPolicy, ServiceKind};
@@ -59,6 +60,8 @@ pub fn cluster_spec<'a>(
     result.restore = annotation(RESTORE_ANNOTATION)
         .filter(|text| !text.is_empty())
         .map(plan::RestoreRequest);
+    result.update.window = window(&mut check, &cluster.spec.update_strategy, now);
+    result.update.stage = update_stage(cluster).ok().flatten().unwrap_or(u32::MAX);
     result.created = lineage_start(cluster);
     result.recovery.acknowledged.extend(annotation(RECOVER_ANNOTATION));
     if let Some(goal) = annotation(HANDOVER_ANNOTATION).filter(|goal| !goal.is_empty()) {
@@ -197,6 +200,8 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         recovery: recovery(check, &spec.recovery),
         maintenance: maintenance(check, &spec.maintenance),
         update: plan::Update {
+            window: None,
+            stage: u32::MAX,
             rolling: spec.update_strategy.kind == spec::UpdateKind::Rolling,
             min_ready: std::time::Duration::from_secs(check.count(
                 "spec.updateStrategy.minReadySeconds",

@@ -124,7 +124,7 @@ fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, is_lost: boo
 fn is_abnormal(condition: &Condition) -> bool {
     let normal = match condition.kind.as_str() {
         "Progressing" | "Degraded" | "Upgrading" | "Paused" | "RecoveryRequired" | "VolumeGone" | "VolumesLeft"
-        | "BackupsLeft" | "DiskFull" | "MembersCrashed" => "False",
+        | "BackupsLeft" | "DiskFull" | "UpdateHalted" | "MembersCrashed" => "False",
         // For other tools: they repeat the others.
         "Ready" | "Reconciling" | "Stalled" => return false,
         _ => "True",

@@ -83,11 +83,7 @@ pub(super) async fn follow(
 }
 
 pub(super) fn settled(known: &KnownCluster) -> bool {
-    known
-        .status
-        .plan
-        .as_ref()
-        .is_some_and(|plan| plan.next_action == "Settled")
+    known.status.plan.as_ref().is_some_and(|plan| plan.is_at_rest())
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ impl World {
             journal: self.journal.clone(),
             backups: self.backups.clone(),
             defrag_tick: None,
-            restart_limit_reached: self.restart_limit_reached,
+            operator: self.operator.clone(),
             problems: Vec::new(),
             usable_nodes: self.nodes.clone(),
             predecessor: self.predecessor.clone(),

@@ -25,8 +25,8 @@
 //! - `recorder REVISION`: the policies are continuous, and their recorders are stuck at that revision
 //! - `delete-keys N` raises the revision by N, which is possible without space too
 //! - Switches, `on` or `off`: `unschedulable` (started members wait for a node), `stall-learners` (new learners never
-//!   catch up), `interrupt-recovery` (recoveries fail while they change data), `no-expansion` (of volumes), `volumes-stay` (they do not grow),
-//!   `restart-limit` (reached by other clusters)
+//!   catch up), `interrupt-recovery` (recoveries fail while they change data), `no-expansion` (of volumes), `volumes-stay` (they do not grow)
+//! - [`super::updates`] has the commands for updates
 //! - `policy NAME` adds a backup policy without a schedule; `no-backups on` lets its backups fail
 //! - `volume-size GIB` sets the size of all volumes; `backup NAME REVISION` adds a verified backup; `acknowledge`
 //!   approves the recovery plan
@@ -151,7 +151,7 @@ impl Script {
                     other => return Err(format!("predecessor {other:?}")),
                 }
             }
-            "restart-limit" => self.world.restart_limit_reached = on,
+            "operator" | "turn" | "trial" | "window" | "standing" => self.world.update_command(&words, out)?,
             "partition" => self.each(rest, |w, i| w.members[i].partitioned = true)?,
             "silence" => {
                 let end = self.world.now.plus(Duration::from_secs(number(1)?));

@@ -63,7 +63,7 @@ impl Render {
         }
     }
 
-    fn job_metadata(&self, name: &str) -> ObjectMeta {
+    pub(super) fn job_metadata(&self, name: &str) -> ObjectMeta {
         let mut metadata = self.meta(name);
         metadata.labels.get_or_insert_default().insert(ROLE.into(), WORK.into());
         metadata
@@ -71,7 +71,7 @@ impl Render {
 
     /// The members' template, in which rules about the members themselves are only preferences. A restore runs beside the members
     /// that it replaces, which may occupy every eligible node.
-    fn volume_job_template(&self) -> PodTemplate {
+    pub(super) fn volume_job_template(&self) -> PodTemplate {
         let mut template = self.pod_template();
         let mut labels = template.metadata.clone().unwrap_or_default().labels;
         labels.extend(self.names.labels().into_iter().chain(self.names.selector()));

@@ -8,7 +8,7 @@ use super::cluster_jobs::{self, read_access, with_policy_settings};
 use super::data_command::Restored;
 use super::jobs::{self, JobPod, Progress};
 use super::names::MEMBER;
-use super::{Failure, KubernetesObserver, KubernetesRuntime, pods, stale_pods};
+use super::{Failure, KubernetesObserver, KubernetesRuntime, image_trial, pods, stale_pods};
 use crate::backup::{mounts, source};
 use crate::clock;
 use crate::planner::backup::Provenance;
@@ -40,8 +40,13 @@ impl KubernetesObserver {
     /// Collects the results of searches, and returns what keeps the cluster's jobs from running.
     pub(super) fn observe_jobs(&mut self, pods: &[Pod]) -> Vec<String> {
         let mut problems = Vec::new();
+        self.trial_pod = None;
         for pod in pods {
             if !self.is_ours(pod) || !pods::is_data_job(pod) {
+                continue;
+            }
+            if image_trial::image_of(pod).is_some() {
+                self.trial_pod = Some(Box::new(pod.clone()));
                 continue;
             }
             let progress = self.job_progress(pod);

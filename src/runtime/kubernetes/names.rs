@@ -39,6 +39,8 @@ pub const RETIRED: &str = "quorate.dev/retired";
 pub const CLUSTER_UID: &str = "quorate.dev/cluster-uid";
 /// Annotation: the state of a volume as JSON.
 pub const VOLUME: &str = "quorate.dev/volume";
+/// Annotation of a pod: the image that it tries.
+pub const TRIAL_IMAGE: &str = "quorate.dev/trial-image";
 /// Annotation of a claim: the storage class in the spec when it was created.
 pub const REQUESTED_CLASS: &str = "quorate.dev/requested-class";
 /// Annotation: the release of the operator that wrote a record, as namespace and name of its Lease.

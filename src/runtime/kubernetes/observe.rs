@@ -145,6 +145,7 @@ impl KubernetesObserver {
         ));
         let schedule = convert::schedule_problem(&render.object.spec);
         complaints.extend(schedule.map(|problem| problem.to_string()));
+        complaints.extend(convert::update_stage(&render.object).err());
         let needs_backup = render.desired.deletion_policy == DeletionPolicy::SnapshotThenDelete;
         if render.desired.deleting.is_some() && needs_backup {
             self.chores.push(Chore::ProbeNamespace);

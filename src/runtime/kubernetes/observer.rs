@@ -26,7 +26,7 @@ use crate::reconciler::member_names::FreshNames;
 use crate::reconciler::runtime::{Error, FoundBackup, MemberVolume, Observer};
 use crate::reconciler::volume::VolumeState;
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::{Client, Resource, ResourceExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,6 +63,7 @@ pub struct KubernetesObserver {
     /// The namespace is being deleted, so nothing can be created in it.
     pub(super) namespace_terminating: bool,
     pub(super) chores: Vec<Chore>,
+    pub(super) trial_pod: Option<Box<Pod>>,
 }
 
 impl KubernetesObserver {
@@ -97,6 +98,7 @@ impl KubernetesObserver {
             found: Vec::new(),
             namespace_terminating: false,
             chores: Vec::new(),
+            trial_pod: None,
         }
     }
 

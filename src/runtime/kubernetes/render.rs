@@ -83,6 +83,17 @@ impl Render {
         &self.object.spec
     }
 
+    /// The image that the members would have without `spec.image`.
+    pub(super) fn default_image(&self) -> String {
+        image(
+            &Program {
+                image: None,
+                ..self.desired.program()
+            },
+            &self.settings,
+        )
+    }
+
     /// A controller reference to the cluster that does not block its foreground deletion.
     pub fn owner(&self) -> OwnerReference {
         OwnerReference {
@@ -268,7 +279,7 @@ impl Render {
         (!secrets.is_empty()).then(|| secrets.iter().map(reference).collect())
     }
 
-    fn pull_policy(&self) -> Option<String> {
+    pub(super) fn pull_policy(&self) -> Option<String> {
         self.spec().image_pull_policy.map(|policy| format!("{policy:?}"))
     }
 

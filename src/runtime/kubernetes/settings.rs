@@ -4,6 +4,8 @@ use super::containers;
 use super::pods::creation_time;
 use crate::api::EtcdCluster;
 use crate::api::etcd_cluster::Engine;
+use crate::planner::ClusterSpec;
+use crate::planner::resources::{short_hash, template};
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::BTreeMap;
 
@@ -40,6 +42,16 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// Changes with the operator's version and image, and with the flags that it renders for a default cluster.
+    pub fn release(&self) -> String {
+        let flags = template(&ClusterSpec::new("", "", 3));
+        short_hash(&format!(
+            "{} {} {flags}",
+            env!("CARGO_PKG_VERSION"),
+            self.operator_image
+        ))
+    }
+
     /// The operator's settings, as far as the members of a cluster show them.
     pub fn from_members(cluster: &EtcdCluster, members: &[Pod]) -> Settings {
         let mut settings = Settings::default();

@@ -3,6 +3,7 @@
 
 use clap::{Parser, Subcommand};
 use simulator_operator::campaign::{CampaignConfig, Failure, RandomRuns, explore, scenarios};
+use simulator_operator::checks::Violation;
 use simulator_operator::faults::Fault;
 use simulator_operator::run::{IdleCheck, run};
 use simulator_operator::script::Script;
@@ -59,6 +60,12 @@ enum Command {
         #[arg(default_values_t = [100, 1000])]
         clusters: Vec<usize>,
     },
+    /// Give many running clusters three bad default images and a good one, and print how far each spreads
+    Upgrade {
+        /// Number of clusters
+        #[arg(default_value_t = 1000)]
+        clusters: usize,
+    },
     /// Run every scenario with a sample of its possible faults
     Explore {
         /// Run every n-th fault; 1 is all
@@ -84,7 +91,8 @@ fn main() {
             Ok(fault) => run_named(name, fault),
             Err(error) => usage_error(&error),
         },
-        Some(Command::Fleet { clusters }) => clusters.iter().copied().all(run_fleet),
+        Some(Command::Fleet { clusters }) => clusters.iter().all(|count| print_result(fleet::lose_nodes(*count))),
+        Some(Command::Upgrade { clusters }) => print_result(fleet::upgrade(*clusters)),
         Some(Command::Explore {
             every,
             limit,
@@ -114,8 +122,7 @@ fn usage_error(message: &str) -> bool {
     false
 }
 
-fn run_fleet(clusters: usize) -> bool {
-    let result = fleet::lose_nodes(clusters);
+fn print_result(result: Result<impl std::fmt::Display, Vec<Violation>>) -> bool {
     match &result {
         Ok(result) => println!("{result}"),
         Err(violations) => violations

@@ -22,7 +22,7 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<St
         ["backup", ..] if arguments.contains(&"--remove") => Some(backup_jobs::remove(state, pod)),
         ["backup", ..] if arguments.contains(&"--check") => Some(backup_jobs::check(state, pod)),
         ["backup", ..] => Some(backup_jobs::take(state, key, pod)),
-        ["read-history", ..] => Some(Ok(String::new())),
+        ["read-history", ..] | ["--version"] => Some(Ok(String::new())),
         [_, "search", ..] => Some(backup_jobs::find(&state.etcd, pod)),
         [_, "salvage", ..] => Some(Ok(match damaged_data(state, key, pod) {
             Some(data) => {

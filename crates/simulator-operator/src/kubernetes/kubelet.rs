@@ -1,4 +1,6 @@
 //! Kubelets: they run the pods of their node and report their status.
+//!
+//! An image with the tag `missing` cannot be pulled. With the tag `crashes-after-SECONDS`, a member exits that long after each start.
 
 use super::{argument, claim_of, container, jobs};
 use crate::api::admission::{SIDECAR, own_container};
@@ -74,7 +76,11 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
         return;
     }
     let record = record.clone();
-    if super::recorder::is_recorder(pod) {
+    if text(container(pod), "/image").ends_with(":missing") {
+        let waiting = json!({"waiting": {"reason": "ImagePullBackOff", "message": "Back-off pulling image"}});
+        let status = json!({"name": container(pod)["name"], "state": waiting});
+        state.store.edit(key, |pod| set_container_status(pod, status));
+    } else if super::recorder::is_recorder(pod) {
         super::recorder::run(state, key, pod, &record.address);
     } else if pod["metadata"]["labels"]["quorate.dev/role"] != "member" {
         if state.kubernetes.jobs_hang {
@@ -97,6 +103,13 @@ fn sync_member(state: &mut State, key: &Key, pod: &Value, record: &PodRecord) {
         return;
     };
     let started = process.started;
+    let lifetime = text(container(pod), "/image")
+        .split_once(":crashes-after-")
+        .and_then(|(_, seconds)| seconds.parse().ok());
+    if lifetime.is_some_and(|seconds| clock::since(started) >= Duration::from_secs(seconds)) {
+        state.etcd.processes.remove(id);
+        return container_exited(state, key, id, "panic");
+    }
     let data = state.etcd.data(process);
     if data.is_none_or(|data| data.removed) && clock::since(started) > Duration::from_secs(1) {
         let error = match data {

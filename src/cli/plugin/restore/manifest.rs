@@ -17,7 +17,9 @@ pub(super) fn add(
     objects: &[EtcdBackup],
     into: &str,
 ) -> anyhow::Result<()> {
-    if known.status.phase.as_deref() == Some("Running") {
+    if known.status.phase.as_deref() == Some("Running")
+        || known.status.plan.as_ref().is_some_and(|plan| plan.update_held)
+    {
         plan.warnings.push(format!(
             "{} is running: {into} will be a second cluster, and clients keep using the first until you change them",
             known.name

@@ -1,0 +1,195 @@
+//! Decides which cluster may start an update, from what all clusters of one operator report about theirs.
+//!
+//! Invariants for a change that comes from the operator, such as a new default image:
+//! - In each stage, one more cluster is exposed to it than have stayed healthy with it.
+//! - No cluster starts while another one reports a failure.
+//! - Earlier stages come first. Within a stage, clusters that tolerate a failure come before those that do not.
+
+/// How many clusters restart members at the same time. More would overload nodes and registries.
+const RESTARTING_MAX: usize = 10;
+
+/// What a cluster reports about its update.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Standing {
+    pub stage: u32,
+    /// It stays available without one of its members.
+    pub is_tolerant: bool,
+    /// An edit of its own spec is ready to start.
+    pub has_edit: bool,
+    pub is_restarting: bool,
+    /// Its part in a change of the operator, which the text identifies.
+    pub change: Option<(String, Part)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// It would start now.
+    Ready,
+    /// It waits for its maintenance window, or finishes other work first.
+    Later,
+    /// It cannot show whether the change works, because it is broken or restarts no members. It follows the others.
+    Follower,
+    /// It has started, and has not been healthy for long enough yet.
+    Exposed,
+    Proven,
+    Failed,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum Turn {
+    #[default]
+    Wait,
+    WaitForStage(u32),
+    /// The update of this cluster has failed.
+    Halted(String),
+    /// Start the edit of the cluster's own spec.
+    Edit,
+    /// Start this change of the operator.
+    Change(String),
+}
+
+impl Standing {
+    fn part(&self) -> Option<Part> {
+        self.change.as_ref().map(|(_, part)| *part)
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        self.has_edit || matches!(self.part(), Some(Part::Ready | Part::Later | Part::Follower))
+    }
+
+    /// Takes a granted turn at once, so that it is not granted to another cluster before this one has recorded it.
+    pub fn reserve(&mut self, turn: &Turn) {
+        self.is_restarting |= matches!(turn, Turn::Edit | Turn::Change(_));
+        if let (Turn::Change(_), Some((_, part))) = (turn, &mut self.change) {
+            *part = Part::Exposed;
+        }
+    }
+}
+
+/// The turn of a waiting cluster. `others` are all other clusters by name, with `None` for those that have not been observed yet.
+pub fn turn(own: &Standing, others: &[(&str, Option<&Standing>)]) -> Turn {
+    let known = || others.iter().filter_map(|(_, standing)| *standing);
+    let has_room = known().filter(|other| other.is_restarting).count() < RESTARTING_MAX;
+    let Some((change, part)) = own.change.as_ref().filter(|_| !own.has_edit) else {
+        return if has_room { Turn::Edit } else { Turn::Wait };
+    };
+    if let Some((name, _)) = others
+        .iter()
+        .find(|(_, other)| other.and_then(Standing::part) == Some(Part::Failed))
+    {
+        return Turn::Halted((*name).to_owned());
+    }
+    let unfinished = || known().filter(|other| matches!(other.part(), Some(Part::Ready | Part::Later | Part::Exposed)));
+    if let Some(stage) = unfinished()
+        .map(|other| other.stage)
+        .min()
+        .filter(|stage| *stage < own.stage)
+    {
+        return Turn::WaitForStage(stage);
+    }
+    let has_proven = |other: &&Standing| matches!(&other.change, Some((same, Part::Proven)) if same == change);
+    let proven = known()
+        .filter(has_proven)
+        .filter(|other| other.stage == own.stage)
+        .count();
+    let exposed = known().filter(|other| other.part() == Some(Part::Exposed)).count();
+    // Once one has shown that the change works, a closed window of another cluster is no reason to wait.
+    let comes_first = |other: &Standing| {
+        let is_better_witness = *part == Part::Follower || (other.is_tolerant && !own.is_tolerant);
+        other.stage == own.stage && is_better_witness && (proven == 0 || other.part() != Some(Part::Later))
+    };
+    let lacks_witness =
+        *part == Part::Follower && unfinished().next().is_some() && !known().any(|other| has_proven(&other));
+    let is_next = known().count() == others.len() && exposed <= proven && !unfinished().any(comes_first);
+    if is_next && has_room && !lacks_witness && *part != Part::Later {
+        Turn::Change(change.clone())
+    } else {
+        Turn::Wait
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Part::*;
+    use super::*;
+
+    fn cluster(stage: u32, members: u32, part: Part) -> Standing {
+        Standing {
+            stage,
+            is_tolerant: members > 1,
+            change: Some(("new".into(), part)),
+            ..Standing::default()
+        }
+    }
+
+    fn among(own: &Standing, others: &[Standing]) -> Turn {
+        turn(
+            own,
+            &others.iter().map(|other| ("other", Some(other))).collect::<Vec<_>>(),
+        )
+    }
+
+    #[test]
+    fn exposure_doubles_and_starts_again_in_each_stage() {
+        let groups = [(2, 3, 3), (1, 1, 2), (1, 3, 7)]
+            .map(|(stage, members, count)| vec![cluster(stage, members, Ready); count]);
+        let (mut waiting, mut started, mut waves) = (groups.concat(), Vec::new(), Vec::new());
+        while !waiting.is_empty() {
+            let before = started.len();
+            for _ in 0..waiting.len() {
+                let own = waiting.remove(0);
+                match among(&own, &[&waiting[..], &started[..]].concat()) {
+                    Turn::Change(_) => started.push(Standing {
+                        change: Some(("new".into(), Exposed)),
+                        ..own
+                    }),
+                    _ => waiting.push(own),
+                }
+            }
+            waves.push((
+                started[before].stage,
+                started[before].is_tolerant,
+                started.len() - before,
+            ));
+            started
+                .iter_mut()
+                .for_each(|own| own.change = Some(("new".into(), Proven)));
+        }
+        assert_eq!(
+            waves,
+            [
+                (1, true, 1),
+                (1, true, 2),
+                (1, true, 4),
+                (1, false, 2),
+                (2, true, 1),
+                (2, true, 2)
+            ]
+        );
+    }
+
+    #[test]
+    fn failure_halts_changes_of_the_operator_but_not_edits() {
+        let (ready, failed) = (cluster(1, 3, Ready), [cluster(2, 1, Failed)]);
+        assert_eq!(among(&ready, &failed), Turn::Halted("other".into()));
+        assert_eq!(turn(&ready, &[("unobserved", None)]), Turn::Wait);
+        let edited = Standing {
+            has_edit: true,
+            is_restarting: true,
+            ..ready
+        };
+        assert_eq!(among(&edited, &failed), Turn::Edit);
+        assert_eq!(among(&edited, &vec![edited.clone(); RESTARTING_MAX]), Turn::Wait);
+    }
+
+    #[test]
+    fn closed_windows_hold_later_stages_and_unprotected_single_members() {
+        let start = Turn::Change("new".into());
+        let others = [cluster(1, 3, Later), cluster(1, 3, Proven)];
+        assert_eq!(among(&cluster(2, 3, Ready), &others), Turn::WaitForStage(1));
+        assert_eq!(among(&cluster(1, 1, Ready), &others[..1]), Turn::Wait);
+        assert_eq!(among(&cluster(1, 1, Ready), &others), start);
+        assert_eq!(among(&cluster(2, 1, Ready), &[cluster(1, 3, Follower)]), start);
+        assert_eq!(among(&cluster(1, 3, Follower), &[cluster(2, 1, Ready)]), Turn::Wait);
+    }
+}

@@ -1,0 +1,484 @@
+//! Decides when a change of the members' settings may start. [`super::rollout`] then restarts them.
+//!
+//! A change is an edit of the spec, or comes from the operator: a new default image, or flags that a new release renders differently. It
+//! waits for the maintenance window, then for its turn among all clusters ([`super::fleet`]), then for a trial of its image.
+//!
+//! Invariants:
+//! - Until a change has started, no healthy member is restarted for it, and repairs use the previous image.
+//! - A change that has started waits for neither the window nor other clusters.
+//! - A reverting edit waits for nothing. An edit of a cluster in trouble waits only for the trial.
+
+mod probation;
+
+use std::fmt;
+use std::time::Duration;
+
+use super::fleet::{Part, Standing, Turn};
+use super::reason::Reason;
+use super::spec::Program;
+use super::state::{Data, Member, Process};
+use super::view::ClusterView;
+use super::{Next, Timestamp, conditions, maintenance, migration, resources, status};
+pub use probation::Probation;
+
+/// A member that has been unhealthy for this long is not just restarting.
+const BROKEN_AFTER: Duration = Duration::from_secs(60);
+/// For this long after a crash, an edit is taken to be its remedy.
+const CRASH_TIME: Duration = Duration::from_secs(3600);
+
+/// What the operator on Kubernetes knows beyond one cluster.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Operator {
+    /// Identifies its version.
+    pub release: String,
+    /// The image of this cluster's members if the spec named none.
+    pub default_image: String,
+    pub is_image_default: bool,
+    /// How long a cluster must stay healthy with a change before more clusters get it.
+    pub soak: Duration,
+    pub turn: Turn,
+    /// The image that is being tried, once there is a result.
+    pub trial: Option<(String, Trial)>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Trial {
+    Passed,
+    Failed(String),
+    /// The nodes or a quota have no room for the pod, which shows nothing about the image.
+    NoRoom(String),
+    /// A policy rejects the pod, and would probably reject a member with this image.
+    Rejected(String),
+}
+
+/// The state of a cluster's updates in its journal. Settings are identified by their [`resources::template`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Updates {
+    /// The settings that members may be restarted with, their image and restart token, and since when.
+    pub started: String,
+    pub image: Option<String>,
+    pub restart_token: String,
+    pub started_at: Timestamp,
+    /// The last settings before these that all members ran with.
+    pub previous: Option<String>,
+    /// The settings of the spec without a new default image, as `release` rendered them.
+    pub requested: String,
+    pub release: String,
+    /// The last change of `requested` was caused by a new release, not by an edit.
+    pub is_inherited: bool,
+    /// Since when a change has been waiting.
+    pub pending_since: Option<Timestamp>,
+    /// The settings that have had their turn, while their image is tried.
+    pub admitted: Option<String>,
+    pub probation: Option<Probation>,
+}
+
+/// Why an update does not start or continue.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Hold {
+    Window { next: Option<Timestamp> },
+    Others { stage: Option<u32> },
+    Halted { cluster: String },
+    Trying { image: String },
+    Unusable { image: String, why: String },
+    Failed { why: String },
+}
+
+impl Hold {
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Hold::Window { .. } => "OutsideWindow",
+            Hold::Others { .. } => "OthersFirst",
+            Hold::Halted { .. } => "UpdateHalted",
+            Hold::Trying { .. } => "TryingImage",
+            Hold::Unusable { .. } => "ImageUnusable",
+            Hold::Failed { .. } => "UpdateFailed",
+        }
+    }
+
+    /// The cluster has nothing to do meanwhile, possibly for days.
+    pub fn is_idle(&self) -> bool {
+        matches!(self, Hold::Window { .. } | Hold::Others { .. } | Hold::Halted { .. })
+    }
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Hold::Window { next } => {
+                f.write_str("an update waits for the next window of updateStrategy.schedule")?;
+                next.map_or(Ok(()), |next| write!(f, ", at {next}"))
+            }
+            Hold::Others { stage: None } => f.write_str("an update waits for its turn among the operator's clusters"),
+            Hold::Others { stage: Some(stage) } => write!(f, "an update waits for the clusters of stage {stage}"),
+            Hold::Halted { cluster } => write!(
+                f,
+                "the operator's update is halted, because it failed in EtcdCluster {cluster}"
+            ),
+            Hold::Trying { image } => write!(f, "trying the image {image} before a member is restarted with it"),
+            Hold::Unusable { image, why } => write!(
+                f,
+                "no member is restarted with the image {image}, because its trial pod {why}. Correct the image, or what keeps the pod \
+                 from running"
+            ),
+            Hold::Failed { why } => write!(
+                f,
+                "the operator's update failed in this cluster, so no other cluster gets it: {why}. Roll the operator back, or correct \
+                 its default image"
+            ),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Decision {
+    pub updates: Option<Updates>,
+    /// The program that members keep instead of the selected one.
+    pub kept: Option<Program>,
+    pub hold: Option<Hold>,
+    /// The cluster is as ready as its spec demands, although an update is pending.
+    pub is_deferred: bool,
+    /// The program whose image is to be tried.
+    pub trial: Option<Program>,
+    pub standing: Standing,
+}
+
+/// Settings that differ from those that have started.
+struct Change<'a> {
+    program: &'a Program,
+    template: String,
+    /// Identifies a change of the operator across clusters; `None` for an edit.
+    origin: Option<String>,
+}
+
+pub(super) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
+    let (spec, journal) = (view.spec, &view.state.journal);
+    let has_joined = migration::adoption(view).is_none() || own_members(view).any(|m| m.data == Data::Present);
+    // The first members of a cluster have nothing to lose.
+    if spec.is_external() || journal.cluster_id.is_none() || !has_joined {
+        return Decision::default();
+    }
+    let current = journal.program.as_ref().unwrap_or(selected);
+    let operator = view.state.operator.as_ref();
+    let has_new_default = operator.is_some_and(|operator| operator.is_image_default)
+        && (selected.engine, &selected.version) == (current.engine, &current.version)
+        && selected.image != current.image;
+    let edited = if has_new_default { current } else { selected };
+    let mut updates = observe(view, template(view, edited));
+    let desired = template(view, selected);
+    let is_revert = updates.previous.as_ref() == Some(&desired);
+    let change = if updates.requested != updates.started && !updates.is_inherited && !is_revert {
+        Change {
+            program: edited,
+            template: updates.requested.clone(),
+            origin: None,
+        }
+    } else {
+        let release = updates.is_inherited.then(|| updates.release.clone());
+        let origin = selected.image.clone().filter(|_| has_new_default).or(release);
+        Change {
+            program: selected,
+            template: desired,
+            origin,
+        }
+    };
+    let mut decision = Decision::default();
+    let is_active = !spec.paused && spec.deleting.is_none() && spec.replicas > 0;
+    if change.template == updates.started {
+        updates.pending_since = None;
+        updates.withdraw_admission();
+    } else if is_active {
+        decision.advance(view, &mut updates, &change);
+    }
+    let running = if change.template == updates.started {
+        change.program
+    } else {
+        current
+    };
+    decision.kept = Some(running.clone()).filter(|running| running != selected);
+    if is_active {
+        probation::observe(view, &mut updates);
+        decision.report(view, &updates);
+    }
+    decision.updates = Some(updates);
+    decision
+}
+
+fn template(view: &ClusterView<'_>, program: &Program) -> String {
+    resources::template(&view.spec.with_program(program))
+}
+
+fn own_members<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a Member> {
+    view.state.members.iter().filter(|member| member.external_url.is_none())
+}
+
+fn voters<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
+    own_members(view).filter(|member| view.listed_for(member).is_some_and(|listed| !listed.learner))
+}
+
+/// The recorded state, with the settings that the spec requests now and the cause of their last change.
+fn observe(view: &ClusterView<'_>, requested: String) -> Updates {
+    let journal = &view.state.journal;
+    let mut updates = journal.updates.clone().unwrap_or_else(|| {
+        // If a member has the requested settings, a rollout is under way.
+        let running: Vec<&String> = own_members(view).filter_map(|m| m.template.as_ref()).collect();
+        let earlier = running.first().copied().filter(|_| !running.contains(&&requested));
+        let started = earlier.unwrap_or(&requested).clone();
+        Updates {
+            previous: running.into_iter().find(|other| **other != started).cloned(),
+            requested: started.clone(),
+            started,
+            image: journal.program.as_ref().and_then(|program| program.image.clone()),
+            restart_token: view.spec.restart_token.clone(),
+            ..Updates::default()
+        }
+    });
+    let release = view.state.operator.as_ref().map(|operator| &operator.release);
+    if updates.requested != requested {
+        let is_new_release = release.is_some_and(|release| *release != updates.release);
+        updates.is_inherited = is_new_release && updates.restart_token == view.spec.restart_token;
+        updates.requested = requested;
+    }
+    updates.release = release.cloned().unwrap_or(updates.release);
+    updates
+}
+
+/// Whether all voters are healthy with the settings that have started.
+fn is_complete(view: &ClusterView<'_>, updates: &Updates) -> bool {
+    view.quorate && voters(view).all(|m| m.healthy() && m.template.as_ref() == Some(&updates.started))
+}
+
+fn is_broken(view: &ClusterView<'_>) -> bool {
+    view.verification.difference.is_some()
+        || voters(view).any(|m| !m.healthy() && m.health_for(view.now) >= BROKEN_AFTER)
+}
+
+/// Whether an edit may be the remedy for a problem, such as a higher quota or memory limit.
+fn is_in_trouble(view: &ClusterView<'_>) -> bool {
+    let has_problem = |member: &Member| {
+        let cannot_run = match member.process {
+            Process::Exited { restarts, .. } => restarts > 1,
+            Process::Pending { .. } | Process::Absent => member.health_for(view.now) >= BROKEN_AFTER,
+            Process::Running { .. } | Process::Unknown { .. } => member.access_denied.is_some(),
+        };
+        let used = member
+            .report
+            .as_ref()
+            .map(|report| status::percent(report.db_bytes, maintenance::quota(view.spec, report)));
+        cannot_run
+            || used >= Some(conditions::QUOTA_NEARLY_USED_PERCENT)
+            || member
+                .last_crash
+                .as_ref()
+                .is_some_and(|crash| view.now.since(crash.at) < CRASH_TIME)
+    };
+    view.alarms().next().is_some() || own_members(view).any(has_problem)
+}
+
+impl Decision {
+    /// Starts a change, or determines what it waits for.
+    fn advance(&mut self, view: &ClusterView<'_>, updates: &mut Updates, change: &Change<'_>) {
+        let is_revert = updates.previous.as_ref() == Some(&change.template);
+        let probation = updates
+            .probation
+            .as_ref()
+            .filter(|probation| probation.template == updates.started);
+        let is_unproven = probation.is_some_and(|probation| !probation.is_proven);
+        let has_failed = probation.is_some_and(|probation| probation.failure.is_some());
+        if is_revert && (change.origin.is_none() || is_unproven || !is_complete(view, updates)) {
+            return updates.start(view, change);
+        }
+        let is_urgent = match change.origin {
+            Some(_) => has_failed,
+            None => is_in_trouble(view) || updates.restart_token != view.spec.restart_token,
+        };
+        let since = *updates.pending_since.get_or_insert(view.now);
+        let window = view.spec.update.window.as_ref().filter(|_| !is_urgent && !is_revert);
+        let closed = window.filter(|window| !window.is_open(since, view.now));
+        self.is_deferred = closed.is_some() || change.origin.is_some();
+        // A failed trial halts other clusters, so it is repeated outside of the window too.
+        let is_retried = updates
+            .probation
+            .as_ref()
+            .is_some_and(|tried| tried.template == change.template && tried.failure.is_some());
+        if !is_retried && (closed.is_some() || updates.admitted.as_ref() != Some(&change.template)) {
+            updates.withdraw_admission();
+            let part = part(view, updates, closed.is_some());
+            let hold = match (wait_for_turn(view, change, part), closed) {
+                (halted @ Some(Hold::Halted { .. }), _) => halted,
+                (_, Some(window)) => Some(Hold::Window { next: window.next }),
+                (hold, None) => hold,
+            };
+            if hold.is_some() && !is_urgent {
+                self.standing.has_edit = change.origin.is_none() && closed.is_none();
+                self.standing.change = change.origin.clone().map(|origin| (origin, part));
+                // A turn that cannot be used would be withheld from the others.
+                self.standing
+                    .change
+                    .take_if(|_| part == Part::Follower && closed.is_some());
+                self.hold = hold;
+                return;
+            }
+            updates.admitted = Some(change.template.clone());
+            if let Some(origin) = change.origin.clone().filter(|_| has_failed || part != Part::Follower) {
+                updates.probation = Some(Probation::new(origin, change.template.clone(), view.now));
+            }
+        }
+        self.hold = wait_for_trial(view, updates, change);
+        match self.hold {
+            Some(_) => self.trial = Some(change.program.clone()),
+            None if closed.is_some() => (updates.probation, updates.admitted) = (None, None),
+            None => {
+                self.is_deferred = false;
+                updates.start(view, change);
+            }
+        }
+    }
+
+    /// Completes what the cluster reports to the others, and stops a rollout that has failed.
+    fn report(&mut self, view: &ClusterView<'_>, updates: &Updates) {
+        let is_trying = matches!(self.hold, Some(Hold::Trying { .. }));
+        let is_recent = view.now.since(updates.started_at) < view.spec.progress_deadline;
+        self.standing.stage = view.spec.update.stage;
+        self.standing.is_tolerant = view.voters().count() > 2;
+        self.standing.is_restarting =
+            is_trying || (is_recent && view.spec.update.rolling && !is_complete(view, updates));
+        let Some(probation) = &updates.probation else { return };
+        let is_obstructed = matches!(self.hold, Some(Hold::Unusable { .. }));
+        let part = probation
+            .part(view)
+            .filter(|part| *part == Part::Failed || !is_obstructed);
+        if self.standing.change.is_none() || part == Some(Part::Failed) {
+            self.standing.change = part.map(|part| (probation.origin.clone(), part));
+        }
+        if let Some(why) = probation
+            .failure
+            .clone()
+            .filter(|_| probation.template == updates.started)
+        {
+            self.hold.get_or_insert(Hold::Failed { why });
+        }
+    }
+
+    /// Whether healthy members may be restarted with these settings.
+    pub fn allows(&self, template: &str) -> bool {
+        let has_started = self.updates.as_ref().is_none_or(|updates| updates.started == template);
+        has_started && !matches!(self.hold, Some(Hold::Failed { .. }))
+    }
+
+    /// Why the operator's update is halted, as far as this cluster knows.
+    pub fn halt(&self) -> Option<Hold> {
+        let probation = self.updates.as_ref().and_then(|updates| updates.probation.as_ref());
+        let why = probation.and_then(|probation| probation.failure.clone());
+        let own = why.filter(|_| matches!(self.standing.change, Some((_, Part::Failed))));
+        own.map(|why| Hold::Failed { why })
+            .or(self.hold.clone().filter(|hold| matches!(hold, Hold::Halted { .. })))
+    }
+
+    /// Reports the hold when the cluster has nothing else to do.
+    pub fn wait(&self) -> Option<Next> {
+        let hold = self.hold.clone()?;
+        let needs_action = matches!(hold, Hold::Unusable { .. } | Hold::Failed { .. });
+        let reason = Reason::UpdateHeld(hold);
+        Some(if needs_action {
+            Next::Blocked { reason }
+        } else {
+            Next::Wait {
+                reason,
+                requeue_after: Duration::from_secs(1),
+            }
+        })
+    }
+}
+
+/// The part that the cluster can take in a change of the operator that it has not started.
+fn part(view: &ClusterView<'_>, updates: &Updates, is_closed: bool) -> Part {
+    let is_overdue = view.now.since(updates.started_at) >= view.spec.progress_deadline;
+    let is_stalled = is_overdue && voters(view).any(|m| m.template.as_ref() != Some(&updates.started) && m.healthy());
+    if is_broken(view) || is_stalled || !view.spec.update.rolling || view.spec.rejected.is_some() {
+        Part::Follower
+    } else if is_closed || !is_complete(view, updates) {
+        Part::Later
+    } else {
+        Part::Ready
+    }
+}
+
+fn wait_for_turn(view: &ClusterView<'_>, change: &Change<'_>, part: Part) -> Option<Hold> {
+    match (&view.state.operator.as_ref()?.turn, &change.origin) {
+        (Turn::Edit, None) => None,
+        (Turn::Change(granted), Some(origin)) if granted == origin && part != Part::Later => None,
+        (Turn::Halted(cluster), Some(_)) => Some(Hold::Halted {
+            cluster: cluster.clone(),
+        }),
+        (Turn::WaitForStage(stage), Some(_)) => Some(Hold::Others { stage: Some(*stage) }),
+        _ => Some(Hold::Others { stage: None }),
+    }
+}
+
+/// A failed trial of the operator's image is remembered until one passes.
+fn wait_for_trial(view: &ClusterView<'_>, updates: &mut Updates, change: &Change<'_>) -> Option<Hold> {
+    let image = change
+        .program
+        .image
+        .clone()
+        .filter(|_| change.program.image != updates.image)?;
+    let result = view
+        .state
+        .operator
+        .as_ref()?
+        .trial
+        .as_ref()
+        .filter(|(tried, _)| *tried == image);
+    let why = match result.map(|(_, trial)| trial) {
+        None => return Some(Hold::Trying { image }),
+        Some(Trial::Passed) => return None,
+        // The first member serves as the trial if that costs no availability.
+        Some(Trial::NoRoom(_)) if view.voters().count() > 2 || !view.quorate || !view.spec.update.rolling => {
+            return None;
+        }
+        Some(Trial::NoRoom(why) | Trial::Rejected(why)) => why,
+        Some(Trial::Failed(why)) => {
+            if let Some(probation) = updates
+                .probation
+                .as_mut()
+                .filter(|probation| probation.template == change.template)
+            {
+                probation.failure = Some(format!("the trial pod of {image} {why}"));
+            }
+            why
+        }
+    };
+    Some(Hold::Unusable {
+        image,
+        why: why.clone(),
+    })
+}
+
+impl Updates {
+    fn withdraw_admission(&mut self) {
+        self.admitted = None;
+        self.probation.take_if(|probation| {
+            probation.template != self.started && probation.failure.is_none() && !probation.is_proven
+        });
+    }
+
+    fn start(&mut self, view: &ClusterView<'_>, change: &Change<'_>) {
+        let has_failed = |probation: &Probation| probation.template == self.started && probation.failure.is_some();
+        if (is_complete(view, self) && !self.probation.as_ref().is_some_and(has_failed)) || self.previous.is_none() {
+            self.previous = Some(self.started.clone());
+        }
+        self.probation = self.probation.take().and_then(|probation| {
+            if probation.template == change.template {
+                return Some(Probation::new(probation.origin, probation.template, view.now));
+            }
+            // After an edit, a new failure would show nothing about the operator's change. An earlier one still counts.
+            probation.failure.is_some().then_some(probation)
+        });
+        (self.started, self.requested) = (change.template.clone(), change.template.clone());
+        self.image.clone_from(&change.program.image);
+        self.restart_token.clone_from(&view.spec.restart_token);
+        self.started_at = view.now;
+        (self.pending_since, self.admitted, self.is_inherited) = (None, None, false);
+    }
+}
