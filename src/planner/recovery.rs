@@ -132,10 +132,10 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
             next => return Some(next),
         }
     }
-    let grace = if loss.unreachable.is_empty() {
-        GRACE_PROVEN
-    } else {
+    let grace = if loss.may_return(view) {
         GRACE_SILENT
+    } else {
+        GRACE_PROVEN
     };
     if lost_for(view, journal) < grace {
         return Some(Next::Wait {
@@ -216,6 +216,15 @@ impl<'a> QuorumLoss<'a> {
         };
         view.spec.recovery.from != RecoveryPreference::Survivor
             || (self.alive.is_empty() && self.unreachable.iter().all(is_refused))
+    }
+
+    /// Whether waiting may bring a missing voter back. One that has stopped because of damage refuses to start.
+    fn may_return(&self, view: &ClusterView<'_>) -> bool {
+        let is_damaged = |member: &Member| matches!(member.data, Data::Corrupt { .. });
+        !self
+            .unreachable
+            .iter()
+            .all(|listed| view.member_for(listed).is_some_and(is_damaged))
     }
 
     /// The proof or the state of each missing voter.

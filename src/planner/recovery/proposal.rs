@@ -2,7 +2,7 @@
 
 use super::{QuorumLoss, basis, lost_for, replacement, stuck};
 use crate::planner::Next;
-use crate::planner::journal::{Journal, RecoveryDecision, RecoverySource};
+use crate::planner::journal::{Journal, LastLeader, RecoveryDecision, RecoverySource};
 use crate::planner::reason::{Reason, rounded};
 use crate::planner::resources::short_hash;
 use crate::planner::spec::Engine;
@@ -116,7 +116,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
     let mut evidence = loss.evidence(view);
     if complete {
         evidence.push(format!(
-            "{name}: led with a quorum after those members were lost, so it holds every acknowledged write"
+            "{name}: was part of every quorum after those members were lost, so it holds every acknowledged write"
         ));
     }
     let choice = match names.len() {
@@ -139,7 +139,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
         Some("the surviving data differed from that of other members, and may be damaged: consider recovery.from: Backup".into())
     } else if journal.members.is_empty() {
         Some(UNCONFIRMED.into())
-    } else if loss.unreachable.is_empty() {
+    } else if loss.unreachable.is_empty() || (complete && !loss.may_return(view)) {
         None
     } else if complete {
         // No second cluster can exist, but the unreachable members may still return.
@@ -158,11 +158,22 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
     Proposal::new(view, hash, from, (plan, loss_bound), approval_reason)
 }
 
-/// The survivor led with a quorum after the lost members were gone, and the other voters cannot form a quorum without
+/// The survivor led, or had caught up with a leader, after the lost members were gone, and the other voters cannot form a quorum without
 /// it: it took part in every later commit. Only this project's server qualifies, because `--force-new-cluster` of
 /// upstream etcd drops the end of the log.
 fn proven_complete(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>, survivor: &ListedMember) -> bool {
-    let Some(led) = journal.last_leader.as_ref().filter(|led| led.leader == survivor.id) else {
+    let known = |id| journal.members.iter().find(|known| known.id == id);
+    let has_caught_up = |led: &LastLeader| {
+        let leader = known(led.leader).filter(|leader| leader.seen >= Some(led.at));
+        leader
+            .zip(known(survivor.id))
+            .is_some_and(|(leader, own)| own.term >= leader.term && own.index >= leader.index)
+    };
+    let Some(led) = journal
+        .last_leader
+        .as_ref()
+        .filter(|led| led.leader == survivor.id || has_caught_up(led))
+    else {
         return false;
     };
     let gone_then = |l: &ListedMember| led.gone.contains(&l.id) && loss.gone.iter().any(|(g, _)| g.id == l.id);
