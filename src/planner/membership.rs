@@ -617,10 +617,16 @@ pub(super) fn volumes_to_purge(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
         return Vec::new();
     }
     let storage = &view.spec.storage;
+    // Only a scrub reads past the system's cache, and a single voter has the last copy.
+    let scrubbed = view
+        .confirmed
+        .and_then(|report| report.scrubbed)
+        .filter(|_| voters == 1);
     view.state
         .retired
         .iter()
         .filter(|r| !view.list.iter().any(|l| Some(l.id) == r.member_id))
+        .filter(|r| scrubbed.is_none_or(|at| at > r.at))
         .filter(|r| storage.reclaim == Reclaim::Delete || view.now.since(r.at) >= storage.retain_for)
         .map(|r| BackgroundTask::PurgeVolume {
             name: r.name.clone(),

@@ -41,6 +41,11 @@ impl<D: Disk> Db<D> {
     pub fn has_checksums(&self) -> bool {
         self.shared.state().meta.root.digest.is_some()
     }
+
+    /// Makes the next read of each page verify it in the file.
+    pub fn clear_cache(&self) {
+        self.shared.cache.clear();
+    }
 }
 
 impl<D: Disk> CommitBuilder<'_, D> {

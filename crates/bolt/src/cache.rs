@@ -86,6 +86,15 @@ impl Cache {
         self.shard(id).remove(id);
     }
 
+    pub fn clear(&self) {
+        for number in 0..SHARDS as u64 {
+            let mut shard = self.shard(number);
+            shard.slots.clear();
+            shard.index.clear();
+            shard.bytes = 0;
+        }
+    }
+
     #[cfg(test)]
     fn bytes(&self) -> usize {
         self.shards.iter().map(|shard| shard.lock().unwrap().bytes).sum()

@@ -92,8 +92,12 @@ impl Maintenance for Api {
 
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::HashKv, &metadata, |_| self.member.hash_kv(request.revision))
-            .await
+        self.unary(Method::HashKv, &metadata, |_| {
+            // The caller may discard other copies of the data because of this hash, so cached pages must not hide damage.
+            self.member.kv.file().clear_cache();
+            self.member.hash_kv(request.revision)
+        })
+        .await
     }
 
     type SnapshotStream = ReceiverStream<Result<SnapshotResponse, Status>>;
