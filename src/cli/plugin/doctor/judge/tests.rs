@@ -84,6 +84,8 @@ fn healthy() -> Facts {
         is_learner: false,
     };
     Facts {
+        difference: None,
+        verified: Default::default(),
         name: "db".to_owned(),
         now: NOW,
         managed: None,
