@@ -3,6 +3,7 @@ kind: PersistentVolumeClaim
 metadata:
   annotations:
     quorate.dev/cluster-uid: 5a4c1f4e-0b52-4f0e-9a0e-6f2d6a0f7e11
+    quorate.dev/requested-class: fast
     quorate.dev/volume: '{"origin":{"kind":"joiner"},"started":false,"wrote":false}'
   labels:
     app.kubernetes.io/managed-by: quorate
