@@ -21,6 +21,19 @@ async fn write(cluster: &Cluster) -> anyhow::Result<Summary> {
     Ok(summary)
 }
 
+/// Compares the hashes of three members after a recovery. The operator moves up to two of them to the nodes that returned, so a
+/// comparison that fails while the pods change is repeated.
+async fn compare_members(cluster: &Cluster) -> anyhow::Result<String> {
+    let mut moves = 0;
+    loop {
+        let pods = cluster.wait_settled(3, Duration::from_secs(180)).await?;
+        match cluster.member_access().await?.check_equal_hashes().await {
+            Err(_) if moves < 2 && cluster.pods().await? != pods => moves += 1,
+            result => return result,
+        }
+    }
+}
+
 /// The recovery plan in the status.
 async fn wait_for_plan(cluster: &Cluster) -> anyhow::Result<Value> {
     let probe = || async {
@@ -88,7 +101,7 @@ pub async fn lost(k8s: &Kubernetes) -> anyhow::Result<String> {
     if revision <= old_revision {
         bail!("the revision decreased from {old_revision} to {revision}");
     }
-    let hash = cluster.member_access().await?.check_equal_hashes().await?;
+    let hash = compare_members(&cluster).await?;
     k8s.delete_namespace(namespace).await?;
     Ok(format!(
         "{recovery}, three members after {settled:.1} s; {keys} keys of {} writes kept, revision {old_revision} -> \
@@ -116,7 +129,7 @@ pub async fn partition(k8s: &Kubernetes) -> anyhow::Result<String> {
         .success()?;
     cluster.wait_settled(3, Duration::from_secs(180)).await?;
     let keys = summary.check_latest_values(&cluster.access().await?).await?;
-    let hash = cluster.member_access().await?.check_equal_hashes().await?;
+    let hash = compare_members(&cluster).await?;
     k8s.delete_namespace(namespace).await?;
     Ok(format!(
         "{recovery}; {responses} responses of the new cluster while the nodes rejoined; {keys} keys kept; hash {hash}"
