@@ -179,6 +179,13 @@ async fn manages_upstream_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn manages_upstream_etcd_with_server_only_tls() {
+    let spec = "engine: etcd, version: 3.7.3, tls: {client: {clientCertAuth: false}}";
+    manage(spec, "JWT", Some(tool("etcd"))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn backs_up_restores_and_adopts_an_external_cluster() {
     let mut old = LocalCluster::new();
     let auth = format!("auth: {{enabled: true, {ROOT_PASSWORD}, token: {{type: Simple}}}}");

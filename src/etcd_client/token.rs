@@ -10,9 +10,10 @@ use super::login::{Login, TokenKey};
 use crate::environment::{Environment, SystemEnvironment};
 use bytes::Bytes;
 use etcd_client::{Channel, Client, ConnectOptions, GetOptions};
+use futures_util::{StreamExt, stream};
 use http::HeaderValue;
 use http::request::Parts;
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
 use proto::etcdserverpb::AuthStatusRequest;
 use proto::etcdserverpb::auth_client::AuthClient;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -118,6 +119,20 @@ impl Authenticator {
     }
 }
 
+/// Returns the response unchanged, and its status if it ends without a message. With TLS, etcd sends such a status in trailers
+/// instead of the headers.
+async fn peek_status(response: Response) -> Result<(Response, Option<Status>), Status> {
+    if let Some(status) = Status::from_header_map(response.headers()) {
+        return Ok((response, Some(status)));
+    }
+    let (parts, mut body) = response.into_parts();
+    let first = body.frame().await.transpose()?;
+    let trailers = first.as_ref().and_then(|frame| frame.trailers_ref());
+    let status = trailers.and_then(Status::from_header_map);
+    let frames = stream::iter(first.map(Ok)).chain(BodyStream::new(body));
+    Ok((Response::from_parts(parts, Body::new(StreamBody::new(frames))), status))
+}
+
 impl TokenChannel {
     async fn call(self: Arc<Self>, request: Request) -> Result<Response, BoxError> {
         let path = request.uri().path();
@@ -197,14 +212,14 @@ impl TokenChannel {
         credential: Credential,
     ) -> Result<Result<Response, Status>, BoxError> {
         let request = Request::from_parts(parts.clone(), Body::new(Full::new(body.clone())));
-        let response = self.send(request, &credential).await?;
+        let (response, status) = peek_status(self.send(request, &credential).await?).await?;
         let is_rejection = |status: &Status| {
             let has = |text: &str| status.message().contains(text);
             has(NO_USER)
                 || STALE_TOKEN.into_iter().any(has)
                 || (has(FORBIDDEN) && matches!(credential, Credential::None))
         };
-        if let Some(status) = Status::from_header_map(response.headers()).filter(is_rejection) {
+        if let Some(status) = status.filter(is_rejection) {
             *lock(&self.accepted) = None;
             return Ok(Err(status));
         }
