@@ -296,7 +296,7 @@ impl Decision {
         let window = view.spec.update.window.as_ref().filter(|_| !is_urgent && !is_revert);
         let closed = window.filter(|window| !window.is_open(since, view.now));
         self.is_deferred = closed.is_some() || change.origin.is_some();
-        // A failed trial halts other clusters, so it is repeated outside of the window too.
+        // A failed trial halts other clusters, so it is also retried outside the window.
         let is_retried = updates
             .probation
             .as_ref()

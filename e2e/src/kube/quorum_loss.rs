@@ -22,7 +22,7 @@ async fn write(cluster: &Cluster) -> anyhow::Result<Summary> {
 }
 
 /// Compares the hashes of three members after a recovery. The operator moves up to two of them to the nodes that returned, so a
-/// comparison that fails while the pods change is repeated.
+/// comparison that fails while the pods change is retried.
 async fn compare_members(cluster: &Cluster) -> anyhow::Result<String> {
     let mut moves = 0;
     loop {

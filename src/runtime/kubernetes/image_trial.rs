@@ -15,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use std::time::Duration;
 
-/// The time for pulling and running the image. A trial that has not passed is repeated after twice as long.
+/// The timeout for pulling and running the image. A trial that has not passed is retried after twice this timeout.
 const LIFETIME: Duration = Duration::from_secs(300);
 /// The kubelet's reasons for a container that it cannot start. `ErrImagePull` is only the first attempt.
 const UNSTARTABLE: [&str; 6] = [
