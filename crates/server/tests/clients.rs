@@ -504,28 +504,13 @@ async fn leases_and_watchers_are_bounded_by_the_storage_limit() {
         .await
         .unwrap()
         .into_inner();
+    let mut next = async || watch.message().await.unwrap().unwrap();
     for _ in 0..10_000 {
-        assert!(!watch.message().await.unwrap().unwrap().canceled);
+        assert!(!next().await.canceled);
     }
-    assert!(
-        watch
-            .message()
-            .await
-            .unwrap()
-            .unwrap()
-            .cancel_reason
-            .ends_with(TOO_MANY)
-    );
+    assert!(next().await.cancel_reason.ends_with(TOO_MANY));
     let [_, app] = enable_auth(&member).await;
-    assert!(
-        watch
-            .message()
-            .await
-            .unwrap()
-            .unwrap()
-            .cancel_reason
-            .ends_with("permission denied")
-    );
+    assert!(next().await.cancel_reason.ends_with("permission denied"));
     drop(watch);
 
     let mut leases = LeaseClient::new(member.channel.clone());
