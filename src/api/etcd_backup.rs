@@ -161,6 +161,8 @@ pub const CHECKED_AT: &str = "checkedAt";
 pub const RESTORABLE: &str = "Restorable";
 /// The entry of `status.artifact.store` that describes the backups of an earlier cluster in the same place.
 pub const PREDECESSOR: &str = "predecessor";
+/// The entry of `status.artifact.store` that lists the members whose hash differed from the snapshot's.
+pub const DISPUTED_BY: &str = "disputedBy";
 
 /// The condition reason while a pod is rejected, does not start, or is on a node that is not ready.
 pub const POD_BLOCKED: &str = "PodBlocked";

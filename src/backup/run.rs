@@ -357,6 +357,7 @@ fn artifact(manifest: &Manifest, uri: String) -> Artifact {
         store: [
             Some(("key".to_owned(), manifest.artifact.clone())),
             manifest.live_keys.map(|keys| ("liveKeys".to_owned(), keys.to_string())),
+            (!manifest.disputed_by.is_empty()).then(|| (spec::DISPUTED_BY.to_owned(), manifest.disputed_by.join(","))),
             Some(("manifest".to_owned(), format!("{}{SUFFIX}", manifest.artifact))),
             manifest
                 .encryption

@@ -3,7 +3,8 @@
 use crate::api::status::{Condition, EtcdClusterStatus};
 
 /// Conditions that describe a problem of a cluster that works, by the status that they have then.
-const PROBLEMS: [(&str, &str); 12] = [
+const PROBLEMS: [(&str, &str); 13] = [
+    ("OldQuorumKept", "False"),
     ("UpdateHalted", "True"),
     ("DataVerified", "False"),
     ("MembersCrashed", "True"),

@@ -63,6 +63,8 @@ pub struct Run {
     pub completed: Option<Timestamp>,
     /// The stored content was read back and its hash compared.
     pub verified: bool,
+    /// A member had another hash than the snapshot, even if it was outvoted.
+    pub members_differed: bool,
     /// Empty until it is completed.
     pub stored: Fingerprint,
     pub keys: u64,

@@ -7,7 +7,7 @@ use super::reason::{Reason, UseVolumes};
 use super::status::{Condition, DATA_VERIFIED, UPDATE_HALTED, VOLUMES_LEFT};
 use super::verification::{self, Summary};
 use super::view::ClusterView;
-use super::{Journal, Next, backup, placement, resources, rollout};
+use super::{Journal, Next, backup, migration, placement, resources, rollout};
 use mutant::Bug;
 
 /// `StorageReady` turns `False` at this share of the quota, in percent.
@@ -105,6 +105,10 @@ pub(super) fn conditions(
     drafts.extend(volumes_left(view));
     drafts.extend(backups_left(view));
     drafts.extend(spread(view));
+    drafts.extend(
+        migration::old_quorum_problem(view)
+            .map(|problem| Draft::new("OldQuorumKept", false, "NeedsNewMembers", problem)),
+    );
     drafts.extend(
         view.update
             .halt()

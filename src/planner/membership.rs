@@ -49,6 +49,11 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         .or_else(|| learner(view, journal, &voter_set))
         .or_else(|| migration::external_learner(view))
         .or_else(|| unlisted(view, &voter_set))
+        .or_else(|| {
+            verification::reason_to_delay_copy(view)
+                .filter(|_| voter_set.needs_member())
+                .map(wait_for)
+        })
         .or_else(|| start_next_change(view, journal, &voter_set))
 }
 

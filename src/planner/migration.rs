@@ -298,6 +298,20 @@ pub(super) fn keeps_learner(view: &ClusterView<'_>) -> bool {
     goal(view) == Some(Goal::Join) && joined_voters(view) == 0
 }
 
+/// Reports that the loss of the new members would stop the old ones, although the user has not requested `Replace`.
+pub(super) fn old_quorum_problem(view: &ClusterView<'_>) -> Option<String> {
+    adoption(view).filter(|_| goal(view) == Some(Goal::Join))?;
+    let (own, external) = sides(view);
+    (!own.is_empty() && external.len() < view.quorum()).then(|| {
+        format!(
+            "the old members have {} of {} votes, so they stop if the new ones are lost: add an old member, or set \
+             bootstrap.adopt.goal to Replace or Leave",
+            external.len(),
+            view.voters().count()
+        )
+    })
+}
+
 /// Describes the stage `Joined` of an adoption.
 fn joined_message(view: &ClusterView<'_>) -> String {
     let (own, external) = sides(view);

@@ -318,7 +318,7 @@ impl fmt::Display for Step {
             Step::Promote { member } => write!(f, "promote {member} to a voter"),
             Step::MoveLeader { to, .. } => write!(f, "move leadership to {to}"),
             Step::RemoveMember { id, name, .. } => write!(f, "remove {name} ({id}) from the cluster"),
-            Step::RetireMember { member } => write!(f, "retire {member} and retain its volume"),
+            Step::RetireMember { member } => write!(f, "retire {member} and its volume"),
             Step::InspectLog { member } => write!(f, "read the last log entry of {member}"),
             Step::InspectDamage { member } => {
                 write!(f, "determine what can be salvaged from the damaged data of {member}")

@@ -13,8 +13,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use super::backup::Run;
 use super::reason::Reason;
-use super::state::{AlarmKind, ListedMember, Member};
+use super::state::{AlarmKind, Data, ListedMember, Member};
 use super::view::ClusterView;
 use super::{BackgroundTask, MemberId, Next, Step, Timestamp};
 pub(super) use verdict::updated;
@@ -163,6 +164,23 @@ pub(super) fn reason_to_keep(view: &ClusterView<'_>, voter: &ListedMember) -> Op
     difference(view).or_else(|| reason_to_compare(view, None))
 }
 
+/// A new member copies the leader, so the alarm CORRUPT is examined before one is created.
+pub(super) fn reason_to_delay_copy(view: &ClusterView<'_>) -> Option<Reason> {
+    let is_unexamined = has_corrupt_alarm(view) && view.verification.difference.is_none();
+    reason_to_compare(view, None).filter(|_| is_unexamined)
+}
+
+fn has_corrupt_alarm(view: &ClusterView<'_>) -> bool {
+    view.alarms().any(|alarm| alarm.kind == AlarmKind::Corrupt)
+}
+
+/// A backup that has found different hashes since the last comparison.
+fn unexamined_backup<'a>(view: &'a ClusterView<'_>) -> Option<&'a Run> {
+    let compared = view.verification.last.as_ref().map(|last| last.at);
+    let mut backups = view.state.backups.iter();
+    backups.find(|run| run.members_differed && run.completed > compared && view.lineage().owns(run))
+}
+
 /// The comparison that is due.
 pub(super) fn task(view: &ClusterView<'_>, next: &Next) -> Option<BackgroundTask> {
     let spec = view.spec;
@@ -181,12 +199,11 @@ pub(super) fn task(view: &ClusterView<'_>, next: &Next) -> Option<BackgroundTask
     let listed: Vec<_> = listed.filter(|l| is_healthy(view, l)).collect();
     let is_due = known.last.as_ref().is_none_or(|last| {
         let was_asked = |l: &&ListedMember| last.compared.contains(&l.id) || last.failed.contains(&l.id);
-        let has_alarm = view.alarms().any(|alarm| alarm.kind == AlarmKind::Corrupt);
         let pause = if !listed.iter().all(was_asked) || (is_awaited && last.failed.is_empty()) {
             Duration::ZERO
-        } else if is_awaited {
+        } else if is_awaited || unexamined_backup(view).is_some() {
             RETRY
-        } else if has_alarm || known.difference.is_some() || !last.failed.is_empty() {
+        } else if has_corrupt_alarm(view) || known.difference.is_some() || !last.failed.is_empty() {
             RECHECK.min(interval)
         } else {
             interval
@@ -226,9 +243,15 @@ pub(super) fn difference(view: &ClusterView<'_>) -> Option<Reason> {
     let (first, others) = found.groups.split_first()?;
     if !found.is_decided {
         let others: Vec<String> = others.iter().map(|group| names(group)).collect();
+        let ignored = view.spec.trust.as_ref().map_or_else(String::new, |trust| {
+            let trust = super::cause::short(trust);
+            format!(
+                ". quorate.dev/trust={trust:?} is ignored, because it lacks one of these members or the current token"
+            )
+        });
         return Some(Reason::MembersDisagree {
             difference: format!(
-                "the data of {} differs from that of {}{keys}",
+                "the data of {} differs from that of {}{keys}{ignored}",
                 names(first),
                 others.join(", and of ")
             ),
@@ -283,6 +306,19 @@ pub(super) fn disarm_wrong_alarm(view: &ClusterView<'_>) -> Option<Next> {
     })
 }
 
+/// With a quorum, a member that has stopped because of damage is replaced, and the cluster's data is not in doubt.
+fn damage_without_quorum(view: &ClusterView<'_>) -> Option<Reason> {
+    let damaged = view
+        .state
+        .members
+        .iter()
+        .find(|m| matches!(m.data, Data::Corrupt { .. }))?;
+    (!view.quorate).then(|| Reason::DataDamaged {
+        difference: format!("{} has stopped because its data is damaged", damaged.name),
+        remedy: "the cluster has no quorum, so see the condition RecoveryRequired".to_owned(),
+    })
+}
+
 /// The state of the condition `DataVerified`.
 pub(super) enum Summary {
     Verified(&'static str),
@@ -291,7 +327,7 @@ pub(super) enum Summary {
 }
 
 pub(super) fn summary(view: &ClusterView<'_>) -> Summary {
-    if let Some(reason) = difference(view) {
+    if let Some(reason) = difference(view).or_else(|| damage_without_quorum(view)) {
         return Summary::Different(reason);
     }
     let unknown = |reason, message: &str| Summary::Unknown {
@@ -313,6 +349,10 @@ pub(super) fn summary(view: &ClusterView<'_>) -> Summary {
     }
     if view.spec.maintenance.compare_interval.is_none() {
         return unknown("ComparisonDisabled", "spec.maintenance.compareInterval is 0s");
+    }
+    if let Some(run) = unexamined_backup(view) {
+        let message = format!("the members had different hashes during the backup {}", run.name);
+        return unknown("NotCompared", &message);
     }
     match known.last.as_ref().and_then(|last| last.problem.as_ref()) {
         Some(problem) => unknown(

@@ -69,6 +69,8 @@ pub struct LocalRuntime {
     access: AccessSync,
     passwords: ClientPasswords,
     sources: backups::Sources,
+    /// The members that serve no clients, because they are learners.
+    learners: Vec<String>,
 }
 
 impl LocalRuntime {
@@ -90,6 +92,7 @@ impl LocalRuntime {
             access: AccessSync::default(),
             passwords: ClientPasswords::default(),
             sources: Arc::default(),
+            learners: Vec::new(),
         })
     }
 
@@ -188,6 +191,8 @@ impl Runtime for LocalRuntime {
     }
 
     async fn publish(&mut self, plan: &Plan) -> Result<(), Error> {
+        let learners = plan.status.members.iter().filter(|member| member.role == "Learner");
+        self.learners = learners.map(|member| member.name.clone()).collect();
         self.write_client_env(plan)?;
         Ok(self.write_status(plan)?)
     }
@@ -363,14 +368,17 @@ impl LocalRuntime {
             .volumes
             .iter()
             .filter(|(name, volume)| {
-                volume.state.started && self.observer.layout.member(name).is_dir() && leaving != Some(name)
+                volume.state.started
+                    && self.observer.layout.member(name).is_dir()
+                    && leaving != Some(name)
+                    && !self.learners.contains(*name)
             })
             .map(|(_, volume)| arguments::client_url(&self.observer.desired, &volume.ports));
         let external = plan
             .status
             .members
             .iter()
-            .filter(|m| m.id.is_some() && leaving != Some(&m.name));
+            .filter(|m| m.id.is_some() && leaving != Some(&m.name) && !self.learners.contains(&m.name));
         let endpoints: Vec<String> = own
             .chain(external.filter_map(|member| member.external_url.clone()))
             .collect();
@@ -403,9 +411,18 @@ impl LocalRuntime {
         files::write(&self.observer.layout.file("client.env"), text.as_bytes()).map(drop)
     }
 
+    fn client_endpoints(&self) -> Vec<String> {
+        let serving = self
+            .observer
+            .endpoints
+            .iter()
+            .filter(|(name, _)| !self.learners.contains(*name));
+        serving.map(|(_, url)| url.clone()).collect()
+    }
+
     fn write_status(&self, plan: &Plan) -> Result<(), files::Error> {
         let mut status = crate::api::status::EtcdClusterStatus::from(plan);
-        status.endpoints = self.observer.endpoints.values().cloned().collect();
+        status.endpoints = self.client_endpoints();
         let path = self.observer.layout.file("status.yaml");
         let text = serde_yaml::to_string(&status).map_err(|error| files::Error::Damaged {
             path: path.clone(),

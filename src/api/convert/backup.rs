@@ -1,7 +1,7 @@
 //! Validation and conversion of `EtcdBackup`.
 
 use crate::api::continuous::INTERVAL_MESSAGE;
-use crate::api::etcd_backup::{BackupPhase, CHECKED_AT, PREDECESSOR, PRUNE};
+use crate::api::etcd_backup::{BackupPhase, CHECKED_AT, DISPUTED_BY, PREDECESSOR, PRUNE};
 use crate::planner::ClusterId;
 use kube::ResourceExt;
 
@@ -178,6 +178,7 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         },
         completed: status.completed_at.as_deref().and_then(parse_rfc3339),
         verified: status.verified.is_some(),
+        members_differed: entry(DISPUTED_BY).is_some(),
         stored: fingerprint(object).unwrap_or_default(),
         keys: entry("liveKeys")
             .and_then(|keys| keys.parse().ok())

@@ -90,6 +90,13 @@ impl Script {
                 self.world.spec.mode = Mode::Migrating(Migration::new(goal(rest[0])?, None));
             }
             "flip" => self.each(rest, World::flip_bit)?,
+            "dispute-backup" => {
+                self.world
+                    .backups
+                    .last_mut()
+                    .ok_or("there is no backup")?
+                    .members_differed = true
+            }
             "trust" => self.each(rest, World::trust)?,
             "expel" => self.each(rest, super::World::expel)?,
             "service" => {

@@ -50,7 +50,7 @@ impl LocalRuntime {
                 .map(|own| own.ca_bundle)
                 .unwrap_or_default(),
             ca_key: None,
-            endpoints: self.observer.endpoints.values().cloned().collect(),
+            endpoints: self.client_endpoints(),
             external_endpoints: Vec::new(),
         };
         if let Some(side) = desired
