@@ -4,7 +4,6 @@
 #![deny(clippy::print_stdout)]
 
 pub mod address;
-pub mod api;
 pub mod backup;
 pub mod certificates;
 pub mod cli;
@@ -20,7 +19,6 @@ pub mod http_server;
 pub mod kube_client;
 #[cfg(feature = "local")]
 pub mod object_store;
-pub mod planner;
 pub mod platform;
 pub mod process;
 pub mod proxy;
@@ -28,3 +26,5 @@ pub mod reconciler;
 pub mod runtime;
 pub mod status_page;
 pub mod stdout;
+
+pub use {api, planner};

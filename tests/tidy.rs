@@ -22,6 +22,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         "server",
         &["replica", "http2", "disk", "proto", "tls", "user-text", "load", "ctl"],
     ),
+    ("planner", &["mutant"]),
+    ("api", &["planner", "user-text"]),
     ("archive", &["bolt", "disk", "proto"]),
     ("history", &["archive"]),
     ("load", &["proto"]),
@@ -31,6 +33,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "server",
             "ctl",
+            "api",
+            "planner",
             "archive",
             "history",
             "load",
@@ -55,7 +59,7 @@ const PURE: &[&str] = &[
     "crates/state-machine/src",
     "crates/replica/src",
     "src/backup/catalog",
-    "src/planner",
+    "crates/planner/src",
 ];
 const IMPURE: &[&str] = &[
     "tokio::",
@@ -248,16 +252,6 @@ fn pure_code_has_no_side_effects() {
 
 /// Modules of the operator, and what they must not use.
 const MODULE_ARROWS: &[(&str, &[&str])] = &[
-    (
-        "planner",
-        &[
-            "kube::",
-            "k8s_openapi::",
-            "crate::api",
-            "crate::reconciler",
-            "crate::runtime",
-        ],
-    ),
     (
         "reconciler",
         &["kube::", "k8s_openapi::", "crate::runtime", "crate::controller"],

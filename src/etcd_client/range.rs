@@ -5,7 +5,7 @@
 //! 2. The page size follows the size of the previous entries. A page that exceeds a message is requested again in smaller ones.
 
 use super::{Error, Member};
-use proto::range::prefix_end;
+use crate::planner::access::prefix_range;
 use std::time::Duration;
 
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -73,12 +73,6 @@ impl RangeReader {
     pub fn done(&self) -> bool {
         self.done
     }
-}
-
-/// The first key with `prefix`, and the end of the range of such keys.
-pub fn prefix_range(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    let from = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
-    (from, prefix_end(prefix))
 }
 
 impl Member {

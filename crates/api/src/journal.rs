@@ -1,0 +1,794 @@
+//! The serialized form of the planner's journal, in `status.journal` or a file of the local runtime.
+//!
+//! Invariants: a written journal reads back unchanged (times to the millisecond). An unreadable entry is dropped, which
+//! is harmless, see [`planner::journal`].
+
+pub mod updates;
+pub mod verification;
+
+use planner::backup::Fingerprint;
+use planner::continuous::Target;
+use planner::journal::{Rejection, Replacement};
+use planner::spec::BackupSource;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::etcd_cluster as spec;
+use planner::journal::{
+    BootstrapDecision, Defragmentation, Downgrade, Failure, Journal, KnownMember, LastLeader, LearnerProgress,
+    RecoveryDecision, RecoverySource, Setbacks,
+};
+use planner::spec::{MinorVersion, Program};
+use planner::verification::Verification;
+use planner::{ClusterId, MemberId, Timestamp};
+
+/// The operator's journal. Times are milliseconds since the Unix epoch, ids are hexadecimal.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JournalRecord {
+    /// The bootstrap decision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bootstrap: Option<BootstrapRecord>,
+    /// The cluster id, recorded once a member has responded.
+    #[serde(rename = "clusterID", skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+    /// The last member list that a quorum confirmed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<MemberRecord>,
+    /// Time since which quorum has been lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quorum_lost_since: Option<i64>,
+    /// The last leader observed with a quorum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_led: Option<LeaderRecord>,
+    /// Highest revision ever observed.
+    pub revision_high_water: i64,
+    /// Time of the last revision observed with a quorum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision_seen: Option<i64>,
+    /// The recovery in progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<RecoveryRecord>,
+    /// Data that a recovery could not restore.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rejected: Vec<RejectionRecord>,
+    /// The last fulfilled request for a restore in place.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored: Option<String>,
+    /// What the data was last restored from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provenance: Option<planner::backup::Provenance>,
+    /// The last compaction by the operator.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compacted: Option<CompactionRecord>,
+    /// The revision of the next regular compaction, and when it was the latest one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compact_next: Option<CompactionRecord>,
+    /// Whether the last old member of an adopted cluster was removed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub adopted: bool,
+    /// Whether members compact only if the spec sets a retention.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_history: bool,
+    /// What has worked against the current attempt of an adoption.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub setbacks: Option<SetbacksRecord>,
+    /// The last defragmentation of each member.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub defragmented: Vec<DefragmentationRecord>,
+    /// What the comparisons of the members have shown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verification: Option<verification::VerificationRecord>,
+    /// The settings that members may be restarted with, and the update that waits or is being watched.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub updates: Option<updates::UpdatesRecord>,
+    /// The server that members run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub program: Option<ProgramRecord>,
+    /// The server before, until no member runs it any more.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_program: Option<ProgramRecord>,
+    /// The etcd version that the data of all members is compatible with, e.g. `3.7`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_version: Option<String>,
+    /// The downgrade in progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub downgrade: Option<DowngradeRecord>,
+    /// The last fulfilled request for a leadership transfer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader_moved: Option<String>,
+    /// Progress of learners.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub headway: Vec<LearnerProgressRecord>,
+    /// Start of the last unfinished move of a member to another node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub move_started: Option<i64>,
+    /// Failed steps since the last success.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<FailureRecord>,
+    /// The current step or wait and its start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_since: Option<NextActionRecord>,
+    /// Conditions with the time of their last change.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<ConditionRecord>,
+}
+
+/// What has worked against an attempt of an adoption.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SetbacksRecord {
+    /// The value of `bootstrap.adopt.attempt`.
+    pub attempt: i64,
+    /// Members that the operator removes, or whose removal it has noticed.
+    pub removed: Vec<String>,
+    /// Learners that were given up since the last promotion.
+    pub failed_learners: Vec<String>,
+    /// Whether the operator has started to remove old members.
+    pub is_replacing: bool,
+    /// How many old members were added since then.
+    pub returns: i64,
+    /// Why the adoption has stopped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<String>,
+}
+
+impl From<&Setbacks> for SetbacksRecord {
+    fn from(setbacks: &Setbacks) -> Self {
+        SetbacksRecord {
+            attempt: setbacks.attempt.into(),
+            removed: texts(&setbacks.removed),
+            failed_learners: texts(&setbacks.failed_learners),
+            is_replacing: setbacks.is_replacing,
+            returns: setbacks.returns.into(),
+            stopped: setbacks.stopped.clone(),
+        }
+    }
+}
+
+impl From<&SetbacksRecord> for Setbacks {
+    fn from(record: &SetbacksRecord) -> Self {
+        Setbacks {
+            attempt: record.attempt.try_into().unwrap_or(0),
+            removed: member_ids(&record.removed),
+            failed_learners: member_ids(&record.failed_learners),
+            is_replacing: record.is_replacing,
+            returns: record.returns.try_into().unwrap_or(0),
+            stopped: record.stopped.clone(),
+        }
+    }
+}
+
+/// The initial members of the cluster.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BootstrapRecord {
+    pub members: Vec<String>,
+    pub token: String,
+    pub at: i64,
+}
+
+/// A member as last confirmed by a quorum.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct MemberRecord {
+    pub id: String,
+    pub name: String,
+    #[serde(default)]
+    pub learner: bool,
+    /// Whether it is external: the operator does not run it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub external: bool,
+    /// Of an external member, if it is known.
+    #[serde(default, rename = "clientURL", skip_serializing_if = "String::is_empty")]
+    pub client_url: String,
+    pub term: i64,
+    pub index: i64,
+    pub revision: i64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen: Option<i64>,
+}
+
+/// A leader observed with a quorum, and the voters proven lost at that time.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LeaderRecord {
+    pub leader: String,
+    pub at: i64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gone: Vec<String>,
+}
+
+/// A recovery: from the survivor `survivor` of `candidates`, or from `backup` into the new member `survivor` with
+/// `token`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryRecord {
+    pub hash: String,
+    pub survivor: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub candidates: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    pub at: i64,
+    pub reason: String,
+    pub loss_bound: String,
+    /// How far the archive is replayed on top of `backup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// The damaged member whose data is salvaged, instead of `backup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub salvage: Option<String>,
+    /// Cluster id, revision and checksum of the data to restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected: Option<String>,
+    /// Hash of the settings that the decision rests on.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub basis: String,
+    /// Members that had a process but did not respond.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hung: Vec<String>,
+    /// The request for a restore in place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
+}
+
+/// Data that a recovery could not restore.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct RejectionRecord {
+    pub checksum: String,
+    pub reason: String,
+    pub at: i64,
+}
+
+/// A revision to compact up to, and its time.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct CompactionRecord {
+    pub revision: i64,
+    pub at: i64,
+}
+
+/// The last defragmentation of a member.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct DefragmentationRecord {
+    pub member: String,
+    pub at: i64,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub token: String,
+}
+
+/// A server: the values of `engine`, `version` and `image`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ProgramRecord {
+    pub engine: spec::Engine,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+}
+
+/// A downgrade to an earlier minor version, and when it was requested.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct DowngradeRecord {
+    pub to: String,
+    pub since: i64,
+}
+
+/// The current step or wait and its start.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct NextActionRecord {
+    pub what: String,
+    pub at: i64,
+}
+
+/// The last progress of a learner.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LearnerProgressRecord {
+    pub member: String,
+    pub lag: i64,
+    pub at: i64,
+}
+
+/// A failed step.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct FailureRecord {
+    pub step: String,
+    pub count: i32,
+    pub at: i64,
+    pub error: String,
+}
+
+/// The last change of a condition.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ConditionRecord {
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub status: String,
+    pub at: i64,
+}
+
+fn millis(t: Timestamp) -> i64 {
+    i64::try_from(t.0).unwrap_or(i64::MAX)
+}
+
+fn moment(millis: i64) -> Timestamp {
+    Timestamp(u64::try_from(millis).unwrap_or(0))
+}
+
+fn signed(n: u64) -> i64 {
+    i64::try_from(n).unwrap_or(i64::MAX)
+}
+
+fn unsigned(n: i64) -> u64 {
+    u64::try_from(n).unwrap_or(0)
+}
+
+fn compaction((revision, at): (i64, Timestamp)) -> CompactionRecord {
+    CompactionRecord {
+        revision,
+        at: millis(at),
+    }
+}
+
+fn member_id(text: &str) -> Option<MemberId> {
+    u64::from_str_radix(text, 16).ok().map(MemberId)
+}
+
+fn member_ids(texts: &[String]) -> Vec<MemberId> {
+    texts.iter().filter_map(|text| member_id(text)).collect()
+}
+
+fn texts(ids: &[MemberId]) -> Vec<String> {
+    ids.iter().map(MemberId::to_string).collect()
+}
+
+impl From<&Journal> for JournalRecord {
+    fn from(j: &Journal) -> Self {
+        JournalRecord {
+            bootstrap: j.bootstrap.as_ref().map(|b| BootstrapRecord {
+                members: b.members.clone(),
+                token: b.token.clone(),
+                at: millis(b.at),
+            }),
+            cluster_id: j.cluster_id.map(|id| id.to_string()),
+            members: j.members.iter().map(MemberRecord::from).collect(),
+            quorum_lost_since: j.quorum_lost_since.map(millis),
+            last_led: j.last_leader.as_ref().map(|l| LeaderRecord {
+                leader: l.leader.to_string(),
+                at: millis(l.at),
+                gone: l.gone.iter().map(|id| id.to_string()).collect(),
+            }),
+            revision_high_water: j.revision_high_water,
+            revision_seen: j.revision_seen.map(millis),
+            recovery: j.recovery.as_ref().map(RecoveryRecord::from),
+            compacted: j.compacted.map(compaction),
+            compact_next: j.compact_next.map(compaction),
+            verification: (j.verification != Verification::default()).then(|| (&j.verification).into()),
+            updates: j.updates.clone().map(Into::into),
+            adopted: j.adopted,
+            keeps_history: j.keeps_history,
+            setbacks: (j.setbacks != Setbacks::default()).then(|| (&j.setbacks).into()),
+            defragmented: j
+                .defragmented
+                .iter()
+                .map(|d| DefragmentationRecord {
+                    member: d.member.clone(),
+                    at: millis(d.at),
+                    token: d.token.clone(),
+                })
+                .collect(),
+            program: j.program.as_ref().map(ProgramRecord::from),
+            previous_program: j.previous_program.as_ref().map(ProgramRecord::from),
+            data_version: j.data_version.map(|version| version.to_string()),
+            downgrade: j.downgrade.as_ref().map(|d| DowngradeRecord {
+                to: d.to.to_string(),
+                since: millis(d.since),
+            }),
+            leader_moved: j.leader_moved.clone(),
+            restored: j.restored.clone(),
+            provenance: j.provenance.clone(),
+            rejected: j
+                .rejected
+                .iter()
+                .map(|r| RejectionRecord {
+                    checksum: r.checksum.clone(),
+                    reason: r.why.clone(),
+                    at: millis(r.at),
+                })
+                .collect(),
+            move_started: j.move_started.map(millis),
+            headway: j
+                .learner_progress
+                .iter()
+                .map(|h| LearnerProgressRecord {
+                    member: h.member.clone(),
+                    lag: signed(h.lag),
+                    at: millis(h.at),
+                })
+                .collect(),
+            failures: j
+                .failures
+                .iter()
+                .map(|f| FailureRecord {
+                    step: f.step.clone(),
+                    count: i32::try_from(f.count).unwrap_or(i32::MAX),
+                    at: millis(f.at),
+                    error: f.error.clone(),
+                })
+                .collect(),
+            next_since: j.next_since.as_ref().map(|(what, at)| NextActionRecord {
+                what: what.clone(),
+                at: millis(*at),
+            }),
+            conditions: j
+                .conditions
+                .iter()
+                .map(|(kind, status, at)| ConditionRecord {
+                    kind: kind.clone(),
+                    status: status.clone(),
+                    at: millis(*at),
+                })
+                .collect(),
+        }
+    }
+}
+
+impl From<&JournalRecord> for Journal {
+    fn from(t: &JournalRecord) -> Self {
+        Journal {
+            bootstrap: t.bootstrap.as_ref().map(|b| BootstrapDecision {
+                members: b.members.clone(),
+                token: b.token.clone(),
+                at: moment(b.at),
+            }),
+            cluster_id: t
+                .cluster_id
+                .as_deref()
+                .and_then(|id| u64::from_str_radix(id, 16).ok())
+                .map(ClusterId),
+            members: t.members.iter().filter_map(known).collect(),
+            quorum_lost_since: t.quorum_lost_since.map(moment),
+            last_leader: t.last_led.as_ref().and_then(|l| {
+                let gone = l.gone.iter().filter_map(|id| member_id(id)).collect();
+                Some(LastLeader {
+                    leader: member_id(&l.leader)?,
+                    at: moment(l.at),
+                    gone,
+                })
+            }),
+            revision_high_water: t.revision_high_water,
+            revision_seen: t.revision_seen.map(moment),
+            recovery: t.recovery.as_ref().map(RecoveryDecision::from),
+            compacted: t.compacted.as_ref().map(|c| (c.revision, moment(c.at))),
+            compact_next: t.compact_next.as_ref().map(|c| (c.revision, moment(c.at))),
+            verification: t.verification.as_ref().map(Verification::from).unwrap_or_default(),
+            updates: t.updates.clone().map(Into::into),
+            adopted: t.adopted,
+            keeps_history: t.keeps_history,
+            setbacks: t.setbacks.as_ref().map(Setbacks::from).unwrap_or_default(),
+            defragmented: t
+                .defragmented
+                .iter()
+                .map(|d| Defragmentation {
+                    member: d.member.clone(),
+                    at: moment(d.at),
+                    token: d.token.clone(),
+                })
+                .collect(),
+            program: t.program.as_ref().map(Program::from),
+            previous_program: t.previous_program.as_ref().map(Program::from),
+            data_version: t.data_version.as_deref().and_then(MinorVersion::parse),
+            downgrade: t.downgrade.as_ref().and_then(|d| {
+                Some(Downgrade {
+                    to: MinorVersion::parse(&d.to)?,
+                    since: moment(d.since),
+                })
+            }),
+            leader_moved: t.leader_moved.clone(),
+            restored: t.restored.clone(),
+            provenance: t.provenance.clone(),
+            rejected: t
+                .rejected
+                .iter()
+                .map(|r| Rejection {
+                    checksum: r.checksum.clone(),
+                    why: r.reason.clone(),
+                    at: moment(r.at),
+                })
+                .collect(),
+            move_started: t.move_started.map(moment),
+            learner_progress: t
+                .headway
+                .iter()
+                .map(|h| LearnerProgress {
+                    member: h.member.clone(),
+                    lag: unsigned(h.lag),
+                    at: moment(h.at),
+                })
+                .collect(),
+            failures: t
+                .failures
+                .iter()
+                .map(|f| Failure {
+                    step: f.step.clone(),
+                    count: u32::try_from(f.count).unwrap_or(0),
+                    at: moment(f.at),
+                    error: f.error.clone(),
+                })
+                .collect(),
+            next_since: t.next_since.as_ref().map(|s| (s.what.clone(), moment(s.at))),
+            conditions: t
+                .conditions
+                .iter()
+                .map(|c| (c.kind.clone(), c.status.clone(), moment(c.at)))
+                .collect(),
+        }
+    }
+}
+
+impl From<&Program> for ProgramRecord {
+    fn from(program: &Program) -> Self {
+        ProgramRecord {
+            engine: program.engine.into(),
+            version: program.version.clone(),
+            image: program.image.clone(),
+        }
+    }
+}
+
+impl From<&ProgramRecord> for Program {
+    fn from(record: &ProgramRecord) -> Self {
+        Program {
+            engine: record.engine.into(),
+            version: record.version.clone(),
+            image: record.image.clone(),
+        }
+    }
+}
+
+impl From<&KnownMember> for MemberRecord {
+    fn from(k: &KnownMember) -> Self {
+        MemberRecord {
+            id: k.id.to_string(),
+            name: k.name.clone(),
+            learner: k.learner,
+            external: k.external_url.is_some(),
+            client_url: k.external_url.clone().unwrap_or_default(),
+            term: signed(k.term),
+            index: signed(k.index),
+            revision: k.revision,
+            seen: k.seen.map(millis),
+        }
+    }
+}
+
+fn known(t: &MemberRecord) -> Option<KnownMember> {
+    Some(KnownMember {
+        id: member_id(&t.id)?,
+        name: t.name.clone(),
+        learner: t.learner,
+        external_url: t.external.then(|| t.client_url.clone()),
+        term: unsigned(t.term),
+        index: unsigned(t.index),
+        revision: t.revision,
+        seen: t.seen.map(moment),
+    })
+}
+
+impl From<&RecoveryDecision> for RecoveryRecord {
+    fn from(d: &RecoveryDecision) -> Self {
+        let (survivor, candidates, new) = match &d.from {
+            RecoverySource::Survivor { name, candidates } => (name.clone(), candidates.clone(), None),
+            RecoverySource::Replacement(new) => (new.member.clone(), Vec::new(), Some(new)),
+        };
+        let (backup, salvage) = match new.map(|new| &new.source) {
+            Some(BackupSource::Backup(name)) => (Some(name.clone()), None),
+            Some(BackupSource::Salvage(member)) => (None, Some(member.clone())),
+            Some(BackupSource::Location) | None => (None, None),
+        };
+        RecoveryRecord {
+            hash: d.hash.clone(),
+            survivor,
+            candidates,
+            backup,
+            salvage,
+            token: new.map(|new| new.token.clone()),
+            expected: new.and_then(|new| new.expected.as_ref()).map(Fingerprint::encode),
+            target: new.and_then(|new| new.target).map(Target::encode),
+            basis: d.basis.clone(),
+            hung: d.hung.clone(),
+            request: d.request.clone(),
+            at: millis(d.at),
+            reason: d.plan.clone(),
+            loss_bound: d.loss_bound.clone(),
+        }
+    }
+}
+
+impl From<&RecoveryRecord> for RecoveryDecision {
+    fn from(t: &RecoveryRecord) -> Self {
+        let source = (t.backup.clone().map(BackupSource::Backup)).or(t.salvage.clone().map(BackupSource::Salvage));
+        let from = match (source, &t.token) {
+            (Some(source), Some(token)) => RecoverySource::Replacement(Replacement {
+                source,
+                expected: t.expected.as_deref().and_then(Fingerprint::decode),
+                target: t.target.as_deref().and_then(Target::decode),
+                member: t.survivor.clone(),
+                token: token.clone(),
+            }),
+            _ => RecoverySource::Survivor {
+                name: t.survivor.clone(),
+                candidates: t.candidates.clone(),
+            },
+        };
+        RecoveryDecision {
+            hash: t.hash.clone(),
+            from,
+            at: moment(t.at),
+            plan: t.reason.clone(),
+            loss_bound: t.loss_bound.clone(),
+            basis: t.basis.clone(),
+            hung: t.hung.clone(),
+            request: t.request.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use planner::ClusterSpec;
+    use planner::spec::Engine;
+    use planner::update::{Probation, Updates};
+    use planner::verification::{Difference, DifferentKeys, LastComparison};
+
+    #[test]
+    fn journal_round_trips() {
+        let at = Timestamp(1_790_000_000_123);
+        let known = KnownMember {
+            id: MemberId(0x8e9e_05c5_2164_694d),
+            name: "db-abc".into(),
+            learner: true,
+            external_url: Some("https://10.0.0.1:2379".into()),
+            term: 3,
+            index: 77,
+            revision: 12,
+            seen: Some(at),
+        };
+        let decision = |from| RecoveryDecision {
+            hash: "0123456789abcdef".into(),
+            from,
+            at,
+            plan: "because".into(),
+            loss_bound: "nothing".into(),
+            basis: "s".into(),
+            hung: vec!["c".into()],
+            request: Some("b 2".into()),
+        };
+        let journal = Journal {
+            bootstrap: Some(BootstrapDecision {
+                members: vec!["a".into(), "b".into()],
+                token: "t".into(),
+                at,
+            }),
+            cluster_id: Some(ClusterId(u64::MAX)),
+            members: vec![known],
+            quorum_lost_since: Some(at),
+            last_leader: Some(LastLeader {
+                leader: MemberId(1),
+                at,
+                gone: vec![MemberId(2)],
+            }),
+            revision_high_water: 99,
+            revision_seen: Some(at),
+            recovery: Some(decision(RecoverySource::Survivor {
+                name: "a".into(),
+                candidates: vec!["a".into()],
+            })),
+            compacted: Some((5, at)),
+            compact_next: Some((7, at)),
+            verification: Verification {
+                last: Some(LastComparison {
+                    at,
+                    generation: 2,
+                    compared: vec![MemberId(1)],
+                    failed: vec![MemberId(3)],
+                    problem: Some("timed out".into()),
+                }),
+                verified: [(MemberId(1), at)].into(),
+                difference: Some(Difference {
+                    since: at,
+                    groups: vec![vec![MemberId(1)], vec![MemberId(u64::MAX)]],
+                    is_decided: true,
+                    keys: Some(DifferentKeys {
+                        count: 12,
+                        first: vec!["a".into()],
+                    }),
+                }),
+            },
+            updates: Some(Updates {
+                started: "b".into(),
+                image: Some("server:1".into()),
+                restart_token: "1".into(),
+                started_at: at,
+                previous: Some("a".into()),
+                requested: "c".into(),
+                release: "r".into(),
+                is_inherited: true,
+                pending_since: Some(at),
+                admitted: Some("d".into()),
+                probation: Some(Probation {
+                    origin: "server:2".into(),
+                    template: "d".into(),
+                    since: at,
+                    is_proven: true,
+                    failure: Some("crashed".into()),
+                }),
+            }),
+            adopted: true,
+            keeps_history: true,
+            setbacks: Setbacks {
+                attempt: 1,
+                removed: vec![MemberId(10)],
+                failed_learners: vec![MemberId(11)],
+                is_replacing: true,
+                returns: 2,
+                stopped: Some("why".into()),
+            },
+            defragmented: vec![Defragmentation {
+                member: "a".into(),
+                at,
+                token: "2".into(),
+            }],
+            program: Some(Program {
+                engine: Engine::Etcd,
+                version: Some("3.6.8".into()),
+                image: None,
+            }),
+            previous_program: Some(ClusterSpec::new("c", "u", 3).program()),
+            data_version: Some(MinorVersion::SERVER),
+            downgrade: Some(Downgrade {
+                to: MinorVersion { major: 3, minor: 6 },
+                since: at,
+            }),
+            leader_moved: Some("a 1".into()),
+            restored: Some("b 1".into()),
+            provenance: Some(Default::default()),
+            rejected: vec![Rejection {
+                checksum: "c".into(),
+                why: "damaged".into(),
+                at: Timestamp(3),
+            }],
+            move_started: Some(Timestamp(13)),
+            learner_progress: vec![LearnerProgress {
+                member: "a".into(),
+                lag: 4000,
+                at,
+            }],
+            failures: vec![Failure {
+                step: "StopMember a".into(),
+                count: 2,
+                at,
+                error: "busy".into(),
+            }],
+            next_since: Some(("Settled".into(), at)),
+            conditions: vec![("Available".into(), "True".into(), at)],
+        };
+        let reread = |journal: &Journal| {
+            let yaml = serde_yaml::to_string(&JournalRecord::from(journal)).expect("a journal is YAML");
+            Journal::from(&serde_yaml::from_str::<JournalRecord>(&yaml).expect("written by us"))
+        };
+        assert_eq!(reread(&journal), journal);
+        let from = RecoverySource::Replacement(Replacement {
+            source: BackupSource::Backup("b".into()),
+            expected: Fingerprint::decode("a1/5/c"),
+            target: Some(Target::AtLeast(9)),
+            member: "m".into(),
+            token: "t".into(),
+        });
+        let from_backup = Journal {
+            recovery: Some(decision(from)),
+            ..Journal::default()
+        };
+        assert_eq!(reread(&from_backup), from_backup);
+    }
+}

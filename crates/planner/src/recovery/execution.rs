@@ -1,0 +1,239 @@
+//! Carries out a recovery that was decided and read back.
+
+use super::proposal::completeness;
+use super::{QuorumLoss, REQUEUE, basis, wait_for_members, withdraw};
+use crate::journal::Replacement;
+use crate::journal::{Journal, RecoveryDecision, RecoverySource};
+use crate::reason::Reason;
+use crate::spec::Engine;
+use crate::state::NodeState;
+use crate::state::{Data, ListedMember, Member, Process};
+use crate::step::{CreateMode, StartMode, Step};
+use crate::view::ClusterView;
+use crate::{Next, processes};
+
+/// The next step of a decided recovery. Drops the decision if a quorum is back, either because the recovery is complete
+/// or because the members returned.
+pub(super) fn resume(view: &ClusterView<'_>, journal: &mut Journal, decision: &RecoveryDecision) -> Option<Next> {
+    // A cluster that is rolled back has quorum until its members are stopped.
+    let is_over = match (&decision.from, &decision.request) {
+        (RecoverySource::Replacement(new), Some(_)) => view
+            .member(&new.member)
+            .and_then(|m| m.report.as_ref())
+            .is_some_and(|report| report.linearizable),
+        _ => view.quorate,
+    };
+    if is_over {
+        journal.recovery = None;
+        journal.restored = decision.request.clone().or(journal.restored.take());
+        return None;
+    }
+    match &decision.from {
+        RecoverySource::Survivor { candidates, .. } => resume_with_survivor(view, journal, decision, candidates),
+        RecoverySource::Replacement(new) => Some(resume_replacement(view, journal, decision, new)),
+    }
+}
+
+const SPEC_CHANGED: &str = "the spec or the approval has changed";
+
+fn reason(decision: &RecoveryDecision) -> Reason {
+    Reason::Recovering {
+        hash: decision.hash.clone(),
+        plan: decision.plan.clone(),
+        loss_bound: decision.loss_bound.clone(),
+    }
+}
+
+pub(super) fn take(step: Step, decision: &RecoveryDecision) -> Next {
+    let reason = reason(decision);
+    Next::Take { step, reason }
+}
+
+fn resume_with_survivor(
+    view: &ClusterView<'_>,
+    journal: &mut Journal,
+    decision: &RecoveryDecision,
+    candidates: &[String],
+) -> Option<Next> {
+    if let Some(done) = recovered_member(view, decision) {
+        return Some(start_alone(view, journal, decision, done));
+    }
+    let loss = QuorumLoss::new(view);
+    let mut survivors: Vec<(&ListedMember, &Member)> = loss
+        .alive
+        .iter()
+        .filter(|(_, m)| candidates.contains(&m.name) && m.data == Data::Present)
+        .copied()
+        .collect();
+    // A survivor that the recovery has started to change no longer counts towards a quorum.
+    let changed = |m: &Member| m.volume.recovering.as_ref() == Some(&decision.hash);
+    let is_available = |m: &Member| !changed(m) && (m.report.is_some() || !decision.hung.contains(&m.name));
+    let unchanged = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
+    // A survivor that cannot be recovered has been copied, and must not keep the user from choosing a backup.
+    let keeps_failing = journal.failures.iter().any(|failure| failure.count >= 3);
+    if decision.basis != basis(view, &decision.hash) && (keeps_failing || !view.state.members.iter().any(changed)) {
+        return Some(withdraw(journal, decision, SPEC_CHANGED));
+    }
+    if survivors.is_empty() || unchanged >= view.quorum() {
+        journal.recovery = None;
+        journal.quorum_lost_since = Some(view.now);
+        return Some(wait_for_members(view, &loss));
+    }
+    if let Some(stop) = next_stop(view, journal, decision, "") {
+        return Some(take(stop, decision));
+    }
+    if let Some((_, member)) = survivors.iter().find(|(_, m)| m.log.is_none()) {
+        let member = view.member_ref(member);
+        return Some(take(Step::InspectLog { member }, decision));
+    }
+    if let Some((_, member)) = survivors.iter().find(|(_, m)| m.copied.is_none()) {
+        let member = view.member_ref(member);
+        return Some(take(Step::CopyVolume { member }, decision));
+    }
+    survivors.sort_by_key(|(listed, m)| std::cmp::Reverse((changed(m), completeness(journal, listed, m))));
+    let (_, survivor) = survivors.first()?;
+    if let Some(updated) = dropped_tail(view, survivor, decision) {
+        // This decision is read back before it is carried out, too.
+        journal.recovery = Some(updated.clone());
+        let what = format!("the data loss of recovery {}: {}", updated.hash, updated.loss_bound);
+        return Some(take(Step::Record { what }, &updated));
+    }
+    let step = Step::RecoverQuorum {
+        survivor: view.member_ref(survivor),
+        cluster_id: view.cluster_id(),
+        above_revision: journal.revision_high_water,
+        hash: decision.hash.clone(),
+    };
+    Some(take(step, decision))
+}
+
+/// Restores and verifies the data first. Only then are the other members stopped, and their data is never changed.
+fn resume_replacement(
+    view: &ClusterView<'_>,
+    journal: &mut Journal,
+    decision: &RecoveryDecision,
+    new: &Replacement,
+) -> Next {
+    let restored = view.member(&new.member);
+    let may_serve = |m: &Member| {
+        m.volume.recovering.is_none() || matches!(m.process, Process::Running { .. } | Process::Unknown { .. })
+    };
+    if decision.basis != basis(view, &decision.hash) && !restored.is_some_and(may_serve) {
+        return withdraw(journal, decision, SPEC_CHANGED);
+    }
+    let request = view.spec.restore.as_ref().filter(|_| decision.request.is_some());
+    // Once the data is restored, members may have been stopped for it.
+    if restored.is_none() && request.is_some_and(|request| request.expired(view.now).is_some()) {
+        return withdraw(journal, decision, "the request has expired");
+    }
+    let Some(restored) = restored else {
+        let create = CreateMode::Restored {
+            backup: new.source.clone(),
+            expected: new.expected.clone(),
+            target: new.target,
+            recovery: Some(decision.hash.clone()),
+            token: new.token.clone(),
+            above_revision: Some(journal.revision_high_water),
+            revision_bump: None,
+            skip_hash_check: false,
+        };
+        return take(
+            Step::CreateMember {
+                name: new.member.clone(),
+                create,
+            },
+            decision,
+        );
+    };
+    if let Some(stop) = next_stop(view, journal, decision, &new.member).filter(|_| !is_gone(restored)) {
+        return take(stop, decision);
+    }
+    // Members that could not be stopped still serve: two clusters must not.
+    if view.quorate && !is_gone(restored) {
+        return Next::Wait {
+            reason: reason(decision),
+            requeue_after: REQUEUE,
+        };
+    }
+    start_alone(view, journal, decision, restored)
+}
+
+fn is_gone(member: &Member) -> bool {
+    let is_deleted = member.volume.deleted || (member.volume.bound_to_node && member.node.state == NodeState::Deleted);
+    is_deleted || matches!(member.data, Data::Lost | Data::Corrupt { .. } | Data::Foreign { .. })
+}
+
+/// Upstream's `--force-new-cluster` drops the log above the persisted commit index (etcd
+/// server/etcdserver/bootstrap.go). Returns the decision with the number of dropped entries, or `None` if nothing is
+/// dropped or the number is already included.
+fn dropped_tail(view: &ClusterView<'_>, survivor: &Member, decision: &RecoveryDecision) -> Option<RecoveryDecision> {
+    const WORDS: &str = "of the survivor's log";
+    let log = survivor.log.filter(|log| log.index > log.commit)?;
+    if view.spec.engine != Engine::Etcd || decision.loss_bound.contains(WORDS) {
+        return None;
+    }
+    let count = log.index - log.commit;
+    let bound = format!(
+        "{}; that is the last {count} entries {WORDS}, above its commit index {}",
+        decision.loss_bound, log.commit
+    );
+    Some(RecoveryDecision {
+        loss_bound: bound,
+        ..decision.clone()
+    })
+}
+
+/// The member that this recovery has completed on.
+fn recovered_member<'a>(view: &ClusterView<'a>, decision: &RecoveryDecision) -> Option<&'a Member> {
+    view.state
+        .members
+        .iter()
+        .find(|m| m.volume.recovered.as_ref() == Some(&decision.hash))
+}
+
+/// Stops the next process other than that of `except`. Those on an unreachable node cannot be stopped, nor can those that hang on
+/// their disk; the recovered cluster rejects them later.
+fn next_stop(view: &ClusterView<'_>, journal: &Journal, decision: &RecoveryDecision, except: &str) -> Option<Step> {
+    let running = view
+        .state
+        .members
+        .iter()
+        .filter(|m| m.external_url.is_none())
+        .filter(|m| m.name != except && m.may_run() && !matches!(m.process, Process::Unknown { .. }));
+    let mut steps = running.map(|m| {
+        (
+            m,
+            Step::StopMember {
+                member: view.member_ref(m),
+            },
+        )
+    });
+    steps
+        .find(|(m, step)| m.report.is_some() || !decision.hung.contains(&m.name) || journal.failure_count(step) == 0)
+        .map(|(_, step)| step)
+}
+
+/// Starts the only member, or waits until it confirms reads.
+fn start_alone(view: &ClusterView<'_>, journal: &mut Journal, decision: &RecoveryDecision, member: &Member) -> Next {
+    if is_gone(member) {
+        return withdraw(journal, decision, &format!("the data of {} is lost", member.name));
+    }
+    let reason = reason(decision);
+    match processes::start_backoff(member, view) {
+        Some(pause) if pause.is_zero() => Next::Take {
+            step: Step::StartMember {
+                member: view.member_ref(member),
+                start: StartMode::Resume,
+            },
+            reason,
+        },
+        Some(pause) => Next::Wait {
+            reason,
+            requeue_after: pause.min(REQUEUE),
+        },
+        None => Next::Wait {
+            reason,
+            requeue_after: REQUEUE,
+        },
+    }
+}

@@ -1,0 +1,110 @@
+//! Watches a cluster after a change of the operator, to learn whether the change is safe for other clusters.
+//!
+//! Invariants:
+//! - Only a member with the new settings can fail the change. A lost node only delays the result.
+//! - A failure ends when the operator no longer has that change, or when the cluster has been healthy with it for twice the soak time.
+
+use std::time::Duration;
+
+use super::{Updates, is_complete, voters};
+use crate::fleet::Part;
+use crate::state::{Member, Process};
+use crate::view::ClusterView;
+use crate::{Timestamp, cause};
+
+/// A crash is attributed to the change for this long.
+const ATTRIBUTION_TIME: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Probation {
+    /// The default image or the release that caused the change.
+    pub origin: String,
+    pub template: String,
+    /// The start of the change, or the last time at which it was found to work. Only later crashes count.
+    pub since: Timestamp,
+    pub is_proven: bool,
+    pub failure: Option<String>,
+}
+
+impl Probation {
+    pub(super) fn new(origin: String, template: String, since: Timestamp) -> Probation {
+        Probation {
+            origin,
+            template,
+            since,
+            is_proven: false,
+            failure: None,
+        }
+    }
+
+    /// `None` if problems of its own have kept the cluster from a result, so that another one has to take its place.
+    pub(super) fn part(&self, view: &ClusterView<'_>) -> Option<Part> {
+        let soak = view.state.operator.as_ref()?.soak;
+        let allowed = view
+            .spec
+            .progress_deadline
+            .saturating_mul(view.spec.replicas + 1)
+            .saturating_add(soak);
+        match (&self.failure, self.is_proven) {
+            (Some(_), _) => Some(Part::Failed),
+            (None, true) => Some(Part::Proven),
+            (None, false) => (view.now.since(self.since) < allowed).then_some(Part::Exposed),
+        }
+    }
+
+    fn failure_of(&self, view: &ClusterView<'_>, member: &Member) -> Option<String> {
+        let is_late = !self.is_proven
+            && !member.healthy()
+            && member.health_for(view.now) >= view.spec.progress_deadline.min(view.spec.repair.after);
+        let crash = member.last_crash.as_ref().filter(|crash| crash.at > self.since);
+        let (what, message) = match (&member.process, crash) {
+            (_, Some(crash)) => ("has crashed", &crash.message),
+            (
+                Process::Exited {
+                    message,
+                    restarts_automatically: true,
+                    ..
+                },
+                _,
+            ) => ("has crashed", message),
+            (Process::Pending { reason, .. }, _) if is_late => ("does not start", reason),
+            (Process::Running { .. }, _) if is_late => ("does not become healthy", &member.health.message),
+            _ => return None,
+        };
+        Some(format!("{} {what} ({})", member.name, cause::short(message)))
+    }
+}
+
+pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
+    let Some(operator) = &view.state.operator else { return };
+    let is_complete = is_complete(view, updates);
+    updates
+        .probation
+        .take_if(|probation| ![&operator.default_image, &operator.release].contains(&&probation.origin));
+    let Some(probation) = &mut updates.probation else {
+        return;
+    };
+    // An edit may have cured the failure, unless it has taken the image back.
+    let has_change = probation.origin == operator.release || updates.image.as_ref() == Some(&probation.origin);
+    if !has_change {
+        return;
+    }
+    let mut updated = voters(view).filter(|m| m.template.as_ref() == Some(&probation.template));
+    let differs = view
+        .verification
+        .difference
+        .as_ref()
+        .filter(|found| found.since > probation.since);
+    let failure = updated.find_map(|member| probation.failure_of(view, member));
+    let failure = failure.or(differs.map(|_| "its members have different data".to_owned()));
+    if probation.failure.is_none() && failure.is_some() && view.now.since(updates.started_at) < ATTRIBUTION_TIME {
+        (probation.failure, probation.is_proven) = (failure, false);
+    }
+    let needed = operator
+        .soak
+        .saturating_mul(if probation.failure.is_some() { 2 } else { 1 });
+    let has_soaked = |member: &Member| matches!(member.process, Process::Running { since } if view.now.since(since.max(member.health.since)) >= needed);
+    if !probation.is_proven && is_complete && differs.is_none() && voters(view).all(has_soaked) {
+        (probation.failure, probation.is_proven, probation.since) = (None, true, view.now);
+    }
+}
