@@ -2,28 +2,32 @@
 //!
 //! Invariant: errors go to stderr, name a remedy, and set the exit code to 1. Wrong usage sets it to 2.
 
+pub mod backend;
 mod backups;
+pub mod commands;
+#[cfg(feature = "local")]
+pub mod demo;
+pub mod describe;
 mod plan;
-pub mod plugin;
 mod readiness;
+#[cfg(feature = "local")]
+pub mod s3_server;
+pub mod status_page;
 mod uninstall;
 
 use crate::api;
 use crate::api::status::EtcdClusterStatus;
 use crate::backup::{Etcdutl, pod, trial};
-use crate::controller;
-#[cfg(feature = "local")]
-use crate::demo;
-use crate::platform::{self, KnownCluster};
-use crate::process::Programs;
-use crate::runtime::kubernetes::{data_command, render};
-use crate::runtime::local::records::Layout;
-use crate::runtime::local::{lock, stop_directory, up};
-use crate::status_page;
-use crate::stdout::{self, print_line};
+use crate::operator::controller;
+use crate::operator::runtime::kubernetes::{data_command, render};
+use crate::operator::runtime::local::records::Layout;
+use crate::operator::runtime::local::{lock, stop_directory, up};
+use crate::system::process::Programs;
+use crate::system::stdout::{self, print_line};
 use anyhow::{Context, bail};
+use backend::KnownCluster;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
-use plugin::{Format, Selection};
+use commands::{Format, Selection};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -100,7 +104,7 @@ pub enum Command {
     /// Show what applying a manifest would do, without changing anything. Without options, for clusters in ./quorate-data
     Plan(plan::PlanArgs),
     /// Inspect and maintain clusters; the same as `kubectl quorate`
-    Kubectl(plugin::Options),
+    Kubectl(commands::Options),
     /// Delete a cluster and wait until it is gone (runs in a job of the chart etcd)
     #[command(hide = true)]
     Uninstall(uninstall::Options),
@@ -179,7 +183,7 @@ pub struct Show {
 /// Runs a command and returns the exit code. `exe` is this program, which also runs the members by default.
 pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
     let done: anyhow::Result<()> = match cli.command {
-        Command::Kubectl(options) => return plugin::run(options).await,
+        Command::Kubectl(options) => return commands::run(options).await,
         Command::Plan(arguments) => return plan::run(arguments).await,
         #[cfg(feature = "local")]
         Command::Demo(options) => return demo::run(&options, exe).await,
@@ -264,7 +268,7 @@ pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
             if selection.is_default() && Path::new(DATA_DIRECTORY).is_dir() {
                 selection.dir = Some(DATA_DIRECTORY.into());
             }
-            plugin::status::run(&selection, cluster.as_deref(), output).await
+            commands::status::run(&selection, cluster.as_deref(), output).await
         }
         Command::Local {
             command: Local::Status(show),
@@ -295,7 +299,7 @@ async fn work_on_volume(work: &data_command::DataCommand, root: &Path, exe: &Pat
 async fn serve_objects(directory: &Path, bucket: &str) -> anyhow::Result<()> {
     let place = directory.join(bucket);
     std::fs::create_dir_all(&place).with_context(|| format!("cannot create {}", place.display()))?;
-    let store = crate::object_store::ObjectStore::open(directory)
+    let store = crate::cli::s3_server::ObjectStore::open(directory)
         .await
         .with_context(|| format!("cannot serve {}", directory.display()))?;
     print_line(store.documents(bucket));
@@ -307,7 +311,7 @@ async fn serve_objects(directory: &Path, bucket: &str) -> anyhow::Result<()> {
 }
 
 fn etcdutl(exe: &Path) -> Etcdutl {
-    Programs::from_env(exe).etcdutl.as_etcdutl()
+    Programs::from_env(exe).etcdutl.into()
 }
 
 /// Becomes true at the first SIGINT or SIGTERM. The second one exits at once. Each prints its message.
@@ -338,7 +342,7 @@ fn interrupted(first: &'static str, second: &'static str) -> watch::Receiver<boo
 
 /// The table of `quorate status`, and the JSON and YAML of earlier releases: an object with the status of each cluster.
 async fn show_status(show: Show) -> anyhow::Result<()> {
-    let statuses = platform::read_statuses(&show.dir)?.into_iter();
+    let statuses = backend::read_statuses(&show.dir)?.into_iter();
     let all: BTreeMap<String, EtcdClusterStatus> = statuses
         .map(|KnownCluster { name, status, .. }| (name, status))
         .collect();
@@ -356,7 +360,7 @@ async fn show_status(show: Show) -> anyhow::Result<()> {
                 dir: Some(show.dir),
                 ..Selection::default()
             };
-            plugin::status::run(&selection, None, show.output).await?;
+            commands::status::run(&selection, None, show.output).await?;
         }
     }
     Ok(())

@@ -19,8 +19,8 @@ pub mod token;
 pub mod usage;
 
 use crate::certificates::Identity;
-use crate::clock;
 use crate::planner::state::Rejected;
+use crate::system::clock;
 use api::{CallError, Connection, Dialer, ResponseFuture, TcpDialer};
 use etcd_client::{AuthClient, Client, SnapshotStreaming};
 use login::Login;

@@ -1,7 +1,7 @@
 //! Parses the command line, sets up logging and runs the command.
 
 use clap::Parser;
-use quorate::cli::plugin;
+use quorate::cli::commands;
 use quorate::cli::{Cli, Command, LogFormat, run};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -59,7 +59,7 @@ fn parse() -> Cli {
     {
         return Cli {
             log_format: LogFormat::Text,
-            command: Command::Kubectl(plugin::Options::parse()),
+            command: Command::Kubectl(commands::Options::parse()),
         };
     }
     Cli::parse()

@@ -11,7 +11,7 @@ use aws_credential_types::provider::SharedCredentialsProvider;
 use quorate::backup::identity::CloudIdentity;
 use quorate::backup::s3::{Location, static_credentials};
 use quorate::backup::store::{Destination, Error, Store};
-use quorate::object_store::{ACCESS_KEY, ObjectStore, SECRET_KEY};
+use quorate::cli::s3_server::{ACCESS_KEY, ObjectStore, SECRET_KEY};
 use test_support::ReservedPort;
 use tokio::io::AsyncReadExt;
 

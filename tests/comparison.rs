@@ -7,8 +7,8 @@ mod local_cluster;
 use etcd_client::{Client, GetOptions, Txn, TxnOp};
 use local_cluster::LocalCluster;
 use quorate::api::status::EtcdClusterStatus;
-use quorate::runtime::local::arguments::member_process;
-use quorate::runtime::local::records::Layout;
+use quorate::operator::runtime::local::arguments::member_process;
+use quorate::operator::runtime::local::records::Layout;
 use std::os::unix::fs::FileExt;
 use test_support::eventually;
 

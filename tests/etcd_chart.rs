@@ -57,8 +57,9 @@ fn render(values: &str) -> Result<Objects, String> {
 
 fn render_with_flags(values: &str, flags: &[&str]) -> Result<Objects, String> {
     let parent = tempfile::tempdir().expect("a directory");
-    let write =
-        |name: &str, text: &str| quorate::files::write(&parent.path().join(name), text.as_bytes()).expect("writes");
+    let write = |name: &str, text: &str| {
+        quorate::system::files::write(&parent.path().join(name), text.as_bytes()).expect("writes")
+    };
     write(
         "Chart.yaml",
         "{apiVersion: v2, name: parent, version: 1.0.0, dependencies: [{name: etcd, version: '*'}]}",

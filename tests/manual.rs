@@ -3,7 +3,7 @@
 use clap::Parser;
 use pulldown_cmark::{CodeBlockKind, Event, Options, Tag, TagEnd};
 use quorate::api::{crds, manifest};
-use quorate::cli::{Cli, plugin};
+use quorate::cli::{Cli, commands};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -262,7 +262,7 @@ fn command_lines_are_valid() {
         let parsed = match words[..] {
             ["quorate" | "./quorate", "server" | "etcdctl" | "etcdutl", ..] => return None,
             ["quorate" | "./quorate", ..] => Cli::try_parse_from(&words).map(drop),
-            ["kubectl", "quorate", ..] => plugin::Options::try_parse_from(&words[1..]).map(drop),
+            ["kubectl", "quorate", ..] => commands::Options::try_parse_from(&words[1..]).map(drop),
             ["kubectl", "patch", "etcd" | "etcdbackup", .., "-p", patch] => {
                 let patch: Value = serde_json::from_str(patch).ok()?;
                 return Some(fits_any(&serde_json::json!({ "spec": patch.get("spec")? }), &kinds));

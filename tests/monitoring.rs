@@ -5,8 +5,8 @@
 
 use prometheus_client::encoding::text::encode;
 use quorate::api::{EtcdBackup, EtcdCluster};
-use quorate::controller::metrics::{Metrics, Objects};
-use quorate::runtime::kubernetes::cache::Cache;
+use quorate::operator::controller::metrics::{Metrics, Objects};
+use quorate::operator::runtime::kubernetes::cache::Cache;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;

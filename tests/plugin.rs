@@ -1,4 +1,4 @@
-//! All commands of `kubectl quorate`, on one cluster of the local platform.
+//! All commands of `kubectl quorate`, on one cluster of the local backend.
 
 #![cfg(feature = "local")]
 

@@ -252,15 +252,25 @@ fn pure_code_has_no_side_effects() {
 
 /// Modules of the operator, and what they must not use.
 const MODULE_ARROWS: &[(&str, &[&str])] = &[
+    ("system", &["crate::backup", "crate::operator", "crate::cli"]),
+    ("etcd_client", &["crate::backup", "crate::operator", "crate::cli"]),
+    ("backup", &["operator::runtime", "operator::controller", "crate::cli"]),
+    ("operator", &["crate::cli"]),
     (
-        "reconciler",
-        &["kube::", "k8s_openapi::", "crate::runtime", "crate::controller"],
+        "operator/reconciler",
+        &["kube::", "k8s_openapi::", "operator::runtime", "operator::controller"],
     ),
-    ("runtime/kubernetes", &["runtime::local", "crate::controller"]),
-    ("runtime/local", &["runtime::kubernetes", "crate::controller"]),
-    ("platform", &["crate::cli", "crate::status_page"]),
-    ("status_page", &["crate::cli"]),
-    ("cli/plugin", &["crate::runtime", "kube::Api", "Api<", "Api::"]),
+    (
+        "operator/runtime/kubernetes",
+        &["runtime::local", "operator::controller"],
+    ),
+    (
+        "operator/runtime/local",
+        &["runtime::kubernetes", "operator::controller"],
+    ),
+    ("cli/backend", &["cli::commands", "cli::status_page"]),
+    ("cli/status_page", &["cli::commands"]),
+    ("cli/commands", &["operator::runtime", "kube::Api", "Api<", "Api::"]),
 ];
 
 #[test]
@@ -336,7 +346,7 @@ fn no_machine_paths_or_registry_hosts() {
 #[test]
 fn operator_uses_own_clock() {
     let mut found = Vec::new();
-    for part in ["controller", "runtime/kubernetes", "etcd_client"] {
+    for part in ["operator/controller", "operator/runtime/kubernetes", "etcd_client"] {
         found.push(root().join(format!("src/{part}.rs")));
         collect_sources(&root().join("src").join(part), &mut found);
     }
@@ -354,7 +364,7 @@ fn operator_uses_own_clock() {
     }
     assert!(
         wrong.is_empty(),
-        "use crate::clock, or crate::environment:\n{}",
+        "use system::clock, or system::environment:\n{}",
         wrong.join("\n")
     );
 }

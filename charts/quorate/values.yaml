@@ -56,7 +56,7 @@ resyncSeconds: 15
 # Scheduled backups wait while this many backups are being taken. 0: no limit.
 maxConcurrentBackups: 20
 
-# Log level (error, warn, info, debug or trace), or a filter such as "info,quorate::controller=debug".
+# Log level (error, warn, info, debug or trace), or a filter such as "info,quorate::operator::controller=debug".
 logLevel: info
 
 # Requests and limits of the operator.

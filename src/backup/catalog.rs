@@ -20,7 +20,7 @@ pub use points::{Point, Resolution};
 pub use predecessor::predecessor;
 
 use super::Manifest;
-use super::source::Selection;
+use super::source::BackupFilter;
 use crate::planner::backup::Parent;
 use crate::planner::continuous::Window;
 use crate::planner::{ClusterId, Timestamp};
@@ -177,13 +177,13 @@ pub struct Catalog<'a> {
 
 impl<'a> Catalog<'a> {
     /// The lineage that a selection means. The error says what to choose from.
-    pub fn select(contents: &'a Contents, selection: &Selection, now: Timestamp) -> Result<Catalog<'a>, String> {
+    pub fn select(contents: &'a Contents, selection: &BackupFilter, now: Timestamp) -> Result<Catalog<'a>, String> {
         let is_pinned = selection.is_pinned();
         let pinned = contents.manifests.values();
         let pinned = pinned.filter(|manifest| is_pinned && selection.matches(manifest));
         let anchor = match pinned.max_by_key(|manifest| manifest.taken_at) {
             // Backups of different clusters may have the same name.
-            Some(manifest) if selection.key.is_some() || selection.expected.is_some() => Selection {
+            Some(manifest) if selection.key.is_some() || selection.expected.is_some() => BackupFilter {
                 cluster: Some(manifest.cluster.clone()),
                 cluster_id: Some(manifest.cluster_id.clone()),
                 ..selection.clone()

@@ -4,8 +4,8 @@
 //! on loopback, where sidecars listen.
 
 use super::store::Error;
-use crate::address;
-use crate::proxy::{self, Proxies};
+use crate::system::address;
+use crate::system::proxy::{self, Proxies};
 use aws_smithy_http_client::Connector;
 use aws_smithy_http_client::proxy::ProxyConfig;
 use aws_smithy_http_client::tls::rustls_provider::CryptoMode;

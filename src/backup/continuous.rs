@@ -22,7 +22,7 @@ pub use super::when::parse_when;
 use super::location::StoreLocation;
 use super::seal::{Opener, Sealer};
 use super::{Error, fetch, store};
-use crate::environment::{Environment, SystemEnvironment};
+use crate::system::environment::{Environment, SystemEnvironment};
 use archive::Segment;
 use std::io::Write;
 use std::path::Path;

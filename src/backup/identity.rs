@@ -20,7 +20,7 @@ use aws_smithy_types::body::SdkBody;
 
 use super::connector::StoreConnector;
 use super::s3;
-use crate::proxy::Proxies;
+use crate::system::proxy::Proxies;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -10,16 +10,16 @@ use super::continuous::query::{self, Query};
 use super::continuous::recorder::{self, Recording};
 use super::location::{Secrets, StoreContext, StoreLocation};
 pub use super::run::Outcome;
-use super::run::{self, BackupTools, Source};
-use super::source::{self, Selection};
+use super::run::{self, BackupTools, SourceCluster};
+use super::source::{self, BackupFilter};
 use super::{Etcdutl, idle, store, trial};
 use crate::api::EtcdBackup;
 use crate::api::parts::Store as StoreSpec;
 use crate::etcd_client::login::Login;
 use crate::etcd_client::{Access, Connections};
-use crate::http_server;
 use crate::planner::cause::abridge;
 use crate::planner::continuous::Target;
+use crate::system::http_server;
 use anyhow::{Context, bail};
 use clap::Args;
 use http::StatusCode;
@@ -288,7 +288,7 @@ pub fn open_source(source: &str, secrets: &Path, volume: &Path) -> anyhow::Resul
     )?)
 }
 
-fn source(options: &BackupArgs) -> Result<Source, String> {
+fn source(options: &BackupArgs) -> Result<SourceCluster, String> {
     let connections = Connections::new();
     if options.endpoints.iter().any(|url| url.starts_with("https://")) {
         connections.trust(Some(access(&options.tls)?));
@@ -298,7 +298,7 @@ fn source(options: &BackupArgs) -> Result<Source, String> {
         ..login
     }));
     let parse = |text| u64::from_str_radix(text, 16).map_err(|_| format!("--cluster-id {text:?} is not hexadecimal"));
-    Ok(Source {
+    Ok(SourceCluster {
         cluster: options.cluster.clone(),
         cluster_id: options.cluster_id.as_deref().map(parse).transpose()?,
         cluster_uid: options.cluster_uid.clone(),
@@ -324,11 +324,11 @@ fn access(directory: &Path) -> Result<Access, String> {
 /// Downloads a backup as a snapshot file, which is removed if it differs from the manifest.
 pub async fn restore(options: &RestoreArgs, etcdutl: &Etcdutl) -> anyhow::Result<()> {
     let location = open_source(&options.source, &options.mounts.secrets, &options.mounts.volume)?;
-    let selection = Selection {
+    let selection = BackupFilter {
         key: options.key.clone(),
         target: options.at,
         cluster_id: options.cluster_id.clone(),
-        ..Selection::default()
+        ..BackupFilter::default()
     };
     // A file that exists is replaced only by a complete snapshot.
     let partial = options.into.with_added_extension("partial");

@@ -7,9 +7,9 @@
 use super::listing::Listing;
 use super::{catalog, check, fetch, store};
 use crate::api::etcd_backup::BackupPhase;
-use crate::clock::scaled_to_size;
-use crate::environment::{Environment, SystemEnvironment};
 use crate::etcd_client::Connections;
+use crate::system::clock::scaled_to_size;
+use crate::system::environment::{Environment, SystemEnvironment};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::planner::resources::short_hash;
 
 /// The cluster to back up.
 #[derive(Clone)]
-pub struct Source {
+pub struct SourceCluster {
     pub cluster: String,
     /// Members of other clusters are not used. `None`: the first member that responds decides.
     pub cluster_id: Option<u64>,
@@ -41,7 +41,7 @@ pub struct Source {
     pub connections: Arc<Connections>,
 }
 
-impl Source {
+impl SourceCluster {
     /// The cluster's id, and the members that respond in the order of preference.
     pub(super) async fn members(&self, preference: spec::Source) -> Result<(u64, Vec<Voter>), String> {
         let (mut cluster_id, mut problems) = (self.cluster_id, Vec::new());
@@ -205,7 +205,7 @@ pub async fn check(object: &EtcdBackup, location: Result<StoreLocation, store::E
 /// Takes the backup. `on_verify` is called when it is stored and is being read back.
 pub async fn take(
     object: &EtcdBackup,
-    source: &Source,
+    source: &SourceCluster,
     location: Result<StoreLocation, store::Error>,
     tools: BackupTools,
     on_verify: &(dyn Fn() + Sync),

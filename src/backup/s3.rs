@@ -26,8 +26,8 @@ use tokio::io::AsyncRead;
 
 use super::connector::StoreConnector;
 use super::store::{Error, PART, Reader, in_time, read_part};
-use crate::address;
-use crate::proxy::Proxies;
+use crate::system::address;
+use crate::system::proxy::Proxies;
 
 mod versions;
 

@@ -14,12 +14,12 @@ use super::{Error, Manifest, fetch};
 use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::parts::Store;
 use crate::api::{EtcdBackup, convert};
-use crate::environment::{Environment, SystemEnvironment};
 use crate::planner::backup::{Fingerprint, Phase, Provenance, Run, Search};
 use crate::planner::cause::abridge;
 use crate::planner::continuous::Target;
 use crate::planner::spec::BackupSource;
 use crate::planner::{ClusterId, Timestamp};
+use crate::system::environment::{Environment, SystemEnvironment};
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -30,7 +30,7 @@ const TEXT_BYTES_MAX: usize = 1200;
 /// Selects one backup in a location. Unset fields match everything. It is passed to pods as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Selection {
+pub struct BackupFilter {
     /// The key of the artifact. The store is searched only if neither this nor the location has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
@@ -63,17 +63,17 @@ pub struct Selection {
     pub optional: bool,
 }
 
-impl Selection {
+impl BackupFilter {
     /// What a recovery of the cluster with this name and uid searches for.
-    pub fn of_search(search: &Search, cluster: &str, uid: &str) -> Selection {
-        Selection {
+    pub fn of_search(search: &Search, cluster: &str, uid: &str) -> BackupFilter {
+        BackupFilter {
             expected: search.expected.as_ref().map(Fingerprint::encode),
             cluster: Some(cluster.to_owned()),
             cluster_id: Some(search.cluster_id.to_string()),
             cluster_uid: Some(uid.to_owned()),
             backup: search.name.clone(),
             except: search.except.clone(),
-            ..Selection::default()
+            ..BackupFilter::default()
         }
     }
 
@@ -120,7 +120,7 @@ fn is_named(backup: &str, name: &str) -> bool {
 #[derive(Debug)]
 pub struct Candidate<'a> {
     pub store: Store,
-    pub selection: Selection,
+    pub selection: BackupFilter,
     /// The EtcdBackup that has this store as its destination.
     pub object: Option<&'a EtcdBackup>,
 }
@@ -138,16 +138,16 @@ pub fn locate<'a>(
     let requested = restore
         .and_then(|restore| restore.target.as_ref())
         .filter(|_| expected.is_none());
-    let mut selection = Selection {
+    let mut selection = BackupFilter {
         target: requested.map(convert::restore_target).transpose()?.or(target),
         expected: expected.map(Fingerprint::encode),
         cluster_id: restore
             .and_then(|restore| restore.cluster_id.clone())
             .filter(|_| expected.is_none()),
-        ..Selection::default()
+        ..BackupFilter::default()
     };
     // Whoever names a cluster id or a target expects data.
-    selection.optional = restore.is_some_and(|restore| restore.optional) && selection == Selection::default();
+    selection.optional = restore.is_some_and(|restore| restore.optional) && selection == BackupFilter::default();
     let BackupSource::Backup(name) = source else {
         let store = restore.and_then(|restore| restore.source.clone());
         let store = store.ok_or("spec.bootstrap.restore.source is not set")?;
@@ -200,7 +200,7 @@ pub fn locate<'a>(
                 true => convert::child(object, name, Timestamp(0)).spec.destination,
                 false => object.spec.destination.clone(),
             },
-            selection: Selection {
+            selection: BackupFilter {
                 cluster: cluster.or(is_policy.then(|| name.clone())),
                 ..selection.clone()
             },
@@ -211,7 +211,7 @@ pub fn locate<'a>(
 }
 
 /// How to reach a completed backup. Its policy has the current credentials, and the address and the key of the archive.
-fn reach<'a>(backup: &'a EtcdBackup, policy: Option<&'a EtcdBackup>, mut selection: Selection) -> Candidate<'a> {
+fn reach<'a>(backup: &'a EtcdBackup, policy: Option<&'a EtcdBackup>, mut selection: BackupFilter) -> Candidate<'a> {
     let mut store = convert::effective_backup(backup, policy).spec.destination;
     let mut object = backup;
     if let Some(policy) = policy.filter(|_| selection.target.is_some()) {
@@ -237,7 +237,7 @@ fn reach<'a>(backup: &'a EtcdBackup, policy: Option<&'a EtcdBackup>, mut selecti
 }
 
 /// The verified backups that match, oldest first. Uses only manifests, so it works when all objects are lost.
-pub async fn search(location: &StoreLocation, selection: &Selection) -> Result<Vec<Manifest>, Error> {
+pub async fn search(location: &StoreLocation, selection: &BackupFilter) -> Result<Vec<Manifest>, Error> {
     let manifests = Listing::read(location, None).await?.contents.manifests.into_values();
     let mut found: Vec<Manifest> = manifests.filter(|manifest| selection.matches(manifest)).collect();
     found.sort_by_key(|manifest| manifest.taken_at);
@@ -300,7 +300,7 @@ impl std::fmt::Display for Fetched {
 }
 
 /// Downloads the selected state as a snapshot file.
-pub async fn download(location: &StoreLocation, selection: &Selection, into: &Path) -> Result<Fetched, Error> {
+pub async fn download(location: &StoreLocation, selection: &BackupFilter, into: &Path) -> Result<Fetched, Error> {
     let mut selection = selection.clone();
     selection.key = selection.key.or_else(|| location.key.clone());
     let expected = selection.expected.as_deref().and_then(Fingerprint::decode);
@@ -342,11 +342,11 @@ pub async fn download(location: &StoreLocation, selection: &Selection, into: &Pa
         .and_then(|expected| expected.cluster_id)
         .filter(|_| is_exact && !is_stored)
     {
-        selection = Selection {
+        selection = BackupFilter {
             cluster: selection.cluster,
             cluster_id: Some(id.to_string()),
             target: selection.target,
-            ..Selection::default()
+            ..BackupFilter::default()
         };
     }
     let (target, is_pinned) = (selection.target, selection.is_pinned());
@@ -419,9 +419,9 @@ async fn download_snapshot(
     let id = ClusterId::parse(&manifest.cluster_id).map_or(0, |id| id.0);
     let revision = manifest.current_revision();
     contents.manifests.insert(key.to_owned(), manifest);
-    let selection = Selection {
+    let selection = BackupFilter {
         key: Some(key.to_owned()),
-        ..Selection::default()
+        ..BackupFilter::default()
     };
     Ok(
         match Catalog::select(&contents, &selection, SystemEnvironment.timestamp()) {
@@ -482,9 +482,9 @@ mod tests {
     /// The key of the snapshot with the latest state.
     fn latest(contents: &Contents, cluster_id: Option<&str>) -> Result<String, String> {
         let now = Timestamp(milliseconds("2026-01-01T03:01:00Z".parse().unwrap()));
-        let selection = Selection {
+        let selection = BackupFilter {
             cluster_id: cluster_id.map(str::to_owned),
-            ..Selection::default()
+            ..BackupFilter::default()
         };
         match Catalog::select(contents, &selection, now)?.resolve(Target::Latest, now) {
             Resolution::Point(point) => Ok(point.base.name),

@@ -42,7 +42,7 @@ pub struct BackupJob {
     pub compression: Compression,
     /// `None`: no verification.
     pub verify: Option<Verification>,
-    /// Time limit for the whole backup, see [`crate::clock::scaled_to_size`].
+    /// Time limit for the whole backup, see [`crate::system::clock::scaled_to_size`].
     pub timeout: Duration,
     pub spool: PathBuf,
     pub etcdutl: Etcdutl,
@@ -58,7 +58,7 @@ impl BackupJob {
         progress: &(dyn Fn(Progress) + Sync),
     ) -> Result<Manifest, Error> {
         let db_bytes = member.status().await.map_or(0, |status| status.db_size);
-        let timeout = crate::clock::scaled_to_size(self.timeout, db_bytes);
+        let timeout = crate::system::clock::scaled_to_size(self.timeout, db_bytes);
         let (store, end) = (&self.location.store, Instant::now() + timeout);
         let late = || Error::Timeout(timeout);
         let mut free = Vec::new();

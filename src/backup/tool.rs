@@ -10,12 +10,22 @@ use serde::Deserialize;
 use tokio::process::Command;
 
 use super::Error;
+use crate::system::process::Program;
 
 /// A program with leading arguments, such as `quorate etcdutl`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Etcdutl {
     pub program: OsString,
     pub leading: Vec<OsString>,
+}
+
+impl From<Program> for Etcdutl {
+    fn from(program: Program) -> Etcdutl {
+        Etcdutl {
+            program: program.path.into_os_string(),
+            leading: program.first,
+        }
+    }
 }
 
 /// Output of `etcdutl snapshot status`.

@@ -8,8 +8,8 @@
 use super::Error;
 use crate::certificates::{self, CertificateAuthority, Policy, Usage};
 use crate::etcd_client::{Access, Connections};
-use crate::files;
 use crate::planner::access::ROOT;
+use crate::system::files;
 use std::ffi::OsString;
 use std::net::TcpListener;
 use std::path::Path;
@@ -70,7 +70,7 @@ impl Server {
             .spawn()
             .map_err(|error| failed("it cannot be started", error))?;
         let db_bytes = std::fs::metadata(data.join("member/snap/db")).map_or(0, |file| file.len());
-        let timeout = crate::clock::scaled_to_size(START, db_bytes);
+        let timeout = crate::system::clock::scaled_to_size(START, db_bytes);
         let found = ask(&mut child, &client, access, revision, &log, timeout).await;
         // Its files are removed with the spool directory.
         child.kill().await.ok();

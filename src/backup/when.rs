@@ -2,9 +2,9 @@
 //!
 //! Invariant: a text that can mean two times is refused.
 
-use crate::environment::{Environment, SystemEnvironment};
 use crate::planner::Timestamp;
 use crate::planner::continuous::Target;
+use crate::system::environment::{Environment, SystemEnvironment};
 
 const FORMS: &str = "use a revision (1234), a time with its zone (2026-03-01T14:30:00Z), a time ago (10m), or latest";
 

@@ -1,16 +1,16 @@
 //! `quorate backups`: shows the catalog of a location.
 
-use super::plugin::Format;
-use super::plugin::table::{self, bytes};
+use super::commands::Format;
+use super::commands::table::{self, bytes};
 use crate::api::continuous::ArchiveWindow;
 use crate::backup::catalog::lineage::{self, Branch, Lineage};
 use crate::backup::catalog::{Catalog, Contents, Resolution};
 use crate::backup::listing::Listing;
 use crate::backup::pod;
-use crate::backup::source::Selection;
-use crate::environment::{Environment, SystemEnvironment};
+use crate::backup::source::BackupFilter;
 use crate::planner::continuous::Target;
 use crate::planner::{ClusterId, Timestamp};
+use crate::system::environment::{Environment, SystemEnvironment};
 use serde::Serialize;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -90,13 +90,13 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 fn list(contents: &Contents, lineage: &Lineage, now: Timestamp) -> ListedLineage {
-    let selection = Selection {
+    let selection = BackupFilter {
         cluster: Some(lineage.cluster.clone()),
         cluster_id: lineage
             .branches
             .last()
             .map(|branch| ClusterId(branch.cluster_id).to_string()),
-        ..Selection::default()
+        ..BackupFilter::default()
     };
     let catalog = Catalog::select(contents, &selection, now);
     let latest =

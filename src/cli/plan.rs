@@ -1,11 +1,11 @@
 //! `quorate plan`: what applying a manifest would do, locally or on Kubernetes, without changing anything.
 
-use super::plugin::table;
-use super::plugin::{Format, Selection};
+use super::commands::table;
+use super::commands::{Format, Selection};
+use crate::cli::backend::ManifestPlan;
+use crate::operator::reconciler::preview::{ClusterPlan, Ending, PlannedStep};
+use crate::operator::runtime::local::manifests::{read_stdin, read_texts};
 use crate::planner::estimate;
-use crate::platform::ManifestPlan;
-use crate::reconciler::preview::{ClusterPlan, Ending, PlannedStep};
-use crate::runtime::local::manifests::{read_stdin, read_texts};
 use clap::Args;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -64,13 +64,13 @@ pub async fn run(arguments: PlanArgs) -> anyhow::Result<ExitCode> {
     run_in(&selection, &options, output).await
 }
 
-/// Plans for the selected platform.
+/// Plans for the selected backend.
 pub async fn run_in(selection: &Selection, options: &PlanOptions, output: Format) -> anyhow::Result<ExitCode> {
     let (file, texts) = match options.file.as_os_str() == "-" {
         true => (Path::new("stdin"), read_stdin()?),
         false => (options.file.as_path(), read_texts(&options.file)?),
     };
-    let report = selection.platform().await?.plan_manifest(file, texts).await?;
+    let report = selection.backend().await?.plan_manifest(file, texts).await?;
     table::print(&report, output, |_| text(&report, selection.dir.as_deref()))?;
     let changes = !report.backups.is_empty() || report.clusters.iter().any(|cluster| !cluster.steps.is_empty());
     Ok(match changes && options.exit_code {

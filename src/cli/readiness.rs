@@ -5,7 +5,7 @@
 //! 2. After its first success, the probe always succeeds and no longer calls the API server.
 
 use crate::api::EtcdCluster;
-use crate::{http_server, kube_client};
+use crate::system::{http_server, kube_client};
 use anyhow::{Context, ensure};
 use clap::Args;
 use http::StatusCode;

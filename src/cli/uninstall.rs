@@ -4,8 +4,8 @@
 
 use crate::api::decode::Decoded;
 use crate::api::{EtcdBackup, EtcdCluster};
-use crate::clock;
-use crate::kube_client;
+use crate::system::clock;
+use crate::system::kube_client;
 use anyhow::Context;
 use clap::Args;
 use kube::api::DeleteParams;

@@ -8,9 +8,9 @@
 mod scan;
 
 use super::{Error, HashKv, Member, Status};
-use crate::clock;
 use crate::planner::MemberId;
 use crate::planner::verification::Comparison;
+use crate::system::clock;
 use std::time::Duration;
 
 /// How long a member gets to apply a revision.

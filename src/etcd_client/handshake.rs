@@ -6,7 +6,7 @@
 use super::api::Dialer;
 use super::tls;
 use crate::certificates::Identity;
-use crate::clock;
+use crate::system::clock;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

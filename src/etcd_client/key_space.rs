@@ -3,8 +3,8 @@
 //! They use generated clients, because `etcd_client` has neither `AuthStatus` nor the fragment flag of a watch response.
 
 use super::{Error, Member};
-use crate::clock;
 use crate::planner::access::prefix_range;
+use crate::system::clock;
 use bytes::Bytes;
 use etcd_client::Channel;
 use history::filter::Range;

@@ -5,7 +5,7 @@
 use super::clients::is_unsupported;
 use super::key_space::KeySpace;
 use super::{Error, Member};
-use crate::clock;
+use crate::system::clock;
 use futures_util::future::join_all;
 use history::filter::Range;
 use load::Table;

@@ -7,7 +7,7 @@
 //!    watcher that is added much later needs a new stream.
 
 use super::login::{Login, TokenKey};
-use crate::environment::{Environment, SystemEnvironment};
+use crate::system::environment::{Environment, SystemEnvironment};
 use bytes::Bytes;
 use etcd_client::{Channel, Client, ConnectOptions, GetOptions};
 use futures_util::{StreamExt, stream};

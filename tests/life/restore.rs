@@ -10,7 +10,7 @@ use quorate::backup::catalog::{Catalog, Contents, Point, Resolution};
 use quorate::backup::continuous::replay::Replay;
 use quorate::backup::listing::Listing;
 use quorate::backup::location::StoreLocation;
-use quorate::backup::source::Selection;
+use quorate::backup::source::BackupFilter;
 use quorate::planner::Timestamp;
 use quorate::planner::continuous::Target;
 
@@ -29,7 +29,7 @@ pub struct Reader<'a> {
     pub access: &'a Access,
     pub contents: &'a Contents,
     pub catalog: Catalog<'a>,
-    selection: &'a Selection,
+    selection: &'a BackupFilter,
     now: Timestamp,
 }
 
@@ -37,7 +37,7 @@ impl<'a> Reader<'a> {
     pub fn new(
         (cloud, access): (&'a Cloud, &'a Access),
         contents: &'a Contents,
-        selection: &'a Selection,
+        selection: &'a BackupFilter,
         now: u64,
     ) -> Result<Reader<'a>, String> {
         Ok(Reader {

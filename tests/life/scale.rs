@@ -11,7 +11,7 @@ use quorate::backup::listing::Listing;
 use quorate::backup::location::StoreLocation;
 use quorate::backup::manifest::SUFFIX;
 use quorate::backup::s3::{Location, static_credentials};
-use quorate::backup::source::Selection;
+use quorate::backup::source::BackupFilter;
 use quorate::backup::{Destination, Store};
 use quorate::planner::Timestamp;
 use quorate::planner::backup::child_name;
@@ -123,7 +123,7 @@ async fn serve(objects: Objects) -> (StoreLocation, Arc<AtomicUsize>) {
 /// The time for a status, two restores and a round of retention.
 fn time_queries(contents: &Contents) -> Duration {
     let (started, now) = (Instant::now(), Timestamp(START + 20_000 * MINUTE));
-    let catalog = Catalog::select(contents, &Selection::default(), now).unwrap();
+    let catalog = Catalog::select(contents, &BackupFilter::default(), now).unwrap();
     assert!(catalog.windows().len() > contents.manifests.len());
     for target in [Target::Latest, Target::Revision(3)] {
         assert!(matches!(catalog.resolve(target, now), Resolution::Point(_)), "{target}");

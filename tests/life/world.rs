@@ -12,12 +12,12 @@ use quorate::api::etcd_cluster::EtcdClusterSpec;
 use quorate::api::parts::{NameRef, Store};
 use quorate::api::{EtcdBackup, convert};
 use quorate::backup::catalog::{Contents, Point};
-use quorate::backup::source::{self, Selection};
+use quorate::backup::source::{self, BackupFilter};
+use quorate::operator::reconciler::data_dir::RevisionFloor;
 use quorate::planner::backup::{self, Parent, Phase, Request};
 use quorate::planner::continuous::{Target, Window, extra_snapshot};
 use quorate::planner::spec::BackupSource;
 use quorate::planner::{ClusterId, Timestamp};
-use quorate::reconciler::data_dir::RevisionFloor;
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -367,7 +367,7 @@ impl World {
     }
 
     /// Where a restore looks for a policy or a backup.
-    pub fn locate(&self, name: &str, target: Option<Target>) -> Result<(Access, Selection), Violation> {
+    pub fn locate(&self, name: &str, target: Option<Target>) -> Result<(Access, BackupFilter), Violation> {
         let policies = self.policies.iter().map(|policy| &policy.object);
         let hides_policy = self.has(Bug::OutdatedCredentials) && name != self.policies[0].name;
         let backups = self.policies.iter().flat_map(|policy| &policy.backups);
@@ -402,7 +402,7 @@ impl World {
     }
 
     /// Returns the state, the id of its lineage, and the highest revision in the store. Without a target, it is the selected snapshot.
-    fn fetch(&self, access: &Access, selection: &Selection) -> Result<(Restored, String, i64), String> {
+    fn fetch(&self, access: &Access, selection: &BackupFilter) -> Result<(Restored, String, i64), String> {
         let contents = self.contents_for_restore(access);
         let reader = Reader::new((&self.cloud, access), &contents, selection, self.now)?;
         let restored = match selection.target {
@@ -442,7 +442,7 @@ impl World {
     fn fetch_advertised(
         &self,
         access: &Access,
-        selection: &Selection,
+        selection: &BackupFilter,
         expected: Position,
     ) -> Result<(Restored, String, i64), Violation> {
         let fetched = self.fetch(access, selection);

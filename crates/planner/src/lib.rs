@@ -257,7 +257,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
 }
 
 /// Asks the deciders in order of priority.
-fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal: &mut Journal) -> Next {
+fn decide(view: &view::ClusterView<'_>, selection: &program::SelectedProgram, journal: &mut Journal) -> Next {
     if view.spec.is_external() {
         return external::decide(view, journal);
     }
@@ -296,7 +296,7 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::Selection, journal:
 
 fn background(
     view: &view::ClusterView<'_>,
-    selection: &program::Selection,
+    selection: &program::SelectedProgram,
     journal: &Journal,
     next: &Next,
 ) -> Vec<BackgroundTask> {

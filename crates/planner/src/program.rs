@@ -27,7 +27,7 @@ const OLDEST_TARGET: MinorVersion = MinorVersion { major: 3, minor: 5 };
 const REPORTS_STORAGE: MinorVersion = MinorVersion { major: 3, minor: 6 };
 
 /// The server that members run now.
-pub(super) struct Selection {
+pub(super) struct SelectedProgram {
     pub program: Program,
     /// What keeps them from running that of the spec.
     pending: Option<Pending>,
@@ -48,7 +48,7 @@ enum Pending {
 }
 
 /// Selects the program of the spec, or the current one as long as a member could not run the other.
-pub(super) fn select(view: &ClusterView<'_>) -> Selection {
+pub(super) fn select(view: &ClusterView<'_>) -> SelectedProgram {
     let data_version = data_version(view);
     let intermediate = data_version.and_then(|data| intermediate(view, data));
     let desired = intermediate.cloned().unwrap_or_else(|| view.spec.program());
@@ -60,7 +60,7 @@ pub(super) fn select(view: &ClusterView<'_>) -> Selection {
         },
         _ => (None, desired),
     };
-    Selection {
+    SelectedProgram {
         program,
         pending,
         data_version,
@@ -150,7 +150,7 @@ pub(super) fn data_version(view: &ClusterView<'_>) -> Option<MinorVersion> {
     }
 }
 
-impl Selection {
+impl SelectedProgram {
     /// Whether members may be restarted with other settings. Those for another version could keep them from starting.
     pub fn allows_rollout(&self) -> bool {
         matches!(self.pending, None | Some(Pending::Unfinished))

@@ -12,7 +12,7 @@ use crate::kubernetes::claim_of;
 use crate::logs::contains_private_key;
 use crate::world::State;
 use http::Method;
-use quorate::clock::{self, Instant};
+use quorate::system::clock::{self, Instant};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -5,7 +5,7 @@ mod access;
 use crate::api::object::{Key, is_deleting, uid};
 use crate::checks::{Invariant, Violation};
 use crate::world::{State, World};
-use quorate::clock;
+use quorate::system::clock;
 use serde_json::{Value, json};
 use std::time::Duration;
 

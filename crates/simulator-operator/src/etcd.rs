@@ -19,7 +19,7 @@ use crate::checks::{Invariant, Violation};
 use crate::kubernetes::backup_jobs::StoredBackup;
 use crate::tls::CertificateSet;
 use data::{DataDir, EntryKind, Member};
-use quorate::clock::Instant;
+use quorate::system::clock::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Default)]

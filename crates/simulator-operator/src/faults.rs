@@ -4,7 +4,7 @@
 
 use crate::api::request::ApiRequest;
 use http::Method;
-use quorate::clock::Instant;
+use quorate::system::clock::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ use crate::operators::OperatorDeployment;
 use crate::run::run_with;
 use crate::script::{self, script_error};
 use crate::world::{self, State, World};
-use quorate::clock;
+use quorate::system::clock;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, mpsc};

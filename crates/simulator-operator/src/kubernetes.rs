@@ -20,7 +20,7 @@ use crate::api::object::{field, uid};
 use crate::etcd::external::is_external;
 use crate::world::State;
 use kubelet::PodRecord;
-use quorate::clock::{self, Instant};
+use quorate::system::clock::{self, Instant};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

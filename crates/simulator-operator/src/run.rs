@@ -11,7 +11,7 @@ use crate::operators::OperatorDeployment;
 use crate::script::Script;
 use crate::world::World;
 use crate::{kubernetes, logs, script, tls};
-use quorate::clock::{self, Manual};
+use quorate::system::clock::{self, Manual};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::hash::Hasher as _;

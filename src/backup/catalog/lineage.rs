@@ -7,7 +7,7 @@
 
 use super::{Contents, base};
 use crate::backup::Manifest;
-use crate::backup::source::Selection;
+use crate::backup::source::BackupFilter;
 use crate::planner::backup::Parent;
 use crate::planner::reason::rounded;
 use crate::planner::{ClusterId, Timestamp};
@@ -211,7 +211,7 @@ pub fn all(contents: &Contents) -> Vec<Lineage> {
 /// The lineage that a selection means, and those of its branches that can be current.
 pub(super) fn choose(
     contents: &Contents,
-    selection: &Selection,
+    selection: &BackupFilter,
     now: Timestamp,
 ) -> Result<(Lineage, Vec<Branch>), String> {
     let id = selection.cluster_id.as_deref().and_then(ClusterId::parse);

@@ -3,8 +3,8 @@
 use super::Contents;
 use super::lineage::{self, Branch};
 use crate::backup::Manifest;
+use crate::operator::reconciler::REVISION_MARGIN;
 use crate::planner::Timestamp;
-use crate::reconciler::REVISION_MARGIN;
 
 /// Describes the newest lineage that ended before the lineage of this backup started.
 pub fn predecessor(contents: &Contents, backup: &Manifest) -> Option<String> {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use crate::backup::connector::StoreConnector;
 use crate::backup::store::Error;
-use crate::proxy::Proxies;
+use crate::system::proxy::Proxies;
 
 #[derive(Debug, Clone)]
 pub(super) struct Transport(Arc<StoreConnector>);

@@ -19,7 +19,7 @@ use crate::api::parts;
 use crate::backup::location::{Secrets, text_entry};
 use crate::backup::s3;
 use crate::backup::store::Error;
-use crate::proxy::Proxies;
+use crate::system::proxy::Proxies;
 
 const GOOGLE_METADATA_SERVER: &str = "metadata.google.internal";
 /// Entries of a Secret with the key of a Google service account, also as other tools name them.

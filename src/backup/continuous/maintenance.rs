@@ -9,7 +9,7 @@ use super::replay::Replay;
 use super::{failure, now, read_segment, spool_segment, upload};
 use crate::backup::catalog::{Point, parent_key};
 use crate::backup::listing::Listing;
-use crate::backup::source::Selection;
+use crate::backup::source::BackupFilter;
 use crate::backup::worker::blocking;
 use crate::backup::{Error, store};
 use crate::planner::backup::Parent;
@@ -297,7 +297,7 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
     };
     let spool = &recording.job.spool;
     let directory = tempfile::tempdir_in(spool).map_err(Error::unwritable(spool))?;
-    let mut replay = Replay::new(listing.clone(), Selection::default());
+    let mut replay = Replay::new(listing.clone(), BackupFilter::default());
     let point = Point {
         timeline: Some(timeline.directory.clone()),
         revision: newest.revision,

@@ -5,7 +5,7 @@ use super::replay::Replay;
 use crate::backup::catalog::{Catalog, Point};
 use crate::backup::listing::Listing;
 use crate::backup::location::StoreLocation;
-use crate::backup::source::Selection;
+use crate::backup::source::BackupFilter;
 use crate::backup::worker::blocking;
 use crate::backup::{Error, fetch};
 use crate::planner::Timestamp;
@@ -23,7 +23,7 @@ use std::path::Path;
 pub struct Query {
     pub filter: Filter,
     pub span: Span,
-    pub selection: Selection,
+    pub selection: BackupFilter,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

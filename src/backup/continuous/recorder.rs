@@ -10,7 +10,7 @@ use super::{maintenance, now, read_segment, spool_segment, upload};
 use crate::api::{EtcdBackup, convert};
 use crate::backup::listing::Listing;
 use crate::backup::location::StoreLocation;
-use crate::backup::run::Source;
+use crate::backup::run::SourceCluster;
 use crate::backup::{Error, store};
 use crate::etcd_client::key_space::KeySpace;
 use archive::recorder::{Break, Probe, Recorder};
@@ -46,7 +46,7 @@ pub struct Job {
     pub policy: EtcdBackup,
     /// Name of the cluster in keys.
     pub cluster: String,
-    pub source: Box<dyn Fn() -> Result<Source, String> + Send + Sync>,
+    pub source: Box<dyn Fn() -> Result<SourceCluster, String> + Send + Sync>,
     pub open: Box<dyn Fn() -> Result<StoreLocation, store::Error> + Send + Sync>,
     /// A directory of its own. Only the backlog in it survives a restart.
     pub spool: PathBuf,

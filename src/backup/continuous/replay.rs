@@ -5,7 +5,7 @@
 use super::{failure, now, read_segment};
 use crate::backup::catalog::{Catalog, Contents, Point, Resolution};
 use crate::backup::listing::Listing;
-use crate::backup::source::Selection;
+use crate::backup::source::BackupFilter;
 use crate::backup::worker::blocking;
 use crate::backup::{Error, Manifest, examine, fetch};
 use crate::planner::Timestamp;
@@ -28,13 +28,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// Works on the lineage that a selection means.
 pub struct Replay {
     pub listing: Listing,
-    selection: Selection,
+    selection: BackupFilter,
     /// See [`Catalog::encrypted_branch`].
     ignores_plaintext: bool,
 }
 
 impl Replay {
-    pub fn new(listing: Listing, selection: Selection) -> Replay {
+    pub fn new(listing: Listing, selection: BackupFilter) -> Replay {
         Replay {
             listing,
             selection,

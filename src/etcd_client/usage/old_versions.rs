@@ -9,7 +9,7 @@ use super::super::key_space::KeySpace;
 use super::super::range::Entry;
 use super::super::{Error, Member};
 use super::{Prefix, Tally};
-use crate::clock;
+use crate::system::clock;
 use bytes::Bytes;
 use history::filter::Range;
 use proto::mvccpb::event::EventType;

@@ -6,7 +6,7 @@ use super::store::{ApiError, DeleteOptions};
 use crate::faults::Caller;
 use crate::world::State;
 use http::Method;
-use quorate::clock;
+use quorate::system::clock;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;

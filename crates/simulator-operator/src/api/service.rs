@@ -14,7 +14,7 @@ use http::{Method, Request, Response};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
 use kube::client::Body as RequestBody;
-use quorate::clock;
+use quorate::system::clock;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -6,7 +6,7 @@ use super::service::{error_status, metadata_only};
 use super::store::{ApiError, Change, EventType};
 use crate::world::World;
 use bytes::Bytes;
-use quorate::clock;
+use quorate::system::clock;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::sync::Arc;

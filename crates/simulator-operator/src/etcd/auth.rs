@@ -1,7 +1,7 @@
 //! The users and roles of a simulated cluster. They are part of its log, so snapshots and recoveries carry them along.
 
 use proto::authpb::Permission;
-use quorate::clock::Instant;
+use quorate::system::clock::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The name of both the administrator and its role.

@@ -3,7 +3,7 @@
 use super::data::{DataDir, DatabaseSize};
 use super::startup::InitialCluster;
 use super::{Etcd, Process};
-use quorate::clock;
+use quorate::system::clock;
 
 const PREFIX: &str = "external/";
 

@@ -3,7 +3,7 @@
 use super::data::{DataDir, Entry, EntryKind, Position};
 use super::{Etcd, Leader};
 use crate::checks::Invariant;
-use quorate::clock;
+use quorate::system::clock;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

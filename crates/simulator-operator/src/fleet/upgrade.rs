@@ -7,7 +7,7 @@ use crate::convergence::{self, CONVERGENCE_TIMEOUT};
 use crate::kubernetes::container;
 use crate::operators::OperatorDeployment;
 use crate::world::{self, World};
-use quorate::clock;
+use quorate::system::clock;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::api::object::{Key, field, text, timestamp};
 use crate::etcd::Etcd;
 use crate::etcd::data::{DataDir, hash_id};
 use crate::world::State;
-use quorate::backup::source::Selection;
+use quorate::backup::source::BackupFilter;
 use quorate::planner::ClusterId;
 use quorate::planner::backup::Fingerprint;
 use serde_json::{Value, json};
@@ -143,7 +143,7 @@ fn select<'a>(etcd: &'a Etcd, pod: &Value) -> Result<Option<(&'a String, &'a Sto
     if etcd.store_down {
         return Err(STORE_DOWN.to_owned());
     }
-    let selection: Selection =
+    let selection: BackupFilter =
         serde_json::from_str(argument(pod, "--selection").unwrap_or_default()).map_err(|error| error.to_string())?;
     let location: Value = serde_json::from_str(argument(pod, "--location").unwrap_or_default()).unwrap_or_default();
     let named = selection.key.as_deref().or(location["s3"]["key"].as_str());
@@ -193,7 +193,7 @@ pub(super) fn read(etcd: &Etcd, pod: &Value) -> Result<Result<(DataDir, String),
         Some(Defect::Sealed) => Err("its key is missing"),
         Some(Defect::Foreign) => Ok((backup.data.clone(), "restore the data of another cluster".to_owned())),
         None => {
-            let selection: Selection =
+            let selection: BackupFilter =
                 serde_json::from_str(argument(pod, "--selection").unwrap_or_default()).unwrap_or_default();
             let description = format!("restore backup {} ", key.trim_start_matches(PREFIX));
             super::recorder::replay(etcd, &backup.data, selection.target).map(|data| (data, description))

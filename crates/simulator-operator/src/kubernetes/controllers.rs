@@ -5,7 +5,7 @@ use crate::api::object::{Key, is_deleting, text, timestamp, uid};
 use crate::api::resources::KINDS;
 use crate::api::store::DeleteOptions;
 use crate::world::State;
-use quorate::clock;
+use quorate::system::clock;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;

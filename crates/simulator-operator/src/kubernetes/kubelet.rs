@@ -10,7 +10,7 @@ use crate::etcd::Process;
 use crate::etcd::startup::InitialCluster;
 use crate::tls::CertificateSet;
 use crate::world::State;
-use quorate::clock::{self, Instant};
+use quorate::system::clock::{self, Instant};
 use serde_json::{Value, json};
 use std::time::Duration;
 

@@ -1,0 +1,134 @@
+//! `kubectl quorate`: inspects clusters, and requests maintenance from the operator.
+//!
+//! ```text
+//! selection   the options that choose a backend      status explain doctor top report     read only
+//! table, cause, exposition, follow   input and output   backup restore request handover      write objects for the operator
+//! keys        history, get, diff and undelete
+//! ```
+//! Invariants:
+//! 1. Commands never change members directly. They write a request into an object, and the planner executes it when it is safe.
+//!    Only `undelete` writes keys, as a client.
+//! 2. Only results go to stdout; progress and hints go to stderr.
+//! 3. Colors are used on terminals only, and not with NO_COLOR.
+
+mod backup;
+mod cause;
+mod doctor;
+mod explain;
+mod exposition;
+mod follow;
+mod handover;
+mod keys;
+mod report;
+mod request;
+mod restore;
+mod selection;
+pub mod status;
+pub mod table;
+mod top;
+
+pub use selection::Selection;
+
+use super::plan;
+use clap::{Parser, Subcommand, ValueEnum};
+use std::process::ExitCode;
+
+/// Inspect and maintain etcd clusters
+#[derive(Debug, Parser)]
+#[command(name = "kubectl-quorate", bin_name = "kubectl quorate", version, about)]
+pub struct Options {
+    #[command(flatten)]
+    pub selection: Selection,
+    /// Output format
+    #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
+    pub output: Format,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    Table,
+    /// A table with complete messages
+    Wide,
+    Json,
+    Yaml,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Show members with role, lag, database size, alarms and certificate expiry
+    Status {
+        /// Name of the cluster [default: all clusters of the namespace]
+        cluster: Option<String>,
+    },
+    /// Show the next planned action and anything blocking it
+    Explain {
+        /// Name of the cluster; optional if there is only one
+        cluster: Option<String>,
+    },
+    /// Show what applying a manifest would do: all remaining steps, restarts and possible data loss
+    Plan(plan::PlanOptions),
+    /// Check performance, monitoring and security of a cluster, or of any etcd with --endpoints. The exit code is 1 if a check fails
+    Doctor(doctor::Options),
+    /// Take a backup now, with the settings of the cluster's backup policy
+    Backup(backup::Options),
+    /// Roll a cluster back to a backup, or print the manifest that restores one into a new cluster
+    Restore(restore::Options),
+    /// Show the versions of a key or of a Kubernetes object
+    History(keys::HistoryOptions),
+    /// Show a key or a Kubernetes object as it was at an earlier time
+    Get(keys::GetOptions),
+    /// Show how the keys of a prefix or of a Kubernetes namespace have changed
+    Diff(keys::DiffOptions),
+    /// Write back the deleted keys of a prefix or of a Kubernetes namespace. All other keys stay as they are
+    Undelete(keys::undelete::Options),
+    /// Defragment all members, one at a time, the leader last
+    Defrag(request::Request),
+    /// Transfer the leadership to another member
+    MoveLeader(request::MoveLeader),
+    /// Replace a member, and retain its data
+    Replace(request::Replace),
+    /// Approve the recovery of a cluster without quorum, which `explain` shows with its possible data loss
+    Recover(request::Recover),
+    /// Hand a cluster over to external members, with a check of every step
+    Handover(handover::Options),
+    /// Show the key prefixes that use the most space, or the clients and prefixes that cause the most load
+    Top(top::Options),
+    /// Write an archive for support: status, events, plans, logs and metrics, without Secrets or etcd values
+    Report(report::Options),
+}
+
+/// Runs a command and returns the exit code.
+pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
+    let Options {
+        selection,
+        output,
+        command,
+    } = options;
+    match command {
+        Command::Status { cluster } => status::run(&selection, cluster.as_deref(), output).await?,
+        Command::Explain { cluster } => explain::run(&selection, cluster.as_deref(), output).await?,
+        Command::Backup(options) => backup::run(&selection, &options, output).await?,
+        Command::Restore(options) => restore::run(&selection, &options, output).await?,
+        Command::History(options) => keys::history(&selection, &options, output).await?,
+        Command::Get(options) => keys::get(&selection, &options, output).await?,
+        Command::Diff(options) => keys::diff(&selection, &options, output).await?,
+        Command::Undelete(options) => keys::undelete::run(&selection, &options, output).await?,
+        Command::Defrag(options) => request::defrag(&selection, &options, output).await?,
+        Command::MoveLeader(options) => request::move_leader(&selection, &options, output).await?,
+        Command::Replace(options) => request::replace(&selection, &options, output).await?,
+        Command::Recover(options) => request::recover(&selection, &options, output).await?,
+        Command::Handover(options) => handover::run(&selection, &options, output).await?,
+        Command::Top(options) => top::run(&selection, &options, output).await?,
+        Command::Report(options) => report::run(&selection, &options, output).await?,
+        Command::Plan(options) => return plan::run_in(&selection, &options, output).await,
+        Command::Doctor(options) => {
+            return Ok(match doctor::run(&selection, &options, output).await? {
+                true => ExitCode::SUCCESS,
+                false => ExitCode::FAILURE,
+            });
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

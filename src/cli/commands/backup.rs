@@ -1,0 +1,170 @@
+//! `kubectl quorate backup`: creates an `EtcdBackup` and waits for it.
+//!
+//! Invariant: the new object has the settings of a policy but does not belong to it, so the policy's retention ignores it.
+
+use super::follow::WaitOptions;
+use super::table::{self, bytes};
+use super::{Format, Selection};
+use crate::api::etcd_backup::BackupPhase;
+use crate::api::etcd_backup::EtcdBackupStatus;
+use crate::api::{EtcdBackup, convert};
+use crate::cli::backend::{Backend, KnownCluster};
+use crate::planner::Timestamp;
+use anyhow::{Context, bail};
+use clap::Args;
+use kube::ResourceExt;
+use kube::api::ObjectMeta;
+use serde::Serialize;
+use std::time::Duration;
+use tokio::time::Instant;
+
+#[derive(Debug, Clone, Args)]
+pub struct Options {
+    /// Name of the cluster; optional if there is only one
+    pub cluster: Option<String>,
+    /// EtcdBackup to copy the settings from [default: the only policy of the cluster]
+    #[arg(long)]
+    pub like: Option<String>,
+    /// Name of the new EtcdBackup [default: the policy's name and the time]
+    #[arg(long)]
+    pub name: Option<String>,
+    #[command(flatten)]
+    pub wait: WaitOptions,
+}
+
+#[derive(Debug, Serialize)]
+struct Outcome {
+    name: String,
+    status: EtcdBackupStatus,
+}
+
+pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
+    let backend = selection.backend().await?;
+    let known = backend.one(options.cluster.as_deref()).await?;
+    let existing = backend.backups(&known).await?;
+    let template = template(&existing, &known.name, options.like.as_deref())?;
+    let now = jiff::Timestamp::now();
+    let name = match &options.name {
+        Some(name) => name.clone(),
+        None => format!("{}-{}", template.name_any(), now.strftime("%Y%m%d%H%M%S")),
+    };
+    let moment = Timestamp(u64::try_from(now.as_millisecond()).unwrap_or(0));
+    let mut object = convert::child(template, &name, moment);
+    object.metadata = ObjectMeta {
+        name: Some(name.clone()),
+        namespace: object.metadata.namespace,
+        ..ObjectMeta::default()
+    };
+    backend.create_backup(&known, object).await?;
+    eprintln!("{name}: created");
+    let status = match options.wait.no_wait {
+        true => EtcdBackupStatus::default(),
+        false => wait_for(&*backend, &known, &name, &options.wait).await?,
+    };
+    let failed = status.phase == Some(BackupPhase::Failed);
+    let outcome = Outcome { name, status };
+    table::print(&outcome, output, |_| text(&outcome))?;
+    if failed {
+        bail!(
+            "{}: {}",
+            outcome.name,
+            outcome.status.message.as_deref().unwrap_or("the backup failed")
+        );
+    }
+    Ok(())
+}
+
+fn template<'a>(existing: &'a [EtcdBackup], cluster: &str, like: Option<&str>) -> anyhow::Result<&'a EtcdBackup> {
+    if let Some(name) = like {
+        return existing
+            .iter()
+            .find(|backup| backup.name_any() == name)
+            .with_context(|| format!("--like {name}: {cluster} has no such EtcdBackup"));
+    }
+    let policies: Vec<&EtcdBackup> = existing
+        .iter()
+        .filter(|backup| backup.spec.schedule.is_some())
+        .collect();
+    match policies.as_slice() {
+        [policy] => Ok(policy),
+        [] => bail!(
+            "{cluster} has no backup policy: name an EtcdBackup with --like, or apply one of \
+             config/samples/backup-*.yaml"
+        ),
+        several => {
+            let names: Vec<String> = several.iter().map(|policy| policy.name_any()).collect();
+            bail!(
+                "{cluster} has several policies: select one with --like: {}",
+                names.join(", ")
+            )
+        }
+    }
+}
+
+async fn wait_for(
+    backend: &dyn Backend,
+    cluster: &KnownCluster,
+    name: &str,
+    wait: &WaitOptions,
+) -> anyhow::Result<EtcdBackupStatus> {
+    let end = Instant::now() + Duration::from_secs(wait.timeout);
+    let mut printed = String::new();
+    loop {
+        let all = backend.backups(cluster).await?;
+        let object = all.iter().find(|backup| backup.name_any() == name);
+        let status = object
+            .context("the EtcdBackup was deleted")?
+            .status
+            .clone()
+            .unwrap_or_default();
+        let phase = status.phase.unwrap_or_default();
+        let line = match &status.message {
+            Some(message) => format!("{phase}: {message}"),
+            None => phase.to_string(),
+        };
+        if line != printed {
+            eprintln!("{name}: {line}");
+            printed = line;
+        }
+        if matches!(
+            phase,
+            BackupPhase::Completed | BackupPhase::Unusable | BackupPhase::Failed
+        ) {
+            return Ok(status);
+        }
+        if Instant::now() > end {
+            bail!(
+                "{name} has not finished after {} s; the operator continues",
+                wait.timeout
+            );
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+fn text(outcome: &Outcome) -> String {
+    let status = &outcome.status;
+    let Some(artifact) = &status.artifact else {
+        return format!("{}: {}\n", outcome.name, status.phase.unwrap_or_default());
+    };
+    let keys = artifact.store.get("liveKeys").cloned();
+    let dispute = status.conditions.iter().find(|known| known.kind == "Verified");
+    let verified = match &status.verified {
+        Some(verified) => format!(
+            "verified at {} (hash {}, {} keys)",
+            verified.time,
+            verified.hash,
+            keys.unwrap_or_else(|| verified.keys.to_string())
+        ),
+        None => dispute.map_or("not verified".to_owned(), |known| {
+            format!("not verified: {}", known.message)
+        }),
+    };
+    format!(
+        "{}: revision {}, {} in {}, {verified}\n",
+        outcome.name,
+        artifact.revision,
+        bytes(u64::try_from(artifact.size_bytes).unwrap_or(0)),
+        artifact.uri
+    )
+}

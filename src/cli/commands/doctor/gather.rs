@@ -1,0 +1,340 @@
+//! Collects the facts: queries every member, samples a few keys, and reads the objects of the cluster.
+//!
+//! Invariants:
+//! 1. Members are queried concurrently, so an unreachable one does not delay the others.
+//! 2. Only the prefixes of values are checked, and values are never printed: they may be Secrets.
+
+use super::Options;
+use super::facts::{AnonymousAccess, Backups, CertificateFacts, Facts, Managed, MemberFacts, Policy, Stored};
+use crate::api::EtcdBackup;
+use crate::api::etcd_backup::BackupPhase;
+use crate::api::schedule::parse_rfc3339;
+use crate::api::status::Condition;
+use crate::cli::backend::fetch::HttpResponse;
+use crate::cli::backend::{KnownCluster, MemberConnections, MemberEndpoint};
+use crate::cli::commands::Selection;
+use crate::cli::commands::exposition::Samples;
+use crate::cli::commands::status::now;
+use crate::cli::describe::conditions::problems;
+use crate::cli::describe::windows;
+use crate::etcd_client::Member;
+use crate::etcd_client::range::RangeReader;
+use crate::planner::status::DATA_VERIFIED;
+use anyhow::{Context, bail};
+use futures_util::future::join_all;
+use kube::ResourceExt;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// How many values are sampled to check encryption at rest.
+const SAMPLES: usize = 20;
+
+pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::Result<Facts> {
+    let mut facts = Facts {
+        now: now(),
+        ..Facts::default()
+    };
+    let mut api_server_cas = Vec::new();
+    let members = match selection.endpoints()? {
+        Some(endpoints) => {
+            facts.name = endpoints.urls.join(",");
+            endpoints.connect().await
+        }
+        None => {
+            let backend = selection.backend().await?;
+            let known = backend.one(options.cluster.as_deref()).await?;
+            facts.name.clone_from(&known.name);
+            facts.managed = (!known.is_external()).then(|| managed(&known));
+            facts.backups = backups(&backend.backups(&known).await?);
+            let problem = |kind: &str| {
+                problems(&known.status)
+                    .find(|found| found.kind == kind)
+                    .map(|found| found.message.clone())
+            };
+            facts.backups.problem = problem("BackupReady").or_else(|| problem("BackupsLeft"));
+            facts.crashes = problem("MembersCrashed");
+            let is_different = |found: &&Condition| found.kind == DATA_VERIFIED && found.status == "False";
+            facts.difference = problems(&known.status)
+                .find(is_different)
+                .map(|found| found.message.clone());
+            for member in &known.status.members {
+                let at = member.verified_at.as_deref().and_then(parse_rfc3339);
+                facts.verified.extend(at.map(|at| (member.name.clone(), at.0 / 1000)));
+            }
+            facts.alerting = backend.alerting().await;
+            api_server_cas = backend.api_server_cas().to_vec();
+            backend.connect(&known).await?
+        }
+    };
+    eprintln!("querying {} members of {}", members.endpoints.len(), facts.name);
+    // First, so that it does not contain the requests of this command.
+    facts.load = members.load(None, None).await.ok();
+    query_all(&members, &mut facts).await;
+    if facts.members.iter().all(|member| member.status.is_none()) {
+        let why: Vec<String> = facts
+            .members
+            .iter()
+            .map(|member| {
+                member
+                    .error
+                    .clone()
+                    .unwrap_or_else(|| format!("{}: no status", member.url))
+            })
+            .collect();
+        return Err(MemberConnections::failure(
+            &why,
+            facts.members.iter().any(|member| member.access_denied),
+        ));
+    }
+    facts.shares_kubernetes_ca = shared_ca(api_server_cas, options, &members)?;
+    Ok(facts)
+}
+
+fn managed(known: &KnownCluster) -> Managed {
+    match &known.object {
+        None => Managed {
+            local: true,
+            ..Managed::default()
+        },
+        Some(object) => Managed {
+            local: false,
+            network_policy: object.spec.network_policy.enabled,
+            service: serde_json::to_value(object.spec.service.client.kind)
+                .ok()
+                .and_then(|kind| kind.as_str().map(str::to_owned))
+                .unwrap_or_default(),
+            critical_node: known
+                .status
+                .conditions
+                .iter()
+                .find(|condition| condition.kind == "Spread" && condition.status == "False")
+                .map(|condition| condition.message.clone()),
+        },
+    }
+}
+
+fn backups(objects: &[EtcdBackup]) -> Backups {
+    let policies = objects.iter().filter_map(|object| {
+        Some(Policy {
+            name: object.name_any(),
+            schedule: object.spec.schedule.clone()?,
+            is_suspended: object.spec.suspend.unwrap_or(false),
+            verify: object.spec.verify,
+        })
+    });
+    let verified = objects
+        .iter()
+        .filter(|object| object.phase() == BackupPhase::Completed)
+        .filter_map(|object| {
+            let at = parse_rfc3339(&object.status.as_ref()?.verified.as_ref()?.time)?;
+            Some((object.name_any(), i64::try_from(at.0 / 1000).ok()?))
+        });
+    let now = std::time::SystemTime::now().into();
+    let archives = objects
+        .iter()
+        .filter(|object| object.spec.continuous.is_some())
+        .map(|policy| {
+            let description = format!("{}: {}", policy.name_any(), windows::lines(policy, now).join("; "));
+            (windows::problem(policy, now).is_none(), description)
+        });
+    Backups {
+        archives: archives.collect(),
+        visible: true,
+        problem: None,
+        policies: policies.collect(),
+        verified: verified.max_by_key(|(_, at)| *at),
+    }
+}
+
+async fn query_all(connections: &MemberConnections, facts: &mut Facts) {
+    let mut members: Vec<MemberFacts> =
+        join_all(connections.endpoints.iter().map(|endpoint| ask(connections, endpoint))).await;
+    let mut first: Option<Member> = None;
+    for endpoint in &connections.endpoints {
+        let Ok(member) = connections.member(endpoint).await else {
+            continue;
+        };
+        if let Ok(list) = member.members().await {
+            facts.list = list;
+            facts.alarms = member.alarms().await.unwrap_or_default();
+            first = Some(member);
+            break;
+        }
+    }
+    let at = members
+        .iter()
+        .filter_map(|member| member.status.as_ref().map(|status| status.revision))
+        .min();
+    if let Some(at) = at {
+        let hashes = connections
+            .endpoints
+            .iter()
+            .map(|endpoint| async move { connections.member(endpoint).await.ok()?.hash_kv(at).await.ok() });
+        for (member, hash) in members.iter_mut().zip(join_all(hashes).await) {
+            member.hash = hash;
+        }
+    }
+    if let Some(member) = first {
+        facts.secrets = stored(&member, b"/registry/secrets/").await;
+        facts.config_maps = stored(&member, b"/registry/configmaps/").await;
+        let mut walk = RangeReader::with_prefix(b"compact_rev_key");
+        facts.compacted_by_api_server = member.page(&mut walk).await.is_ok_and(|page| !page.is_empty());
+    }
+    facts.members = members;
+}
+
+async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFacts {
+    let mut facts = MemberFacts {
+        name: endpoint.name.clone(),
+        url: endpoint.url.clone(),
+        ..MemberFacts::default()
+    };
+    let status = || async { anyhow::Ok(members.member(endpoint).await?.status().await?) };
+    // The first request includes connecting and may time out although the member responds.
+    let mut response = status().await;
+    if response.is_err() {
+        response = status().await;
+    }
+    match response {
+        Ok(status) => facts.status = Some(status),
+        Err(error) => {
+            facts.access_denied = error
+                .downcast_ref()
+                .is_some_and(crate::etcd_client::Error::is_access_denied);
+            facts.error = Some(error.to_string());
+            return facts;
+        }
+    }
+    match members.get(endpoint, "/metrics", true).await {
+        Ok(response) if response.status == 200 => {
+            facts.certificate = certificate(&response);
+            facts.samples = Some(Samples::parse(&String::from_utf8_lossy(&response.body)));
+        }
+        Ok(response) => facts.certificate = certificate(&response),
+        Err(error) => tracing::debug!(member = endpoint.name, "{error:#}"),
+    }
+    if let Ok(response) = members.get(endpoint, "/debug/vars", true).await
+        && response.status == 200
+    {
+        facts.flags = flags(&response.body);
+    }
+    facts.anonymous = if endpoint.url.starts_with("http://") {
+        AnonymousAccess::PlainText
+    } else {
+        match members.get(endpoint, "/health", false).await {
+            Ok(_) if members.requires_login(endpoint).await => AnonymousAccess::NeedsPassword,
+            Ok(_) => AnonymousAccess::Allowed,
+            // It responded with a client certificate, so it refuses clients without one.
+            Err(_) if facts.certificate.is_some() => AnonymousAccess::Denied,
+            Err(_) => AnonymousAccess::Unknown,
+        }
+    };
+    facts
+}
+
+fn certificate(response: &HttpResponse) -> Option<CertificateFacts> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(response.presented.as_ref()?).ok()?;
+    Some(CertificateFacts {
+        issuer: parsed.issuer().to_string(),
+        not_after: parsed.validity().not_after.timestamp(),
+    })
+}
+
+/// Parses the command line that Go's expvar publishes: `--flag=value`, `--flag value` or `--flag`.
+fn flags(body: &[u8]) -> Option<BTreeMap<String, String>> {
+    let value: serde_json::Value = serde_json::from_slice(body).ok()?;
+    let line: Vec<&str> = value["cmdline"]
+        .as_array()?
+        .iter()
+        .filter_map(serde_json::Value::as_str)
+        .collect();
+    let mut flags = BTreeMap::new();
+    let mut words = line.into_iter().skip(1).peekable();
+    while let Some(word) = words.next() {
+        let Some(flag) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else {
+            continue;
+        };
+        let (name, value) = match flag.split_once('=') {
+            Some((name, value)) => (name, value.to_owned()),
+            None => match words.next_if(|next| !next.starts_with('-')) {
+                Some(value) => (flag, value.to_owned()),
+                None => (flag, "true".to_owned()),
+            },
+        };
+        flags.insert(name.to_owned(), value);
+    }
+    Some(flags)
+}
+
+/// Whether the values under a prefix are encrypted. kube-apiserver prefixes ciphertext with `k8s:enc:<provider>:`.
+async fn stored(member: &Member, prefix: &[u8]) -> Stored {
+    let mut walk = RangeReader::with_prefix(prefix);
+    let mut provider = None;
+    let mut seen = 0;
+    while seen < SAMPLES && !walk.done() {
+        let Ok(page) = member.page(&mut walk).await else {
+            return Stored::Unknown;
+        };
+        for entry in page {
+            seen += 1;
+            match entry.value.strip_prefix(b"k8s:enc:") {
+                Some(rest) => {
+                    let name: Vec<u8> = rest.iter().copied().take_while(|byte| *byte != b':').take(32).collect();
+                    provider = Some(String::from_utf8_lossy(&name).into_owned());
+                }
+                None => return Stored::Plain(String::from_utf8_lossy(&entry.key).into_owned()),
+            }
+        }
+    }
+    provider.map_or(Stored::Absent, Stored::Encrypted)
+}
+
+fn shared_ca(
+    api_server_cas: Vec<Vec<u8>>,
+    options: &Options,
+    members: &MemberConnections,
+) -> anyhow::Result<Option<bool>> {
+    let kubernetes = match &options.kubernetes_cacert {
+        Some(path) => ca_bundle(path)?,
+        None if api_server_cas.is_empty() => return Ok(None),
+        None => api_server_cas,
+    };
+    let Some(access) = &members.access else {
+        return Ok(None);
+    };
+    let own = CertificateDer::pem_slice_iter(access.ca_bundle.as_bytes());
+    Ok(Some(own.flatten().any(|certificate| {
+        kubernetes.iter().any(|other| other.as_slice() == certificate.as_ref())
+    })))
+}
+
+fn ca_bundle(path: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
+    let text = std::fs::read(path).with_context(|| format!("--kubernetes-cacert {}", path.display()))?;
+    let found: Vec<Vec<u8>> = CertificateDer::pem_slice_iter(&text)
+        .flatten()
+        .map(|certificate| certificate.to_vec())
+        .collect();
+    if found.is_empty() {
+        bail!("--kubernetes-cacert {} does not contain a certificate", path.display());
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::flags;
+
+    #[test]
+    fn parses_every_flag_syntax() {
+        let body = br#"{"cmdline":["/bin/etcd","--name=a","-quota-backend-bytes","16","--client-cert-auth","--listen-client-urls","http://0.0.0.0:2379"]}"#;
+        let flags = flags(body).expect("json");
+        let get = |name: &str| flags.get(name).map(String::as_str);
+        assert_eq!(get("name"), Some("a"));
+        assert_eq!(get("quota-backend-bytes"), Some("16"));
+        assert_eq!(get("client-cert-auth"), Some("true"));
+        assert_eq!(get("listen-client-urls"), Some("http://0.0.0.0:2379"));
+        assert_eq!(super::flags(b"no json"), None);
+    }
+}

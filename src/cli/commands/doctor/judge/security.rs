@@ -1,0 +1,301 @@
+//! Checks of the guide's security checklist.
+
+use super::super::facts::{AnonymousAccess, Facts, Stored};
+use super::super::{Finding, Section, Verdict};
+use super::{NO_FLAGS, finding, joined, pass_if, plain, published_flags, remedy, serves_plain_text, tuning, unseen};
+use crate::api::etcd_backup::Verify;
+use crate::cli::backend::Alerting;
+use std::collections::BTreeSet;
+
+pub(super) fn client_tls(facts: &Facts) -> Finding {
+    let check = "TLS between clients and members";
+    let plain = plain(facts.list.iter().flat_map(|member| &member.client_urls));
+    let (verdict, seen) = match (facts.list.is_empty(), plain.is_empty(), serves_plain_text(facts)) {
+        (true, _, false) => (Verdict::Unseen, "the member list could not be read".to_owned()),
+        (_, true, false) => (Verdict::Pass, "all client URLs use https".to_owned()),
+        (_, false, _) => (Verdict::Fail, format!("without TLS: {}", joined(plain))),
+        (_, true, true) => (Verdict::Fail, "a member responded without TLS".to_owned()),
+    };
+    let fix = remedy(
+        facts,
+        "restore a backup into a new cluster without tls.insecure",
+        "set --cert-file and --key-file, and use https in --listen-client-urls and --advertise-client-urls",
+    );
+    finding(Section::Security, check, verdict, seen, fix)
+}
+
+pub(super) fn client_certificates(facts: &Facts) -> Finding {
+    let check = "clients must present a certificate";
+    let of = |desired: AnonymousAccess| -> Vec<&str> {
+        let members = facts.members.iter().filter(|member| member.anonymous == desired);
+        members.map(|member| member.name.as_str()).collect()
+    };
+    let (open, plain, refused) = (
+        of(AnonymousAccess::Allowed),
+        of(AnonymousAccess::PlainText),
+        of(AnonymousAccess::Denied),
+    );
+    let (verdict, seen) = if !open.is_empty() || !plain.is_empty() {
+        let who = joined(open.iter().chain(&plain));
+        (Verdict::Fail, format!("{who} accepted a client without a certificate"))
+    } else if !of(AnonymousAccess::NeedsPassword).is_empty() {
+        (
+            Verdict::Pass,
+            "clients without a certificate need a password".to_owned(),
+        )
+    } else if refused.is_empty() {
+        (Verdict::Unseen, "no member could be tested".to_owned())
+    } else {
+        (
+            Verdict::Pass,
+            format!("{} members refused a client without a certificate", refused.len()),
+        )
+    };
+    let fix = remedy(
+        facts,
+        "set spec.tls.client.clientCertAuth to true",
+        "set --client-cert-auth=true and --trusted-ca-file",
+    );
+    finding(Section::Security, check, verdict, seen, fix)
+}
+
+pub(super) fn peer_tls(facts: &Facts) -> Finding {
+    let check = "TLS among members, with certificates on both sides";
+    let plain = plain(facts.list.iter().flat_map(|member| &member.peer_urls));
+    let open = published_flags(facts).any(|flags| {
+        let off = |name: &str| flags.get(name).is_none_or(|value| value == "false");
+        off("peer-client-cert-auth") && off("peer-auto-tls")
+    });
+    let (verdict, seen) = if facts.list.is_empty() {
+        (Verdict::Unseen, "the member list could not be read".to_owned())
+    } else if !plain.is_empty() {
+        (Verdict::Fail, format!("without TLS: {}", joined(plain)))
+    } else if published_flags(facts).next().is_none() {
+        (Verdict::Unseen, format!("all peer URLs use https, but {NO_FLAGS}"))
+    } else if open {
+        (Verdict::Fail, "a member does not require peer certificates".to_owned())
+    } else {
+        (
+            Verdict::Pass,
+            "all peer URLs use https, and peer certificates are required".to_owned(),
+        )
+    };
+    let fix = remedy(
+        facts,
+        "restore a backup into a new cluster without tls.insecure",
+        "set --peer-cert-file, --peer-key-file, --peer-trusted-ca-file and --peer-client-cert-auth=true, and use https in the peer URLs",
+    );
+    finding(Section::Security, check, verdict, seen, fix)
+}
+
+pub(super) fn separate_ca(facts: &Facts) -> Finding {
+    let check = "a PKI of etcd's own, apart from Kubernetes'";
+    let issuers: BTreeSet<&str> = facts
+        .members
+        .iter()
+        .filter_map(|member| {
+            member
+                .certificate
+                .as_ref()
+                .map(|certificate| certificate.issuer.as_str())
+        })
+        .collect();
+    // kubeadm names the cluster CA "kubernetes" and the CA of etcd "etcd-ca".
+    let cluster_ca = issuers.iter().any(|issuer| issuer.contains("CN=kubernetes"));
+    let issuer = joined(&issuers);
+    let (verdict, seen) = match facts.shares_kubernetes_ca {
+        Some(true) => (
+            Verdict::Fail,
+            format!("the members' certificates are issued by the API server's CA ({issuer})"),
+        ),
+        _ if cluster_ca => (Verdict::Fail, format!("issued by {issuer}, the Kubernetes CA")),
+        Some(false) => (Verdict::Pass, format!("issued by {issuer}")),
+        None if issuers.is_empty() => (Verdict::Fail, "there are no certificates".to_owned()),
+        None if facts.managed.is_some() => (Verdict::Pass, format!("issued by {issuer}, this cluster's CA")),
+        None => (
+            Verdict::Unseen,
+            format!("issued by {issuer}; the API server's CA is unknown"),
+        ),
+    };
+    let fix = match verdict {
+        Verdict::Unseen => "set --kubernetes-cacert to the API server's CA file",
+        _ => remedy(
+            facts,
+            "remove spec.tls.client.secretRef and certManager, so that the operator creates a CA for this cluster",
+            "use a dedicated CA for etcd's members and clients",
+        ),
+    };
+    finding(Section::Security, check, verdict, seen, fix)
+}
+
+fn stored(check: &'static str, kind: &str, found: &Stored, plain: Verdict) -> Finding {
+    let (verdict, seen) = match found {
+        Stored::Absent => (Verdict::Pass, format!("no Kubernetes {kind} is stored in this cluster")),
+        Stored::Encrypted(provider) => (Verdict::Pass, format!("encrypted ({provider})")),
+        Stored::Plain(key) => (plain, format!("{key} is not encrypted in etcd and its backups")),
+        Stored::Unknown => (Verdict::Unseen, "the keys could not be read".to_owned()),
+    };
+    let fix = "set --encryption-provider-config of kube-apiserver to an EncryptionConfiguration, then rewrite the objects: kubectl get secrets -A -o json | kubectl replace -f -";
+    finding(Section::Security, check, verdict, seen, fix)
+}
+
+pub(super) fn secrets_encrypted(facts: &Facts) -> Finding {
+    stored("encryption at rest of Secrets", "Secret", &facts.secrets, Verdict::Fail)
+}
+
+pub(super) fn config_maps_encrypted(facts: &Facts) -> Finding {
+    stored(
+        "encryption at rest of ConfigMaps",
+        "ConfigMap",
+        &facts.config_maps,
+        Verdict::Warn,
+    )
+}
+
+pub(super) fn reachable(facts: &Facts) -> Finding {
+    let check = "port 2379 is closed to all but its clients";
+    if let Some(managed) = &facts.managed {
+        let (good, seen) = if managed.local {
+            (true, "members listen on loopback".to_owned())
+        } else {
+            let policy = if managed.network_policy {
+                "a NetworkPolicy"
+            } else {
+                "no NetworkPolicy"
+            };
+            (
+                managed.network_policy && managed.service == "ClusterIP",
+                format!("{policy}, Service of type {}", managed.service),
+            )
+        };
+        let fix = "set spec.networkPolicy.enabled to true and spec.service.client.type to ClusterIP";
+        return finding(Section::Security, check, pass_if(good), seen, fix);
+    }
+    let is_any_address = |url: &str| {
+        let host = url.split_once("://").map_or(url, |(_, rest)| rest);
+        ["0.0.0.0", "[::]", "*", ":"].iter().any(|any| host.starts_with(any))
+    };
+    let listens: BTreeSet<&str> = published_flags(facts)
+        .filter_map(|flags| flags.get("listen-client-urls"))
+        .flat_map(|urls| urls.split(','))
+        .collect();
+    let open = listens.iter().any(|url| is_any_address(url));
+    let allows_anonymous = facts
+        .members
+        .iter()
+        .any(|member| matches!(member.anonymous, AnonymousAccess::Allowed | AnonymousAccess::PlainText));
+    let (verdict, seen) = match (published_flags(facts).next().is_some(), open, allows_anonymous) {
+        (_, true, true) => (
+            Verdict::Fail,
+            format!(
+                "listens on all interfaces ({}) and accepts clients without a certificate",
+                joined(listens)
+            ),
+        ),
+        (true, false, _) if listens.is_empty() => (Verdict::Pass, "listens on localhost, the default".to_owned()),
+        (true, false, _) => (Verdict::Pass, format!("listens on {}", joined(listens))),
+        (true, true, false) => (
+            Verdict::Unseen,
+            format!(
+                "listens on all interfaces ({}); a firewall cannot be checked",
+                joined(listens)
+            ),
+        ),
+        (false, ..) => (Verdict::Unseen, NO_FLAGS.to_owned()),
+    };
+    let fix = "listen only on the control plane network, and block ports 2379 and 2380 for other hosts with a firewall";
+    finding(Section::Security, check, verdict, seen, fix)
+}
+
+pub(super) fn backups(facts: &Facts) -> Finding {
+    let check = "automated daily backups, tested by restoring them";
+    let fix = if facts.managed.is_some() {
+        "create an EtcdBackup with a schedule (config/samples/backup-scheduled.yaml); kubectl quorate backup takes one now"
+    } else {
+        "create an EtcdBackup with endpoints and a schedule (config/samples/backup-elsewhere.yaml)"
+    };
+    let section = Section::Security;
+    if !facts.backups.visible {
+        return unseen(section, check, "EtcdBackup objects cannot be read", fix);
+    }
+    let policies = facts.backups.policies.iter();
+    let active = policies.filter(|policy| !policy.is_suspended && policy.verify != Verify::None);
+    let active = active.max_by_key(|policy| policy.verify == Verify::Restore);
+    let newest = facts
+        .backups
+        .verified
+        .as_ref()
+        .map(|(name, at)| (name, (facts.now - at) / 3600));
+    let (verdict, seen) = match (active, newest) {
+        (None, _) if facts.backups.policies.is_empty() => (Verdict::Fail, "no backup schedule".to_owned()),
+        (None, _) => {
+            let names = joined(facts.backups.policies.iter().map(|policy| &policy.name));
+            (Verdict::Fail, format!("{names}: suspended or without verification"))
+        }
+        (Some(policy), None) => (
+            Verdict::Fail,
+            format!("{} ({}), no verified backup yet", policy.name, policy.schedule),
+        ),
+        (Some(policy), Some((name, hours))) => {
+            let seen = format!(
+                "{} ({}), last verified backup {name} {hours} hours ago ({:?})",
+                policy.name, policy.schedule, policy.verify
+            );
+            (pass_if(hours <= 25), seen)
+        }
+    };
+    if let Some((_, problem)) = facts.backups.archives.iter().find(|(is_current, _)| !is_current) {
+        let fix = "see the condition Archiving of the EtcdBackup, and its recorder's log";
+        return finding(section, check, Verdict::Fail, problem.clone(), fix);
+    }
+    let seen = facts.backups.archives.iter().fold(seen, |seen, (_, archive)| {
+        format!("{seen}; continuous backup {archive}")
+    });
+    if let Some(problem) = &facts.backups.problem {
+        return finding(
+            section,
+            check,
+            Verdict::Fail,
+            problem.clone(),
+            "kubectl quorate status shows the state of each backup",
+        );
+    }
+    if verdict == Verdict::Pass && active.is_some_and(|policy| policy.verify != Verify::Restore) {
+        let seen = format!("{seen}; backups are read back and hashed, but not restored");
+        return finding(
+            section,
+            check,
+            Verdict::Warn,
+            seen,
+            "set spec.verify to Restore in the EtcdBackup",
+        );
+    }
+    finding(section, check, verdict, seen, fix)
+}
+
+pub(super) fn alerting(facts: &Facts) -> Finding {
+    let check = "alerts on leader elections and disk latency";
+    let (verdict, seen) = match &facts.alerting {
+        Alerting::Rules(name) => (Verdict::Pass, format!("PrometheusRule {name}")),
+        Alerting::None => (Verdict::Fail, "no PrometheusRule covers them".to_owned()),
+        Alerting::Unseen(why) => (Verdict::Unseen, why.clone()),
+        Alerting::Unknown => (Verdict::Unseen, "alert rules cannot be read".to_owned()),
+    };
+    let fix = "install the rules: helm --set prometheusRule.enabled=true, or kubectl apply -k config/prometheus";
+    finding(Section::Security, check, verdict, seen, fix)
+}
+
+pub(super) fn quota_with_compaction(facts: &Facts) -> Finding {
+    let check = "storage quota with auto-compaction";
+    let parts = [tuning::quota(facts), tuning::compaction(facts)];
+    let verdict = if parts.iter().any(|part| part.verdict == Verdict::Fail) {
+        Verdict::Fail
+    } else if parts.iter().any(|part| part.verdict == Verdict::Unseen) {
+        Verdict::Unseen
+    } else {
+        Verdict::Pass
+    };
+    let seen = format!("quota {}; compaction {}", parts[0].seen, parts[1].seen);
+    let fix = joined(parts.iter().map(|part| &part.remedy).filter(|text| !text.is_empty()));
+    finding(Section::Security, check, verdict, seen, &fix)
+}

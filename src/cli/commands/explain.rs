@@ -1,0 +1,217 @@
+//! `kubectl quorate explain`: the next planned action, its reason, and anything blocking it.
+
+use super::cause::{brief, line};
+use super::table::{self, Paint};
+use super::{Format, Selection};
+use crate::api::schedule::parse_rfc3339;
+use crate::api::status::{Condition, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus};
+use crate::cli::describe::age;
+use crate::cli::describe::conditions::{problem, problems};
+use crate::planner::Timestamp;
+use serde::Serialize;
+use std::fmt::Write;
+
+const EVENTS_MAX: usize = 8;
+/// Without `-o wide`.
+const RECENT_EVENTS_MAX: usize = 3;
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Explanation {
+    name: String,
+    phase: Option<String>,
+    plan: Option<PlanStatus>,
+    recovery: Option<RecoveryStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    migration: Option<MigrationStatus>,
+    /// Conditions that differ from those of a healthy cluster.
+    conditions: Vec<Condition>,
+    /// Members that are not healthy, with the reason.
+    members: Vec<String>,
+    /// The newest last.
+    events: Vec<String>,
+    observed_at: Option<String>,
+}
+
+pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -> anyhow::Result<()> {
+    let backend = selection.backend().await?;
+    let known = backend.one(cluster).await?;
+    // They are only a part of the explanation: without permission to read them the rest is still useful.
+    let mut events = backend.events(&known).await.unwrap_or_default();
+    let events = events.split_off(events.len().saturating_sub(EVENTS_MAX));
+    let explained = Explanation {
+        observed_at: known.observed_at().map(str::to_owned),
+        phase: known.status.phase.clone(),
+        plan: known.status.plan.clone(),
+        recovery: known.status.recovery.clone(),
+        migration: known.status.migration.clone(),
+        conditions: known
+            .status
+            .conditions
+            .iter()
+            .filter(|c| is_abnormal(c))
+            .cloned()
+            .collect(),
+        members: known
+            .status
+            .members
+            .iter()
+            .filter(|member| member.health != "Healthy")
+            .map(|member| {
+                let why = member.message.as_deref().unwrap_or("unknown reason");
+                format!(
+                    "{} is {} since {}: {why}",
+                    member.name, member.health, member.health_since
+                )
+            })
+            .collect(),
+        events: events.into_iter().map(|event| event.line).collect(),
+        name: known.name.clone(),
+    };
+    let approve = backend.approval(&known);
+    let observed_at = backend.operator().await.observed_at(&known);
+    let stale = backend.why_stale(&known);
+    table::print(&explained, output, |colors| {
+        let age = (observed_at, stale.as_deref());
+        text(&explained, &known.status, age, approve.as_deref(), output, colors)
+    })
+}
+
+/// What happens next, and what somebody has to do: the lines that `status` and `explain` share. `approve` is how to approve the
+/// pending recovery.
+pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Format) -> String {
+    if let Some(recovery) = &status.recovery {
+        let mut text = recovery_lines(recovery, approve, status.phase.as_deref() == Some("QuorumLost"), output);
+        // A step of the recovery may be failing.
+        if let Some(plan) = status.plan.as_ref().filter(|_| recovery.acting) {
+            let _ = writeln!(text, "  now: {}", plan.next_action);
+        }
+        return text;
+    }
+    let Some(plan) = &status.plan else {
+        return "  next: no plan yet: is the operator running?\n".to_owned();
+    };
+    let since = plan.since.as_deref().and_then(parse_rfc3339);
+    let time = since.map_or(String::new(), |since| format!(" (for {})", age(since)));
+    match (&plan.blocked_by, plan.next_action.strip_prefix("wait: ")) {
+        (Some(blocked), _) => format!("  blocked: {blocked}{time}\n"),
+        (None, Some(reason)) => format!("  waiting: {reason}{time}\n"),
+        (None, None) if plan.next_action == "Settled" => "  next: up to date\n".to_owned(),
+        (None, None) => format!("  next: {}{time}\n", plan.next_action),
+    }
+}
+
+fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, is_lost: bool, output: Format) -> String {
+    let plan = match output {
+        Format::Wide => &recovery.plan,
+        // The members' messages have the evidence.
+        Format::Table | Format::Json | Format::Yaml => recovery.plan.split("; evidence: ").next().unwrap_or_default(),
+    };
+    let loss = &recovery.loss_bound;
+    match approve.filter(|_| !recovery.acting) {
+        Some(approve) if !is_lost => {
+            format!("  an in-place restore is requested: {plan}\n  loses: {loss}\n  to approve: {approve}\n")
+        }
+        Some(approve) => format!(
+            "  quorum is lost, so writes fail until the missing members are back. If they are lost permanently:\n  \
+             recovery: {plan}\n  may lose: {loss}\n  to approve: {approve}\n"
+        ),
+        None => format!("  recovering: {plan}\n  may lose: {loss}\n"),
+    }
+}
+
+/// Whether the status of a condition differs from that of a healthy cluster.
+fn is_abnormal(condition: &Condition) -> bool {
+    let normal = match condition.kind.as_str() {
+        "Progressing" | "Degraded" | "Upgrading" | "Paused" | "RecoveryRequired" | "VolumeGone" | "VolumesLeft"
+        | "BackupsLeft" | "DiskFull" | "UpdateHalted" | "MembersCrashed" => "False",
+        // For other tools: they repeat the others.
+        "Ready" | "Reconciling" | "Stalled" => return false,
+        _ => "True",
+    };
+    condition.status != normal
+}
+
+fn text(
+    explained: &Explanation,
+    status: &EtcdClusterStatus,
+    (observed_at, stale): (Option<Timestamp>, Option<&str>),
+    approve: Option<&str>,
+    output: Format,
+    colors: bool,
+) -> String {
+    let phase = explained.phase.as_deref().unwrap_or("Unknown");
+    let name = table::paint(&explained.name, Paint::Heading, colors);
+    let mut text = format!("{name}: {phase}");
+    if let Some(at) = observed_at {
+        let _ = write!(text, ", as of {} ago", age(at));
+    }
+    text.push('\n');
+    if let Some(why) = stale {
+        let _ = writeln!(text, "  not updated since then: {}", line(why, output));
+    }
+    if stale.is_none() {
+        text.push_str(&next(status, approve, output));
+    }
+    if let Some(migration) = &explained.migration {
+        write_migration(&mut text, migration);
+    }
+    for member in status.members.iter().filter(|member| member.health != "Healthy") {
+        let time = parse_rfc3339(&member.health_since).map_or(String::new(), |since| format!(" for {}", age(since)));
+        let why = member.message.as_deref().unwrap_or("unknown reason");
+        let _ = writeln!(
+            text,
+            "  {} is {}{time}: {}",
+            member.name,
+            member.health,
+            brief(why, output)
+        );
+    }
+    for condition in problems(status) {
+        let _ = writeln!(text, "  problem: {}", line(&problem(condition), output));
+    }
+    let wide = output == Format::Wide;
+    for condition in explained.conditions.iter().filter(|_| wide) {
+        // Most of them repeat the reason above.
+        let is_new = !condition.message.is_empty() && !text.contains(&condition.message);
+        let message = if is_new {
+            format!(": {}", condition.message)
+        } else {
+            String::new()
+        };
+        let _ = writeln!(
+            text,
+            "  condition {}={} ({}){message}",
+            condition.kind, condition.status, condition.reason
+        );
+    }
+    let events_max = if wide { EVENTS_MAX } else { RECENT_EVENTS_MAX };
+    let events = &explained.events[explained.events.len().saturating_sub(events_max)..];
+    if !events.is_empty() {
+        text.push_str("  last events:\n");
+        for event in events {
+            let _ = writeln!(text, "    {}", line(event, output));
+        }
+    }
+    text
+}
+
+fn write_migration(text: &mut String, migration: &MigrationStatus) {
+    let _ = writeln!(text, "  migration: {}: {}", migration.stage, migration.message);
+    for check in &migration.checks {
+        let _ = match &check.message {
+            None => writeln!(text, "    ok    {}", check.name),
+            Some(why) if check.unchecked => writeln!(text, "    ?     {}: not checked: {why}", check.name),
+            Some(problem) => writeln!(text, "    FAIL  {}: {problem}", check.name),
+        };
+    }
+    for (number, step) in (1..).zip(&migration.steps) {
+        let _ = writeln!(text, "    {number:>2}. {step}");
+    }
+    if let Some(time) = &migration.expected_duration {
+        let _ = writeln!(text, "    all steps: {time}");
+    }
+    for note in &migration.notes {
+        let _ = writeln!(text, "    note: {note}");
+    }
+}

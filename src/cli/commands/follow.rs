@@ -1,0 +1,108 @@
+//! Waits for a request and prints its progress.
+//!
+//! Invariant: a timeout does not cancel the request.
+
+use crate::cli::backend::{Backend, KnownCluster};
+use anyhow::bail;
+use clap::Args;
+use std::fmt;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(700);
+
+#[derive(Debug, Clone, Args)]
+pub struct WaitOptions {
+    /// Return at once; `explain` shows the progress
+    #[arg(long)]
+    pub no_wait: bool,
+    /// Seconds to wait; the operator continues after a timeout
+    #[arg(long, default_value_t = 900, value_name = "SECONDS")]
+    pub timeout: u64,
+}
+
+/// How far a request has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Progress {
+    pub done: usize,
+    pub total: usize,
+    /// An estimate.
+    pub left: Duration,
+}
+
+impl fmt::Display for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {} done", self.done, self.total)?;
+        match self.left.as_secs() {
+            0 => Ok(()),
+            seconds @ ..120 => write!(f, ", about {seconds} s left"),
+            seconds => write!(f, ", about {} min left", seconds.div_ceil(60)),
+        }
+    }
+}
+
+/// Prints each new action to stderr until `done` returns true.
+pub(super) async fn follow(
+    backend: &dyn Backend,
+    cluster: &str,
+    wait: &WaitOptions,
+    mut progress: impl FnMut(&KnownCluster) -> Option<Progress>,
+    done: impl Fn(&KnownCluster) -> bool,
+) -> anyhow::Result<KnownCluster> {
+    let end = Instant::now() + Duration::from_secs(wait.timeout);
+    let mut printed = (String::new(), None);
+    loop {
+        let known = backend.one(Some(cluster)).await?;
+        if done(&known) {
+            return Ok(known);
+        }
+        let line = match &known.status.plan {
+            Some(plan) => match &plan.blocked_by {
+                Some(why) => format!("blocked: {why}"),
+                None if plan.next_action == "Settled" => "waiting for the operator".to_owned(),
+                None => plan.next_action.clone(),
+            },
+            None => "no plan yet".to_owned(),
+        };
+        let progress = progress(&known);
+        // The estimate alone is not news.
+        let news = (line, progress.map(|progress| progress.done));
+        if news != printed {
+            let progress = progress.map_or(String::new(), |progress| format!("{progress}: "));
+            eprintln!("{cluster}: {progress}{}", news.0);
+            printed = news;
+        }
+        if Instant::now() > end {
+            bail!(
+                "not finished after {} s; the operator continues: kubectl quorate explain {cluster}",
+                wait.timeout
+            );
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub(super) fn settled(known: &KnownCluster) -> bool {
+    known.status.plan.as_ref().is_some_and(|plan| plan.is_at_rest())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn describes_progress() {
+        let progress = |left| {
+            let left = Duration::from_secs(left);
+            Progress {
+                done: 2,
+                total: 5,
+                left,
+            }
+            .to_string()
+        };
+        assert_eq!(progress(0), "2 of 5 done");
+        assert_eq!(progress(72), "2 of 5 done, about 72 s left");
+        assert_eq!(progress(121), "2 of 5 done, about 3 min left");
+    }
+}

@@ -1,0 +1,430 @@
+//! Gives a cluster to external members: shows every step with its state, and requests those of the operator.
+//!
+//! Invariant: the steps are derived from the members and the status each time. Nothing is remembered.
+
+use super::follow::{WaitOptions, follow, settled};
+use super::request;
+use super::table::{self, Paint};
+use super::{Format, Selection};
+use crate::api::convert::HANDOVER_ANNOTATION;
+use crate::api::status::MemberStatus;
+use crate::certificates::{Identity, Policy, Usage};
+use crate::cli::backend::{Backend, KnownCluster};
+use crate::etcd_client::Listed;
+use crate::operator::reconciler::certificates::{CLIENT, PEER, Side};
+use crate::planner::spec::MinorVersion;
+use crate::system::files;
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use http::Uri;
+use serde::Serialize;
+use std::fmt::Write;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Debug, Clone, Args)]
+pub struct Options {
+    #[command(flatten)]
+    pub request: request::Request,
+    /// Let external members join the cluster
+    #[arg(long, conflicts_with_all = ["leave", "cancel"])]
+    pub join: bool,
+    /// Let the operator's members leave, one at a time, the leader last
+    #[arg(long, conflicts_with = "cancel")]
+    pub leave: bool,
+    /// Remove the external members, until the operator's last one has left
+    #[arg(long)]
+    pub cancel: bool,
+    /// Show the commands for a new member with this name
+    #[arg(long, value_name = "NAME", requires = "peer_url")]
+    pub member: Option<String>,
+    /// Its peer URL, such as https://10.0.0.9:2380
+    #[arg(long, value_name = "URL", requires = "member")]
+    pub peer_url: Option<String>,
+    /// Its client URL [default: port 2379 of the same host]
+    #[arg(long, value_name = "URL", requires = "member")]
+    pub client_url: Option<String>,
+    /// Issue the certificates of the new member into this directory
+    #[arg(long, value_name = "DIRECTORY", requires = "member")]
+    pub certificates: Option<PathBuf>,
+}
+
+#[derive(Debug, Serialize)]
+struct Handover {
+    cluster: String,
+    steps: Vec<Step>,
+}
+
+#[derive(Debug, Serialize)]
+struct Step {
+    title: String,
+    /// `None`: only the user can tell.
+    done: Option<bool>,
+    /// What was found, or what is missing.
+    state: String,
+    commands: Vec<String>,
+}
+
+pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
+    let cluster = options.request.cluster.as_deref();
+    let backend = selection.backend().await?;
+    let known = backend.one(cluster).await?;
+    if known.is_external() && known.status.migration.is_none() {
+        bail!(
+            "{} is external already: the operator does not run its members",
+            known.name
+        );
+    }
+    let migration = known.status.migration.as_ref();
+    if migration.is_some_and(|migration| migration.kind == "Adoption") {
+        bail!(
+            "the adoption of {} is not finished: complete it, or set bootstrap.adopt.goal to Leave to undo it",
+            known.name
+        );
+    }
+    if options.join || options.leave || options.cancel {
+        return change(&*backend, &known, options).await;
+    }
+    let members = list(&*backend, &known).await?;
+    let new_member = NewMember::from(options)?;
+    if let (Some(directory), Some(new)) = (&options.certificates, &new_member) {
+        issue(&*backend, &known, new, directory).await?;
+    }
+    let handover = Handover {
+        steps: steps(&known, &members, new_member.as_ref(), options.certificates.as_ref()),
+        cluster: known.name.clone(),
+    };
+    table::print(&handover, output, |colors| handover.text(colors))
+}
+
+/// Requests the next goal, and waits until it is reached.
+async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options) -> anyhow::Result<()> {
+    let (value, stage) = match (options.join, options.leave) {
+        (true, _) => ("Join", "Joined"),
+        (_, true) => ("Leave", "Left"),
+        _ => ("Cancel", ""),
+    };
+    if options.leave && outside(known).all(|member| !is_healthy_voter(member)) {
+        bail!("no member would remain: {} has no healthy external voter", known.name);
+    }
+    backend.require_operator()?;
+    request::annotate(backend, known, HANDOVER_ANNOTATION, value).await?;
+    let wait: &WaitOptions = &options.request.wait;
+    if wait.no_wait {
+        return Ok(());
+    }
+    let is_done = |known: &KnownCluster| match &known.status.migration {
+        Some(migration) if !stage.is_empty() => migration.stage == stage && settled(known),
+        _ => stage.is_empty() && settled(known) && outside(known).next().is_none(),
+    };
+    follow(backend, &known.name, wait, |_| None, is_done).await?;
+    if options.cancel {
+        request::annotate(backend, known, HANDOVER_ANNOTATION, "").await?;
+    }
+    eprintln!("{}: done; kubectl quorate handover {0} shows the next step", known.name);
+    Ok(())
+}
+
+fn outside(known: &KnownCluster) -> impl Iterator<Item = &MemberStatus> {
+    known.status.members.iter().filter(|member| member.client_url.is_some())
+}
+
+fn is_healthy_voter(member: &MemberStatus) -> bool {
+    member.role == "Voter" && member.health == "Healthy"
+}
+
+/// The member list with peer URLs, from any member that responds.
+async fn list(backend: &dyn Backend, known: &KnownCluster) -> anyhow::Result<Vec<Listed>> {
+    let connections = backend.connect(known).await?;
+    let mut problems = Vec::new();
+    for endpoint in &connections.endpoints {
+        let listed = async { Ok::<_, anyhow::Error>(connections.member(endpoint).await?.members().await?) };
+        match listed.await {
+            Ok(members) => return Ok(members),
+            Err(error) => problems.push(format!("{}: {error:#}", endpoint.name)),
+        }
+    }
+    bail!("no member of {} responds: {}", known.name, problems.join("; "))
+}
+
+struct NewMember {
+    name: String,
+    peer_url: String,
+    client_url: String,
+    host: String,
+}
+
+impl NewMember {
+    fn from(options: &Options) -> anyhow::Result<Option<NewMember>> {
+        let (Some(name), Some(peer_url)) = (&options.member, &options.peer_url) else {
+            return Ok(None);
+        };
+        let host = |flag: &str, url: &str| -> anyhow::Result<String> {
+            let uri: Uri = url.parse().with_context(|| format!("{flag} {url}"))?;
+            let host = uri.host().filter(|_| uri.scheme().is_some() && uri.port().is_some());
+            let host = host.with_context(|| format!("{flag} {url}: use the form https://HOST:PORT"))?;
+            Ok(host.trim_matches(['[', ']']).to_owned())
+        };
+        let peer_host = host("--peer-url", peer_url)?;
+        let client_url = match &options.client_url {
+            Some(url) => {
+                host("--client-url", url)?;
+                url.clone()
+            }
+            None => {
+                let (base, _) = peer_url.rsplit_once(':').context("--peer-url has no port")?;
+                format!("{base}:2379")
+            }
+        };
+        Ok(Some(NewMember {
+            name: name.clone(),
+            peer_url: peer_url.trim_end_matches('/').to_owned(),
+            client_url: client_url.trim_end_matches('/').to_owned(),
+            host: peer_host,
+        }))
+    }
+
+    fn commands(&self, members: &[Listed], directory: Option<&PathBuf>) -> Vec<String> {
+        let NewMember {
+            name,
+            peer_url,
+            client_url,
+            ..
+        } = self;
+        let listed = members
+            .iter()
+            .flat_map(|m| m.peer_urls.iter().map(move |url| format!("{}={url}", m.name)));
+        let known = members.iter().any(|m| m.peer_urls.contains(peer_url));
+        let new = (!known).then(|| format!("{name}={peer_url}"));
+        // A member has no name in the list before it starts.
+        let listed = listed.map(|entry| {
+            if entry == format!("={peer_url}") {
+                format!("{name}{entry}")
+            } else {
+                entry
+            }
+        });
+        let initial: Vec<String> = listed.chain(new).collect();
+        let mut start = format!(
+            "etcd --name={name} --data-dir={name}.etcd --initial-cluster-state=existing --initial-cluster={} \
+             --initial-advertise-peer-urls={peer_url} --listen-peer-urls={} --advertise-client-urls={client_url} \
+             --listen-client-urls={}",
+            initial.join(","),
+            listen_url(peer_url),
+            listen_url(client_url)
+        );
+        if peer_url.starts_with("https://") {
+            let directory = directory.map_or_else(|| "DIRECTORY".to_owned(), |path| path.display().to_string());
+            let _ = write!(
+                start,
+                " --peer-cert-file={directory}/peer.crt --peer-key-file={directory}/peer.key \
+                 --peer-trusted-ca-file={directory}/peer-ca.crt --peer-client-cert-auth --cert-file={directory}/server.crt \
+                 --key-file={directory}/server.key --trusted-ca-file={directory}/client-ca.crt --client-cert-auth"
+            );
+        }
+        let add = format!("etcdctl member add {name} --learner --peer-urls={peer_url}");
+        (!known).then_some(add).into_iter().chain([start]).collect()
+    }
+}
+
+/// The address to listen at for an advertised URL. etcd refuses to listen at a name.
+fn listen_url(url: &str) -> String {
+    let parts = url.parse::<Uri>().ok().and_then(|uri| {
+        let host = uri.host()?.trim_matches(['[', ']']);
+        let is_name = host != "localhost" && host.parse::<IpAddr>().is_err();
+        is_name.then(|| Some((uri.scheme_str()?.to_owned(), uri.port_u16()?)))?
+    });
+    match parts {
+        Some((scheme, port)) => format!("{scheme}://0.0.0.0:{port}"),
+        None => url.to_owned(),
+    }
+}
+
+/// etcd exits if its minor version is older than that of the cluster.
+fn required_version(known: &KnownCluster) -> String {
+    let version = known.status.version.as_deref().and_then(MinorVersion::parse);
+    version.map_or_else(String::new, |version| {
+        format!(". Your members need etcd {version} or later")
+    })
+}
+
+fn steps(
+    known: &KnownCluster,
+    members: &[Listed],
+    new_member: Option<&NewMember>,
+    directory: Option<&PathBuf>,
+) -> Vec<Step> {
+    let name = &known.name;
+    let all = &known.status.members;
+    let stage = known
+        .status
+        .migration
+        .as_ref()
+        .map_or("", |migration| migration.stage.as_str());
+    let unhealthy: Vec<&str> = all
+        .iter()
+        .filter(|m| m.health != "Healthy")
+        .map(|m| m.name.as_str())
+        .collect();
+    let alarms: Vec<&String> = all.iter().flat_map(|m| &m.alarms).collect();
+    let healthy_outside: Vec<&MemberStatus> = outside(known).filter(|m| is_healthy_voter(m)).collect();
+    let own = all.len() - outside(known).count();
+    let left = stage == "Left";
+    // As many as will leave.
+    let desired = own.max(1);
+    let has_joined = new_member.is_none_or(|new| healthy_outside.iter().any(|member| member.name == new.name));
+    let names = |members: &[&MemberStatus]| members.iter().map(|m| m.name.clone()).collect::<Vec<_>>().join(", ");
+    let urls: Vec<&str> = outside(known)
+        .filter_map(|member| member.client_url.as_deref())
+        .collect();
+    let step = |title: &str, done: Option<bool>, state: String, commands: Vec<String>| Step {
+        title: title.to_owned(),
+        done,
+        state,
+        commands,
+    };
+    let request = |flag: &str| vec![format!("kubectl quorate handover {name} {flag}")];
+    let example =
+        format!("kubectl quorate handover {name} --member NAME --peer-url https://HOST:2380 --certificates DIRECTORY");
+    vec![
+        step(
+            "the cluster is healthy",
+            Some(unhealthy.is_empty() && alarms.is_empty()),
+            match unhealthy.is_empty() && alarms.is_empty() {
+                true => format!("{} members", all.len()),
+                false => format!("not healthy: {}; alarms: {}", unhealthy.join(", "), alarms.len()),
+            },
+            Vec::new(),
+        ),
+        step(
+            "other members may join",
+            Some(!stage.is_empty()),
+            format!(
+                "the operator no longer removes members that it does not run{}",
+                required_version(known)
+            ),
+            request("--join"),
+        ),
+        step(
+            "your members join, one at a time",
+            Some(healthy_outside.len() >= desired && has_joined),
+            format!(
+                "{} of {desired} are healthy voters {}; the operator promotes each when it has caught up. Between two additions, etcd \
+                 returns \"unhealthy cluster\" for a few seconds: retry the command",
+                healthy_outside.len(),
+                names(&healthy_outside)
+            ),
+            match new_member {
+                Some(new) => new.commands(members, directory),
+                None => vec![example],
+            },
+        ),
+        step(
+            "all clients use the endpoints of your members",
+            None,
+            format!("only you can check this; endpoints: {}", urls.join(",")),
+            Vec::new(),
+        ),
+        step(
+            "the operator's members leave",
+            Some(left),
+            format!("{own} are left"),
+            request("--leave"),
+        ),
+        step(
+            "the EtcdCluster is deleted",
+            Some(false),
+            "your members are not touched".into(),
+            vec![format!("kubectl delete etcd {name}, or quorate local delete {name}")],
+        ),
+    ]
+}
+
+impl Handover {
+    fn text(&self, colors: bool) -> String {
+        let mut text = format!("{}: handover\n", table::paint(&self.cluster, Paint::Heading, colors));
+        let mut is_next = true;
+        for (number, step) in (1..).zip(&self.steps) {
+            let (mark, paint) = match step.done {
+                Some(true) => ("done", Paint::Good),
+                Some(false) if is_next => ("next", Paint::Warning),
+                None if is_next => ("you ", Paint::Warning),
+                _ => ("    ", Paint::Plain),
+            };
+            let mark = table::paint(mark, paint, colors);
+            let _ = writeln!(text, "  {mark}  {number}. {}: {}", step.title, step.state);
+            let commands = step.commands.iter().filter(|_| is_next && step.done != Some(true));
+            for command in commands {
+                let _ = writeln!(text, "           {command}");
+            }
+            is_next &= step.done != Some(false);
+        }
+        text
+    }
+}
+
+/// Writes certificates that both sides of the cluster accept, signed by its CAs.
+async fn issue(backend: &dyn Backend, known: &KnownCluster, new: &NewMember, directory: &Path) -> anyhow::Result<()> {
+    ensure!(
+        new.peer_url.starts_with("https://"),
+        "--certificates has no effect with an http peer URL"
+    );
+    let policy = Policy {
+        validity: DAY * 365,
+        renew_before: DAY * 90,
+        ca_validity: DAY * 365,
+        ca_renew_before: DAY,
+        ..Policy::default()
+    };
+    let now = SystemTime::now();
+    // etcd compares addresses in the certificate of a peer with the caller's.
+    let mut names = vec![new.host.clone()];
+    for side in [PEER, CLIENT] {
+        if side == CLIENT {
+            let client: Uri = new.client_url.parse()?;
+            names.extend(client.host().map(|host| host.trim_matches(['[', ']']).to_owned()));
+            names.extend(["localhost".to_owned(), "127.0.0.1".to_owned()]);
+            names.sort();
+            names.dedup();
+        }
+        let ca = backend.ca(known, side).await?.with_context(|| {
+            format!(
+                "{} has no operator-managed {} CA: issue the new member's certificates with the CA that its other members use",
+                known.name, side.name
+            )
+        })?;
+        let identity = ca.issue(&new.name, &names, Usage::Member, &policy, now)?;
+        write_side(directory, side, &ca.bundle(), &identity)?;
+    }
+    eprintln!("certificates of {} are in {}", new.name, directory.display());
+    Ok(())
+}
+
+fn write_side(directory: &Path, side: Side, bundle: &str, identity: &Identity) -> anyhow::Result<()> {
+    let leaf = side.leaf;
+    files::write(&directory.join(format!("{leaf}.key")), identity.key.as_bytes())?;
+    files::write(&directory.join(format!("{leaf}.crt")), identity.certificate.as_bytes())?;
+    files::write(&directory.join(side.bundle), bundle.as_bytes())?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::listen_url;
+
+    #[test]
+    fn listens_at_addresses_only() {
+        for (advertised, expected) in [
+            ("https://10.0.0.9:2380", "https://10.0.0.9:2380"),
+            ("https://[fd00::9]:2380", "https://[fd00::9]:2380"),
+            ("http://localhost:2380", "http://localhost:2380"),
+            ("http://new-0.new.shop.svc:2380", "http://0.0.0.0:2380"),
+            ("http://http:2380", "http://0.0.0.0:2380"),
+        ] {
+            assert_eq!(listen_url(advertised), expected);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Chooses the old values: those of one run of deletions, or those of the moment that `--at` names.
+
+use super::Options;
+use super::plan::{Group, Object, Plan, describe};
+use crate::cli::commands::keys::retry::retry;
+use crate::cli::commands::keys::source_names;
+use crate::cli::commands::keys::sources::Sources;
+use crate::planner::continuous::Target;
+use anyhow::{anyhow, bail, ensure};
+use bytes::Bytes;
+use history::Excerpt;
+use history::deletions::{self, Criteria, DeletedKey, Deletions, Fate, Run, Shape};
+use history::excerpt::Offset;
+use history::undelete::Skip;
+use std::collections::HashSet;
+
+/// Objects that are named for each run that was not chosen.
+const EXAMPLES: usize = 10;
+const CONCURRENT_LEASE_QUERIES: usize = 32;
+
+pub(super) struct Choice {
+    pub excerpt: Excerpt,
+    pub keys: Vec<Candidate>,
+}
+
+pub(super) struct Candidate {
+    pub key: Bytes,
+    pub offset: Offset,
+    pub skip: Option<Skip>,
+    /// An interrupted undelete has left the object without its owner references.
+    pub is_detached: bool,
+}
+
+/// Finds the deletions, and queries the members for the leases of their keys.
+async fn search(sources: &Sources, excerpt: &Excerpt, mut criteria: Criteria) -> anyhow::Result<Deletions> {
+    let live = sources.live.as_ref().map_err(|why| anyhow!("{why}"))?;
+    let found = deletions::find(excerpt, &sources.filter, &criteria)?;
+    for ids in Vec::from_iter(found.leases.iter().copied()).chunks(CONCURRENT_LEASE_QUERIES) {
+        let queries = ids.iter().map(|&id| retry(move || live.keys.lease_ttl(id)));
+        let ttls = futures_util::future::try_join_all(queries).await?;
+        (criteria.live_leases).extend(ids.iter().zip(ttls).filter_map(|(id, ttl)| ttl.map(|_| *id)));
+    }
+    match criteria.live_leases.is_empty() {
+        true => Ok(found),
+        false => Ok(deletions::find(excerpt, &sources.filter, &criteria)?),
+    }
+}
+
+fn group(excerpt: &Excerpt, run: &Run, keys: &[&DeletedKey], named: usize) -> anyhow::Result<Group> {
+    let name = |key: &&DeletedKey| anyhow::Ok(Object::new(&excerpt.change(key.offset)?));
+    Ok(Group {
+        revision: run.start.revision,
+        description: describe(run),
+        keys: keys.len(),
+        objects: keys.iter().take(named).map(name).collect::<anyhow::Result<_>>()?,
+    })
+}
+
+pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Plan) -> anyhow::Result<Choice> {
+    let (filter, has_archive) = (sources.filter.clone(), sources.has_archive);
+    let criteria = Criteria {
+        overwrite: options.overwrite,
+        revision: options.deletion,
+        ..Criteria::default()
+    };
+    // The shape of the selected run, if the excerpt has all of it.
+    let complete = |excerpt: &Excerpt| {
+        let found = deletions::find(excerpt, &filter, &criteria)?;
+        let start = found.selected.map(|index| found.runs[index].start);
+        anyhow::Ok(start.filter(|start| !start.is_partial).map(|start| start.shape))
+    };
+    // Only the archive has the timestamps that tell runs apart. The deletion of a namespace does not need them.
+    let is_live_enough = |excerpt: &Excerpt| {
+        let is_whole = excerpt.parts.iter().all(|part| part.first <= 1) && !has_archive;
+        Ok(is_whole || complete(excerpt)? == Some(Shape::Namespace))
+    };
+    let excerpt = sources
+        .changes(&is_live_enough, &|excerpt| Ok(complete(excerpt)?.is_some()))
+        .await?;
+    let Deletions { runs, selected, .. } = search(sources, &excerpt, criteria.clone()).await?;
+    let searched = source_names(&excerpt).join(", and in ");
+    // If all runs are undone, the plan shows that for the newest.
+    let selected = match (selected, options.deletion) {
+        (Some(selected), _) => selected,
+        (None, Some(revision)) => bail!(
+            "--deletion: no deletion in {filter} at revision {revision} was found in {searched}; --plan without it lists the candidates"
+        ),
+        (None, None) if runs.is_empty() => bail!("no deletion in {filter} was found in {searched}"),
+        (None, None) => runs.len() - 1,
+    };
+    for (index, run) in runs.iter().enumerate().rev() {
+        let pending: Vec<_> = run.pending().collect();
+        if index > selected && !pending.is_empty() {
+            plan.deleted_later.push(group(&excerpt, run, &pending, usize::MAX)?);
+        } else if index < selected && !pending.is_empty() {
+            plan.candidates.push(group(&excerpt, run, &pending, EXAMPLES)?);
+        }
+    }
+    let others = plan.deleted_later.iter().chain(&plan.candidates);
+    plan.other_deletions = others.map(|other| other.description.clone()).collect();
+    let (run, start) = (&runs[selected], runs[selected].start);
+    (plan.deletion, plan.revision) = (Some(describe(run)), start.revision - 1);
+    plan.source = format!(
+        "the last values before the deletion, from {}",
+        excerpt.parts[start.part].source
+    );
+    if start.shape == Shape::Gap {
+        plan.warnings
+            .push("the history has a gap before the deletion, so later changes to these keys are lost".to_owned());
+    }
+    if start.is_partial {
+        plan.warnings
+            .push("the deletion may have started before the history does, so keys may be missing".to_owned());
+    }
+    let candidate = |key: &DeletedKey| Candidate {
+        key: key.key.clone(),
+        offset: key.offset,
+        skip: key.skip,
+        is_detached: key.fate == Fate::Detached,
+    };
+    let keys = run.keys.iter().map(candidate).collect();
+    Ok(Choice { excerpt, keys })
+}
+
+pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Plan) -> anyhow::Result<Choice> {
+    let state = sources.state(target).await?;
+    ensure!(
+        !state.keys.is_empty(),
+        "{} has no keys at {}",
+        sources.filter,
+        state.source
+    );
+    (plan.revision, plan.source) = (state.revision, state.source.clone());
+    let (revision, mut detached) = (state.revision, HashSet::new());
+    let reaches = move |excerpt: &Excerpt| anyhow::Ok(excerpt.parts.iter().any(|part| part.first <= revision));
+    match sources.changes(&reaches, &reaches).await {
+        Ok(excerpt) => {
+            let mut is_first = true;
+            for run in search(sources, &excerpt, Criteria::default()).await?.runs {
+                let keys: Vec<_> = run.pending().filter(|key| state.keys.contains_key(&key.key)).collect();
+                detached.extend(
+                    keys.iter()
+                        .filter(|key| key.fate == Fate::Detached)
+                        .map(|key| key.key.clone()),
+                );
+                if !keys.is_empty() && std::mem::take(&mut is_first) {
+                    plan.deletion = Some(describe(&run));
+                } else if !keys.is_empty() {
+                    plan.deleted_later.insert(0, group(&excerpt, &run, &keys, usize::MAX)?);
+                }
+            }
+        }
+        Err(error) => plan
+            .warnings
+            .push(format!("it is unknown when the keys were deleted: {error:#}")),
+    }
+    plan.restores_deleted_later = true;
+    let candidate = |(key, offset): (Bytes, Offset)| Candidate {
+        is_detached: detached.contains(&key),
+        key,
+        offset,
+        skip: None,
+    };
+    Ok(Choice {
+        keys: state.keys.into_iter().map(candidate).collect(),
+        excerpt: state.excerpt,
+    })
+}

@@ -1,0 +1,130 @@
+//! Compares the old values with the present ones, and decides which of them are written.
+
+use super::choice::Choice;
+use super::plan::{Failure, LISTED_MAX, Object, Plan};
+use crate::cli::commands::keys::live::{Live, Progress, READ_KEYS};
+use crate::cli::commands::keys::retry::retry;
+use anyhow::ensure;
+use archive::Change;
+use bytes::Bytes;
+use history::kubernetes::{self, Metadata};
+use history::schedule::Write;
+use history::undelete::{self, Skip};
+use history::{Filter, display};
+use proto::mvccpb::KeyValue;
+use std::collections::BTreeMap;
+
+pub(super) async fn compare(
+    live: &Live,
+    choice: &Choice,
+    filter: &Filter,
+    overwrite: bool,
+    plan: &mut Plan,
+) -> anyhow::Result<Vec<Write>> {
+    let (mut writes, mut gone, mut leases, mut progress) = (Vec::new(), Vec::new(), BTreeMap::new(), Progress::new());
+    for (number, batch) in choice.keys.chunks(READ_KEYS).enumerate() {
+        let keys: Vec<Bytes> = batch.iter().map(|candidate| candidate.key.clone()).collect();
+        for (candidate, present) in batch.iter().zip(retry(|| live.keys.get(&keys, 0)).await?) {
+            let old = choice.excerpt.change(candidate.offset)?;
+            let metadata = kubernetes::metadata(&old.value);
+            if old.lease != 0 && !leases.contains_key(&old.lease) {
+                leases.insert(old.lease, retry(|| live.keys.lease_ttl(old.lease)).await?.is_some());
+            }
+            let current = present
+                .as_ref()
+                .and_then(|present| kubernetes::metadata(&present.value));
+            let is_same_object = (current.as_ref().zip(metadata.as_ref()))
+                .is_some_and(|(current, old)| current.uid == old.uid && !current.is_terminating);
+            let is_detached = candidate.is_detached && is_same_object;
+            let never = (candidate.skip).or(undelete::skip_reason(&old, metadata.as_ref(), filter, false));
+            let skip = never.or(match &present {
+                Some(_) if is_detached => None,
+                Some(present) if present.value == old.value => Some(Skip::Unchanged),
+                Some(_) if !overwrite => Some(Skip::Exists),
+                _ => (leases.get(&old.lease) == Some(&false)).then_some(Skip::LeaseEnded),
+            });
+            let Some(skip) = skip else {
+                plan.warnings.extend(lost_volume(live, &old, metadata.as_ref()).await?);
+                let expected = present.map_or(0, |present| present.mod_revision);
+                let mut write = Write::new(&old, candidate.offset, metadata, expected);
+                (write.is_present, write.is_detached) = (is_same_object, is_detached);
+                writes.push(write);
+                continue;
+            };
+            *plan.skipped.entry(skip.describe()).or_default() += 1;
+            gone.extend(metadata.filter(|_| !is_same_object).map(|metadata| metadata.uid));
+            if let Some(current) = current.filter(|current| skip == Skip::Exists && current.is_terminating) {
+                ensure!(
+                    current.builtin_kind() != Some("Namespace"),
+                    "the namespace is still being deleted, and its controller would delete the restored objects: wait until it is gone, or use --overwrite"
+                );
+                let (key, reason) = (
+                    display::key(&old.key),
+                    "it is still being deleted: run this again when it is gone",
+                );
+                plan.warnings.push(format!("{key}: {reason}"));
+                let reason = reason.to_owned();
+                plan.failures.push(Failure { key, reason });
+            }
+        }
+        progress.show(format_args!(
+            "compared {} of {} keys",
+            number * READ_KEYS,
+            choice.keys.len()
+        ));
+    }
+    let objects = writes.iter().map(|write| (write.uid.as_str(), write.owners.as_slice()));
+    let abandoned = undelete::abandoned(gone.iter().map(String::as_str), objects);
+    if !abandoned.is_empty() {
+        writes.retain(|write| !abandoned.contains(&write.uid));
+        *plan.skipped.entry(Skip::OwnerGone.describe()).or_default() += abandoned.len();
+    }
+    for write in &writes {
+        let object = Object::new(&choice.excerpt.change(write.offset)?);
+        if let Some(kind) = &object.kind {
+            *plan.kinds.entry(kind.clone()).or_default() += 1;
+        }
+        plan.overwrites += usize::from(write.expected != 0 && !write.is_detached);
+        plan.objects.push(object);
+    }
+    plan.keys = writes.len();
+    plan.examples = plan
+        .objects
+        .iter()
+        .take(LISTED_MAX)
+        .map(|object| object.key.clone())
+        .collect();
+    Ok(writes)
+}
+
+fn terminating_kind(present: &KeyValue) -> Option<String> {
+    let metadata = kubernetes::metadata(&present.value).filter(|metadata| metadata.is_terminating)?;
+    Some(display::key(metadata.kind.as_bytes()))
+}
+
+/// A warning if this is a claim whose volume was deleted.
+async fn lost_volume(live: &Live, old: &Change, metadata: Option<&Metadata>) -> anyhow::Result<Option<String>> {
+    let key = display::key(&old.key);
+    let Some((root, claim)) = key.split_once("/persistentvolumeclaims/") else {
+        return Ok(None);
+    };
+    if metadata.is_none() {
+        let unknown = format!(
+            "claim {claim} is encrypted, so it is unknown whether its volume exists. The contents of a deleted volume cannot be restored"
+        );
+        return Ok(kubernetes::is_encrypted(&old.value).then_some(unknown));
+    }
+    let object = kubernetes::object(&old.value).unwrap_or_default();
+    let Some(volume) = object["spec"]["volumeName"].as_str() else {
+        return Ok(None);
+    };
+    let keys = [Bytes::from(format!("{root}/persistentvolumes/{volume}"))];
+    let found = retry(|| live.keys.get(&keys, 0)).await?.pop().flatten();
+    let volume = display::key(volume.as_bytes());
+    let lost = format!(
+        "volume {volume} of claim {claim} was deleted, and undelete cannot recover its contents: restore them from a volume snapshot"
+    );
+    Ok(found
+        .is_none_or(|found| terminating_kind(&found).is_some())
+        .then_some(lost))
+}

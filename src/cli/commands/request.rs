@@ -1,0 +1,293 @@
+//! Requests maintenance from the operator by an annotation of the EtcdCluster. The planner decides when it is safe, and the status
+//! shows what blocks it.
+//!
+//! Invariants:
+//! 1. Only the annotation is written.
+//! 2. Invalid requests, such as for a member that does not exist, fail before anything is written.
+
+use super::follow::{Progress, WaitOptions, follow, settled};
+use super::table;
+use super::{Format, Selection};
+use crate::api::convert::{DEFRAG_ANNOTATION, MOVE_LEADER_ANNOTATION, RECOVER_ANNOTATION, REPLACE_ANNOTATION};
+use crate::api::etcd_cluster::Engine;
+use crate::cli::backend::{Backend, KnownCluster};
+use anyhow::{Context, bail};
+use clap::Args;
+use serde::Serialize;
+use std::time::Duration;
+
+#[derive(Debug, Clone, Args)]
+pub struct Request {
+    /// Name of the cluster; optional if there is only one
+    pub cluster: Option<String>,
+    #[command(flatten)]
+    pub wait: WaitOptions,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct MoveLeader {
+    /// Name of the new leader [default: the healthy voter with the least lag]
+    #[arg(long)]
+    pub to: Option<String>,
+    #[command(flatten)]
+    pub request: Request,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct Replace {
+    /// Name of the member
+    #[arg(long)]
+    pub member: String,
+    #[command(flatten)]
+    pub request: Request,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct Recover {
+    /// Hash of the recovery plan, as `explain` shows it
+    #[arg(long, value_name = "HASH")]
+    pub approve: String,
+    #[command(flatten)]
+    pub request: Request,
+}
+
+#[derive(Debug, Serialize)]
+struct Outcome {
+    cluster: String,
+    annotation: &'static str,
+    value: String,
+    done: bool,
+    members: Vec<String>,
+    leader: Option<String>,
+}
+
+pub(super) async fn defrag(selection: &Selection, request: &Request, output: Format) -> anyhow::Result<()> {
+    let (backend, known) = open(selection, request).await?;
+    let since = token();
+    let done =
+        |known: &KnownCluster| settled(known) && known.status.last_defrag.as_ref().is_some_and(|at| *at >= since);
+    let mut finished = FinishedMembers::new(&since, &known);
+    request_and_wait(
+        &*backend,
+        &known,
+        request,
+        output,
+        (DEFRAG_ANNOTATION, since.clone()),
+        |known| Some(finished.update(known)),
+        done,
+    )
+    .await
+}
+
+/// Counts defragmented members: each of them changes the time of the last defragmentation.
+struct FinishedMembers {
+    /// Time of the request.
+    since: String,
+    /// The latest time that was counted.
+    last: Option<String>,
+    count: usize,
+    /// Pause between two members of etcd, which takes much longer than the defragmentation of most databases.
+    pause: Duration,
+}
+
+impl FinishedMembers {
+    fn new(since: &str, known: &KnownCluster) -> FinishedMembers {
+        let pause = known.object.as_ref().map(|object| {
+            let spec = &object.spec;
+            // Members that defragment online need none.
+            let is_online = spec.engine == Engine::Quorate && spec.external.is_none();
+            let settle = if is_online {
+                None
+            } else {
+                spec.maintenance.defrag.settle.get().ok()
+            };
+            settle.unwrap_or_default()
+        });
+        FinishedMembers {
+            since: since.to_owned(),
+            last: None,
+            count: 0,
+            pause: pause.unwrap_or_default(),
+        }
+    }
+
+    fn update(&mut self, known: &KnownCluster) -> Progress {
+        let total = known.status.members.len();
+        let latest = &known.status.last_defrag;
+        if *latest != self.last && latest.as_ref().is_some_and(|at| *at >= self.since) {
+            self.last.clone_from(latest);
+            self.count = (self.count + 1).min(total);
+        }
+        let pauses = u32::try_from(total.saturating_sub(self.count.max(1))).unwrap_or(u32::MAX);
+        Progress {
+            done: self.count,
+            total,
+            left: self.pause.saturating_mul(pauses),
+        }
+    }
+}
+
+pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, output: Format) -> anyhow::Result<()> {
+    let (backend, known) = open(selection, &options.request).await?;
+    let voters = known.status.members.iter().filter(|member| member.role == "Voter");
+    let to = match &options.to {
+        Some(name) => {
+            let names: Vec<&str> = voters.map(|member| member.name.as_str()).collect();
+            if !names.contains(&name.as_str()) {
+                bail!(
+                    "--to {name}: not a voter of {}; voters: {}",
+                    known.name,
+                    names.join(", ")
+                );
+            }
+            name.clone()
+        }
+        None => voters
+            .filter(|member| !member.leader && member.health == "Healthy")
+            .min_by_key(|member| (member.raft_index_lag, member.name.clone()))
+            .map(|member| member.name.clone())
+            .context("there is no other healthy voter")?,
+    };
+    let value = format!("{to} {}", token());
+    let done = |known: &KnownCluster| settled(known) && known.status.leader.as_ref() == Some(&to);
+    request_and_wait(
+        &*backend,
+        &known,
+        &options.request,
+        output,
+        (MOVE_LEADER_ANNOTATION, value),
+        |_| None,
+        done,
+    )
+    .await
+}
+
+pub(super) async fn replace(selection: &Selection, options: &Replace, output: Format) -> anyhow::Result<()> {
+    let (backend, known) = open(selection, &options.request).await?;
+    if known.is_external() {
+        bail!(
+            "the members of {} are external: replace {} where it runs",
+            known.name,
+            options.member
+        );
+    }
+    let names: Vec<&str> = known.status.members.iter().map(|member| member.name.as_str()).collect();
+    let member = &options.member;
+    if !names.contains(&member.as_str()) {
+        bail!(
+            "--member {member}: not a member of {}; members: {}",
+            known.name,
+            names.join(", ")
+        );
+    }
+    let gone = |known: &KnownCluster| known.status.members.iter().all(|listed| listed.name != *member);
+    let done = |known: &KnownCluster| settled(known) && gone(known);
+    request_and_wait(
+        &*backend,
+        &known,
+        &options.request,
+        output,
+        (REPLACE_ANNOTATION, member.clone()),
+        |_| None,
+        done,
+    )
+    .await
+}
+
+pub(super) async fn recover(selection: &Selection, options: &Recover, output: Format) -> anyhow::Result<()> {
+    let (backend, known) = open(selection, &options.request).await?;
+    let hash = &options.approve;
+    let proposed = known.status.recovery.as_ref().map(|recovery| &recovery.hash);
+    if proposed != Some(hash) {
+        bail!(
+            "--approve {hash}: {} has no such recovery plan now; kubectl quorate explain shows its state",
+            known.name
+        );
+    }
+    request_and_wait(
+        &*backend,
+        &known,
+        &options.request,
+        output,
+        (RECOVER_ANNOTATION, hash.clone()),
+        |_| None,
+        settled,
+    )
+    .await
+}
+
+async fn open(selection: &Selection, request: &Request) -> anyhow::Result<(Box<dyn Backend>, KnownCluster)> {
+    let backend = selection.backend().await?;
+    backend.require_operator()?;
+    let known = backend.one(request.cluster.as_deref()).await?;
+    Ok((backend, known))
+}
+
+/// The current time as a unique value.
+pub(super) fn token() -> String {
+    jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+}
+
+/// An empty value withdraws a request.
+pub(super) async fn annotate(
+    backend: &dyn Backend,
+    known: &KnownCluster,
+    annotation: &str,
+    value: &str,
+) -> anyhow::Result<()> {
+    backend.annotate(known, annotation, value).await?;
+    if !value.is_empty() {
+        eprintln!("{}: requested {annotation}={value}", known.name);
+    }
+    Ok(())
+}
+
+async fn request_and_wait(
+    backend: &dyn Backend,
+    known: &KnownCluster,
+    request: &Request,
+    output: Format,
+    (annotation, value): (&'static str, String),
+    progress: impl FnMut(&KnownCluster) -> Option<Progress>,
+    done: impl Fn(&KnownCluster) -> bool,
+) -> anyhow::Result<()> {
+    annotate(backend, known, annotation, &value).await?;
+    // If the approved data is unusable, the operator offers another plan and waits.
+    let other_plan = |now: &KnownCluster| {
+        let offer = now.status.recovery.clone();
+        offer.filter(|offer| annotation == RECOVER_ANNOTATION && offer.hash != value && !offer.acting)
+    };
+    let done = |now: &KnownCluster| done(now) || other_plan(now).is_some();
+    let (known, done) = match request.wait.no_wait {
+        true => (known.clone(), false),
+        false => (follow(backend, &known.name, &request.wait, progress, done).await?, true),
+    };
+    if let Some(offer) = other_plan(&known) {
+        bail!(
+            "plan {value} was not carried out. The operator offers plan {} instead: {}; kubectl quorate explain {} shows its data loss",
+            offer.hash,
+            offer.plan,
+            known.name
+        );
+    }
+    let outcome = Outcome {
+        annotation,
+        value,
+        done,
+        members: known.status.members.iter().map(|member| member.name.clone()).collect(),
+        leader: known.status.leader.clone(),
+        cluster: known.name,
+    };
+    table::print(&outcome, output, |_| match outcome.done {
+        true => format!(
+            "{}: done; members {}, leader {}\n",
+            outcome.cluster,
+            outcome.members.join(", "),
+            outcome.leader.as_deref().unwrap_or("none")
+        ),
+        false => format!(
+            "{}: requested; kubectl quorate explain shows the progress\n",
+            outcome.cluster
+        ),
+    })
+}

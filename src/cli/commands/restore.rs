@@ -1,0 +1,423 @@
+//! `kubectl quorate restore`: chooses a backup and shows its data loss.
+//!
+//! ```text
+//! manifest   `--plan`: a new EtcdCluster, which the user applies      in_place   `--in-place`: rolls the cluster back
+//! point      `--at`: finds the backup from which the archive leads to a time
+//! ```
+//! Invariant: what is not known, such as whether the backup still exists, is reported as unknown.
+
+mod in_place;
+mod manifest;
+mod point;
+
+use super::follow::WaitOptions;
+use super::status::now;
+use super::table::{self, bytes};
+use super::{Format, Selection};
+use crate::api::etcd_backup::{BackupPhase, CHECK, RESTORABLE};
+use crate::api::{EtcdBackup, convert};
+use crate::backup::continuous::parse_when;
+use crate::cli::backend::{Backend, KnownCluster};
+use crate::operator::reconciler::backups::lifecycle::is_checked;
+use crate::planner::ClusterId;
+use crate::planner::backup::{Lineage, Phase, Run};
+use crate::planner::continuous::Target as When;
+use anyhow::{Context, bail};
+use clap::Args;
+use kube::ResourceExt;
+use serde::Serialize;
+use serde_json::Value;
+use std::cmp::Reverse;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+/// Time for the operator to check the backup, and for the members to report their revision.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Backups that are listed.
+const LISTED_MAX: usize = 10;
+
+#[derive(Debug, Clone, Args)]
+pub struct Options {
+    /// Name of the cluster; optional if there is only one.
+    pub cluster: Option<String>,
+    /// Print the data loss, and the manifest of a new cluster. Nothing is restored
+    #[arg(long, required_unless_present = "in_place", conflicts_with = "in_place")]
+    pub plan: bool,
+    /// Roll the running cluster back. Its name, Service and certificates stay
+    #[arg(long, requires = "data", conflicts_with = "into")]
+    pub in_place: bool,
+    /// Do not ask for confirmation
+    #[arg(long, requires = "in_place")]
+    pub yes: bool,
+    /// Do not take a backup of the current state first
+    #[arg(long, requires = "in_place")]
+    pub no_backup: bool,
+    #[command(flatten)]
+    pub wait: WaitOptions,
+    /// Name of the backup [default: the newest verified one]
+    #[arg(long, group = "data")]
+    pub backup: Option<String>,
+    /// Restore this revision, time (RFC 3339) or time ago (10m) from the continuous backup
+    #[arg(long, group = "data", value_name = "WHEN", value_parser = parse_when)]
+    pub at: Option<When>,
+    /// Name of the new cluster [default: the old name with `-restored`]
+    #[arg(long)]
+    pub into: Option<String>,
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Plan {
+    backup: String,
+    /// Set if `backup` is a policy.
+    #[serde(skip)]
+    cluster_id: Option<ClusterId>,
+    /// How far the archive is replayed on top of the backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    target: Option<When>,
+    artifact: String,
+    size_bytes: i64,
+    revision: i64,
+    keys: i64,
+    etcd_version: String,
+    /// When it was verified.
+    verified: Option<String>,
+    /// Seconds since the backup completed.
+    age_seconds: Option<i64>,
+    /// The highest known revision of the cluster.
+    revision_known: Option<i64>,
+    /// Revisions that the backup lacks, up to that one.
+    revisions_lost: Option<i64>,
+    /// The members reported that revision just now. Otherwise they may have written more.
+    revision_is_current: bool,
+    warnings: Vec<String>,
+    /// The other backups, newest first.
+    alternatives: Vec<String>,
+    manifest: Value,
+    /// The backup policies of the new cluster.
+    policies: Vec<Value>,
+}
+
+pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
+    let backend = selection.backend().await?;
+    let known = backend.one(options.cluster.as_deref()).await?;
+    let into = options
+        .into
+        .clone()
+        .unwrap_or_else(|| format!("{}-restored", known.name));
+    if into == known.name {
+        bail!(
+            "--into {into}: this cluster exists, and bootstrap applies only to a new one. To roll it back, use --in-place instead of --plan"
+        );
+    }
+    let since = backend.creation(&known)?.map(|creation| creation.time);
+    let lineage = Lineage {
+        cluster_id: known.status.cluster_id.as_deref().and_then(ClusterId::parse),
+        since,
+    };
+    let objects = backend.backups(&known).await?;
+    let mut runs: Vec<Run> = objects
+        .iter()
+        .filter_map(convert::run)
+        .filter(|run| run.completed.is_some() && run.phase != Phase::Failed)
+        .collect();
+    runs.sort_by_key(|run| Reverse((run.completed, run.stored.revision)));
+    let (name, point) = match (&options.backup, options.at) {
+        (Some(name), _) => (name.clone(), None),
+        (None, Some(at)) => point::find(&objects, at).map(|(name, point)| (name, Some(point)))?,
+        (None, None) => {
+            let name = newest(&runs, lineage, &known.name)?;
+            let point = runs
+                .iter()
+                .find(|run| run.name == name)
+                .and_then(|run| point::latest(&objects, run));
+            (name, point)
+        }
+    };
+    let backup = objects
+        .iter()
+        .find(|object| object.name_any() == name)
+        .with_context(|| format!("--backup {name}: {} has no such EtcdBackup", known.name))?;
+    let archive = convert::continuous(backup).zip(point);
+    let window = archive.as_ref().and_then(|(archive, point)| archive.window_for(*point));
+    // An in-place restore is refused without the check, whose pod may have to wait for a node or an image.
+    let limit = Duration::from_secs(if options.in_place { options.wait.timeout } else { 0 }).max(CHECK_TIMEOUT);
+    let (backup, unchecked) = match window {
+        None => check(&*backend, &known, backup, limit).await,
+        // The restore may start from another snapshot, so this only shows whether the store can be reached.
+        Some(window) => match objects.iter().find(|object| object.name_any() == window.base) {
+            Some(base) => (backup.clone(), check(&*backend, &known, base, limit).await.1),
+            None => (backup.clone(), None),
+        },
+    };
+    let others = runs.iter().filter(|run| run.name != name);
+    let alternatives: Vec<String> = others.take(LISTED_MAX).map(|run| describe(run, lineage)).collect();
+    let current = current_revision(&*backend, &known).await;
+    let mut plan = match window {
+        Some(window) => Plan {
+            backup: name.clone(),
+            artifact: format!("timeline {} of the archive", window.timeline),
+            cluster_id: window.cluster_id,
+            revision: window.first,
+            revision_known: current.max(known.status.revision_high_water),
+            revision_is_current: current.is_some(),
+            alternatives,
+            ..Plan::default()
+        },
+        None => plan(&known, &backup, current, lineage, alternatives)?,
+    };
+    if let Some(why) = unchecked.as_ref().filter(|_| options.in_place) {
+        bail!("nothing was changed: {why}. Correct the cause, and run the command again");
+    }
+    plan.warnings.extend(unchecked);
+    if let Some(point) = point {
+        plan.target = Some(point);
+        plan.revisions_lost = match point {
+            When::Revision(revision) => plan.revision_known.map(|highest| (highest - revision).max(0)),
+            _ => None,
+        };
+    }
+    if options.in_place {
+        return in_place::run(&*backend, &known, options, &plan, output).await;
+    }
+    let spec = backend.spec(&known)?;
+    manifest::add(&mut plan, &known, spec, &objects, &into)?;
+    table::print(&plan, output, |_| text(&plan))
+}
+
+fn describe(run: &Run, lineage: Lineage) -> String {
+    let note = match (&run.problem, lineage.owns(run)) {
+        (Some(problem), _) => format!(", {problem}"),
+        (None, false) => ", of an earlier cluster with this name".to_owned(),
+        (None, true) => String::new(),
+    };
+    format!(
+        "{}: taken at {}, revision {}, {} keys{note}",
+        run.name,
+        run.completed.unwrap_or_default(),
+        run.stored.revision,
+        run.keys
+    )
+}
+
+/// The newest usable backup of `runs`, which has the newest first. The user must choose if it may be the result of the accident.
+fn newest(runs: &[Run], lineage: Lineage, cluster: &str) -> anyhow::Result<String> {
+    let list = || {
+        runs.iter()
+            .take(LISTED_MAX)
+            .map(|run| format!("\n  {}", describe(run, lineage)))
+            .collect::<String>()
+    };
+    let usable: Vec<&Run> = runs
+        .iter()
+        .filter(|run| run.verified && run.phase == Phase::Completed)
+        .collect();
+    let Some(newest) = usable.first() else {
+        bail!(
+            "{cluster} has no usable verified backup; bootstrap.restore.source can name one in a store{}",
+            list()
+        );
+    };
+    if let Some(larger) = usable.iter().find(|run| run.keys > newest.keys.saturating_mul(2)) {
+        bail!(
+            "the newest backup has {} keys, and {} has {}: it may have been taken after a loss. Choose one with --backup:{}",
+            newest.keys,
+            larger.name,
+            larger.keys,
+            list()
+        );
+    }
+    Ok(newest.name.clone())
+}
+
+/// Lets the operator check that the backup can still be restored. Returns the object afterwards, and a warning if that is unknown.
+async fn check(
+    backend: &dyn Backend,
+    cluster: &KnownCluster,
+    backup: &EtcdBackup,
+    limit: Duration,
+) -> (EtcdBackup, Option<String>) {
+    let (name, request) = (backup.name_any(), jiff::Timestamp::now().as_millisecond().to_string());
+    let checked = async {
+        backend.require_operator()?;
+        backup.artifact().context("the backup has not completed")?;
+        backend.annotate_backup(cluster, &name, CHECK, &request).await?;
+        eprintln!("{name}: checking the stored backup");
+        let start = tokio::time::Instant::now();
+        loop {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            let mut all = backend.backups(cluster).await?.into_iter();
+            let object = all.find(|object| object.name_any() == name);
+            let object = object.context("its EtcdBackup was deleted")?;
+            if is_checked(&object, &request) {
+                return anyhow::Ok(object);
+            }
+            if let Some(problem) = object.pod_problem().filter(|_| start.elapsed() >= CHECK_TIMEOUT) {
+                bail!("{problem}");
+            }
+        }
+    };
+    match tokio::time::timeout(limit, checked)
+        .await
+        .unwrap_or_else(|_| bail!("the operator did not respond"))
+    {
+        Ok(object) => {
+            let conditions = object.status.iter().flat_map(|status| &status.conditions);
+            let unknown = conditions
+                .into_iter()
+                .find(|known| known.kind == RESTORABLE && known.status == "Unknown");
+            let warning = unknown.map(|condition| format!("{name} {}", condition.message));
+            (object, warning)
+        }
+        Err(error) => (
+            backup.clone(),
+            Some(format!("it is unknown whether {name} is still in its store: {error:#}")),
+        ),
+    }
+}
+
+/// The revision that the members report now. The status may be minutes behind.
+async fn current_revision(backend: &dyn Backend, known: &KnownCluster) -> Option<i64> {
+    let revision = async {
+        let members = backend.connect(known).await.ok()?;
+        let calls = members
+            .endpoints
+            .iter()
+            .map(|endpoint| async { members.member(endpoint).await.ok()?.status().await.ok() });
+        let statuses = futures_util::future::join_all(calls).await;
+        statuses
+            .into_iter()
+            .flatten()
+            .filter(|status| status.leader != 0)
+            .map(|status| status.revision)
+            .max()
+    };
+    tokio::time::timeout(MEMBERS_TIMEOUT, revision).await.ok()?
+}
+
+fn plan(
+    known: &KnownCluster,
+    backup: &EtcdBackup,
+    current: Option<i64>,
+    lineage: Lineage,
+    alternatives: Vec<String>,
+) -> anyhow::Result<Plan> {
+    let (name, status) = (backup.name_any(), backup.status.clone().unwrap_or_default());
+    let usable = status.artifact.filter(|_| backup.phase() == BackupPhase::Completed);
+    let (Some(artifact), Some(run)) = (usable, convert::run(backup)) else {
+        let why = status.message.unwrap_or_else(|| format!("it is {}", backup.phase()));
+        let others: String = alternatives.iter().map(|line| format!("\n  {line}")).collect();
+        bail!(
+            "{name} is not usable: {why}{}{others}",
+            if others.is_empty() { "" } else { "\nOther backups:" }
+        );
+    };
+    let highest = current.max(known.status.revision_high_water).max(known.status.revision);
+    let mut warnings = Vec::new();
+    if !run.verified {
+        warnings.push(format!("{name} is not verified: choose a verified backup"));
+    }
+    if !lineage.owns(&run) {
+        warnings.push(format!(
+            "{name} was taken from an earlier cluster with this name: it has none of the current data"
+        ));
+    }
+    Ok(Plan {
+        target: None,
+        cluster_id: None,
+        artifact: artifact.uri,
+        size_bytes: artifact.size_bytes,
+        revision: artifact.revision,
+        keys: i64::try_from(run.keys).unwrap_or(i64::MAX),
+        etcd_version: artifact.etcd_version,
+        verified: status.verified.map(|verified| verified.time),
+        age_seconds: run
+            .completed
+            .and_then(|at| i64::try_from(at.0 / 1000).ok())
+            .map(|at| now() - at),
+        revision_known: highest,
+        revisions_lost: highest
+            .filter(|_| lineage.owns(&run))
+            .map(|highest| (highest - artifact.revision).max(0)),
+        revision_is_current: current.is_some(),
+        warnings,
+        alternatives,
+        manifest: Value::Null,
+        policies: Vec::new(),
+        backup: name,
+    })
+}
+
+/// The content and the data loss, one statement per line.
+fn summary(plan: &Plan) -> Vec<String> {
+    let size = bytes(plan.size_bytes.unsigned_abs());
+    let mut lines = vec![
+        format!(
+            "{}: revision {}, {} keys, {size}, by etcd {}",
+            plan.backup, plan.revision, plan.keys, plan.etcd_version
+        ),
+        format!("stored in {}", plan.artifact),
+        plan.verified
+            .as_ref()
+            .map_or_else(|| "not verified".to_owned(), |at| format!("verified at {at}")),
+        match (plan.target, plan.age_seconds, plan.revisions_lost) {
+            (Some(target), ..) => format!("the archive is replayed up to {target}; all later writes are missing"),
+            (None, Some(age), Some(lost)) => {
+                let bound = if plan.revision_is_current { "" } else { "at least " };
+                format!("missing: writes of the last {} min, {bound}{lost} revisions", age / 60)
+            }
+            _ => "the number of later writes is unknown".to_owned(),
+        },
+        "revisions are bumped and history is marked as compacted, so watchers list again".to_owned(),
+    ];
+    if plan.cluster_id.is_some() {
+        lines.splice(..3, [format!("{}: {}", plan.backup, plan.artifact)]);
+    }
+    lines.extend(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines
+}
+
+fn text(plan: &Plan) -> String {
+    let mut lines = summary(plan);
+    lines.extend(plan.alternatives.iter().map(|other| format!("or --backup {other}")));
+    lines.push("nothing was restored; apply this manifest to restore:".to_owned());
+    let mut text = String::new();
+    // A message with a line break must not end the comment.
+    for line in lines.iter().flat_map(|line| line.lines()) {
+        let _ = writeln!(text, "# {line}");
+    }
+    let documents = std::iter::once(&plan.manifest).chain(&plan.policies);
+    let documents: Vec<String> = documents
+        .map(|document| serde_yaml::to_string(document).unwrap_or_default())
+        .collect();
+    text + &documents.join("---\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_from_after_a_mass_deletion_is_not_the_default() {
+        let run = |name: &str, keys| Run {
+            name: name.into(),
+            keys,
+            phase: Phase::Completed,
+            verified: true,
+            ..Run::default()
+        };
+        let lineage = Lineage {
+            cluster_id: None,
+            since: None,
+        };
+        assert_eq!(
+            newest(&[run("new", 690), run("old", 700)], lineage, "db").unwrap(),
+            "new"
+        );
+        let error = newest(&[run("new", 3), run("old", 700)], lineage, "db")
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("--backup") && error.contains("700 keys"), "{error}");
+    }
+}

@@ -1,0 +1,197 @@
+//! `kubectl quorate restore --in-place`: requests a rollback, shows the operator's plan, and approves it by its hash.
+//!
+//! Invariant: a request that is declined, refused or finished is withdrawn, so that none stays on the cluster.
+
+use super::{Options, Plan, summary};
+use crate::api::convert::{RECOVER_ANNOTATION, RESTORE_ANNOTATION};
+use crate::cli::backend::{Backend, KnownCluster};
+use crate::cli::commands::follow::{WaitOptions, follow, settled};
+use crate::cli::commands::request::{annotate, token};
+use crate::cli::commands::{Format, table};
+use crate::planner::resources::short_hash;
+use crate::planner::spec::RestoreRequest;
+use crate::system::environment::{Environment, SystemEnvironment};
+use anyhow::{Context, bail};
+use serde::Serialize;
+use std::io::IsTerminal;
+use std::time::Duration;
+
+/// A rollback that cannot run for this long must not surprise its user later. A longer `--timeout` extends it.
+const VALIDITY: Duration = Duration::from_secs(3600);
+
+#[derive(Debug, Serialize)]
+struct Outcome {
+    cluster: String,
+    backup: String,
+    /// The plan that was approved.
+    plan: String,
+    done: bool,
+    revision: Option<i64>,
+}
+
+pub(super) async fn run(
+    backend: &dyn Backend,
+    known: &KnownCluster,
+    options: &Options,
+    plan: &Plan,
+    output: Format,
+) -> anyhow::Result<()> {
+    backend.require_operator()?;
+    let name = &known.name;
+    match known.status.phase.as_deref() {
+        _ if known.is_external() => {
+            bail!("the members of {name} are external: restore it where it runs, or into a new cluster with --plan")
+        }
+        Some("QuorumLost") => bail!(
+            "{name} has no quorum: set spec.recovery.from to Backup and spec.recovery.backupRef.name to {}, then approve the plan",
+            plan.backup
+        ),
+        Some(phase @ ("Paused" | "Hibernating" | "Deleting" | "Bootstrapping")) => {
+            bail!("{name} is {phase}: only a running cluster can be restored in place")
+        }
+        _ if known.status.recovery.as_ref().is_some_and(|recovery| recovery.acting) => {
+            bail!("a restore of {name} is in progress")
+        }
+        _ if !options.yes && !std::io::stdin().is_terminal() => bail!(
+            "{}\nto restore without a terminal, confirm with --yes",
+            summary(plan).join("\n")
+        ),
+        _ => {}
+    }
+    let skip = if options.no_backup {
+        RestoreRequest::NO_BACKUP
+    } else {
+        ""
+    };
+    let at = plan
+        .target
+        .map(|target| format!("at={} ", target.encode()))
+        .unwrap_or_default();
+    let until = SystemEnvironment
+        .timestamp()
+        .plus(VALIDITY.max(Duration::from_secs(options.wait.timeout)));
+    let request = format!(
+        "{} {} {:.4} until={} {at}{skip}",
+        plan.backup,
+        token(),
+        short_hash(&jiff::Timestamp::now().to_string()),
+        until.exact()
+    );
+    annotate(backend, known, RESTORE_ANNOTATION, request.trim_end()).await?;
+    let (hash, approved) = match confirm(backend, known, options, plan).await {
+        Ok(confirmed) => confirmed,
+        Err(error) => {
+            annotate(backend, known, RESTORE_ANNOTATION, "").await?;
+            return Err(error);
+        }
+    };
+    annotate(backend, known, RECOVER_ANNOTATION, &hash).await?;
+    let mut outcome = Outcome {
+        cluster: name.clone(),
+        backup: plan.backup.clone(),
+        plan: approved,
+        done: false,
+        revision: None,
+    };
+    if !options.wait.no_wait {
+        let is_restored = |now: &KnownCluster| now.status.cluster_id != known.status.cluster_id;
+        let has_failed = |now: &KnownCluster| !is_restored(now) && refusal(now, Some(&hash)).is_some();
+        let now = follow(
+            backend,
+            name,
+            &options.wait,
+            |_| None,
+            |now| has_failed(now) || (is_restored(now) && settled(now)),
+        )
+        .await?;
+        annotate(backend, known, RESTORE_ANNOTATION, "").await?;
+        if has_failed(&now) {
+            bail!(
+                "{name} was not changed: {}",
+                refusal(&now, Some(&hash)).unwrap_or_default()
+            );
+        }
+        (outcome.done, outcome.revision) = (true, now.status.revision);
+    }
+    table::print(&outcome, output, |_| match outcome.done {
+        true => {
+            let replayed = plan.target.map(|target| format!(", replayed up to {target}"));
+            format!(
+                "{name}: restored from {}{}\n",
+                outcome.backup,
+                replayed.unwrap_or_default()
+            )
+        }
+        false => format!("{name}: the restore is approved; kubectl quorate explain {name} shows its progress\n"),
+    })
+}
+
+/// Why the operator does not continue with the request, or with the plan that has this hash.
+fn refusal<'a>(known: &'a KnownCluster, hash: Option<&str>) -> Option<&'a str> {
+    if let (Some(offer), Some(hash)) = (&known.status.recovery, hash)
+        && offer.hash != hash
+    {
+        return Some(&offer.plan);
+    }
+    let mut stalled = known
+        .status
+        .conditions
+        .iter()
+        .filter(|known| known.kind == "Stalled" && known.status == "True");
+    stalled
+        .find(|known| ["RestoreRefused", "BackupBeforeRestore"].contains(&known.reason.as_str()))
+        .map(|known| known.message.as_str())
+}
+
+/// Waits for the operator's plan and asks the user. Returns its hash and its text.
+async fn confirm(
+    backend: &dyn Backend,
+    known: &KnownCluster,
+    options: &Options,
+    plan: &Plan,
+) -> anyhow::Result<(String, String)> {
+    let earlier = known.status.recovery.as_ref().map(|recovery| recovery.hash.clone());
+    let offer = |now: &KnownCluster| {
+        now.status
+            .recovery
+            .clone()
+            .filter(|offer| Some(&offer.hash) != earlier.as_ref())
+    };
+    let is_refused = |now: &KnownCluster| refusal(now, None).is_some() && refusal(now, None) != refusal(known, None);
+    let wait = WaitOptions {
+        no_wait: false,
+        timeout: 120,
+    };
+    let now = follow(
+        backend,
+        &known.name,
+        &wait,
+        |_| None,
+        |now| offer(now).is_some() || is_refused(now),
+    )
+    .await?;
+    let offer = offer(&now).with_context(|| refusal(&now, None).unwrap_or_default().to_owned())?;
+    // The operator offers an older backup in place of an unusable one, and has plans of its own if quorum is lost meanwhile.
+    if now.status.phase.as_deref() == Some("QuorumLost")
+        || !offer.plan.contains(&format!("restore backup {} ", plan.backup))
+    {
+        bail!(
+            "{} cannot be restored; the operator offers instead: {}",
+            plan.backup,
+            offer.plan
+        );
+    }
+    eprintln!(
+        "{}\nplan {}: {}\nall clients lose their connection until the restored member serves",
+        summary(plan).join("\n"),
+        offer.hash,
+        offer.plan
+    );
+    if !options.yes {
+        eprint!("type the name of the cluster to roll it back: ");
+        let mut line = String::new();
+        std::io::stdin().read_line(&mut line)?;
+        anyhow::ensure!(line.trim() == known.name, "not confirmed: nothing was changed");
+    }
+    Ok((offer.hash, offer.plan))
+}

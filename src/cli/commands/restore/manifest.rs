@@ -1,0 +1,80 @@
+//! The manifest that restores a backup into a new cluster, with the settings and the backup policies of the old one.
+
+use super::Plan;
+use crate::api::EtcdBackup;
+use crate::api::etcd_cluster::{EtcdClusterSpec, RecoverySource};
+use crate::cli::backend::KnownCluster;
+use crate::planner::continuous::Target;
+use crate::planner::resources::short_hash;
+use kube::ResourceExt;
+use serde_json::{Value, json};
+
+/// `spec` is that of the old cluster, and `objects` are its EtcdBackups.
+pub(super) fn add(
+    plan: &mut Plan,
+    known: &KnownCluster,
+    spec: Option<EtcdClusterSpec>,
+    objects: &[EtcdBackup],
+    into: &str,
+) -> anyhow::Result<()> {
+    if known.status.phase.as_deref() == Some("Running")
+        || known.status.plan.as_ref().is_some_and(|plan| plan.update_held)
+    {
+        plan.warnings.push(format!(
+            "{} is running: {into} will be a second cluster, and clients keep using the first until you change them",
+            known.name
+        ));
+    }
+    let mut spec = match spec.filter(|spec| spec.external.is_none()) {
+        Some(mut spec) => {
+            // These concern the state of the old cluster.
+            (spec.recovery.acknowledge, spec.recovery.backup_ref, spec.recovery.from) =
+                (None, None, RecoverySource::Survivor);
+            spec.paused = false;
+            if !spec.clients.is_empty() || !spec.service.client.external_addresses.is_empty() {
+                plan.warnings.push("two clusters cannot share the Secrets of spec.clients, or external addresses: change them, or delete the old cluster first".to_owned());
+            }
+            serde_json::to_value(spec)?
+        }
+        None => {
+            plan.warnings.push(format!(
+                "the settings of {} are not known: {into} has the defaults",
+                known.name
+            ));
+            json!({ "replicas": known.status.replicas | 1 })
+        }
+    };
+    spec["bootstrap"] = json!({ "restore": { "backupRef": { "name": plan.backup } } });
+    if let Some(id) = plan.cluster_id {
+        spec["bootstrap"]["restore"]["clusterID"] = id.to_string().into();
+    }
+    match plan.target {
+        Some(Target::Time(time)) => spec["bootstrap"]["restore"]["target"] = json!({ "time": time.exact() }),
+        Some(Target::Revision(revision)) => spec["bootstrap"]["restore"]["target"] = json!({ "revision": revision }),
+        Some(Target::Latest | Target::AtLeast(_)) | None => {}
+    }
+    let object = |kind: &str, name: &str, spec: Value| {
+        let mut metadata = json!({ "name": name });
+        if let Some(namespace) = known.object.as_ref().and_then(ResourceExt::namespace) {
+            metadata["namespace"] = namespace.into();
+        }
+        json!({ "apiVersion": "quorate.dev/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec })
+    };
+    plan.manifest = object("EtcdCluster", into, spec);
+    for policy in objects.iter().filter(|object| object.spec.schedule.is_some()) {
+        let mut spec = serde_json::to_value(&policy.spec)?;
+        spec["clusterRef"]["name"] = into.into();
+        // The name of a policy has at most 40 characters.
+        let name = format!("{into}-{}", policy.name_any());
+        let name = match name.len() > 40 {
+            true => format!(
+                "{}-{:.7}",
+                format!("{name:.32}").trim_end_matches(['-', '.']),
+                short_hash(&name)
+            ),
+            false => name,
+        };
+        plan.policies.push(object("EtcdBackup", &name, spec));
+    }
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! Determines the members that a job reads from, and its credentials for them.
+
+use super::login::LoginSource;
+use super::pod::Origin;
+use super::{KubernetesBackups, cluster_of, policy_of};
+use crate::api::parts::NameRef;
+use crate::api::{EtcdBackup, convert};
+use crate::operator::reconciler::backups::Obstacle;
+use crate::operator::runtime::kubernetes::cache::Key;
+use crate::operator::runtime::kubernetes::names::Names;
+use crate::planner::ClusterSpec;
+use crate::system::address;
+use kube::ResourceExt;
+
+impl KubernetesBackups<'_> {
+    /// The members to read from, or the reason why there are none. A recorder outlives members, so it uses their Service.
+    pub(super) fn origin(&self, object: &EtcdBackup) -> Result<Origin, Obstacle> {
+        if let Some(endpoints) = &object.spec.endpoints {
+            for endpoint in endpoints {
+                address::check_host(address::host(endpoint))
+                    .map_err(|why| Obstacle::Invalid(format!("spec.endpoints: {why}")))?;
+            }
+            return Ok(Origin {
+                cluster: policy_of(object).unwrap_or_else(|| self.name.to_owned()),
+                endpoints: endpoints.clone(),
+                cluster_id: None,
+                cluster_uid: None,
+                parent: None,
+                tls_secret: object
+                    .spec
+                    .client_tls_secret_ref
+                    .as_ref()
+                    .map(|named| named.name.clone()),
+                login: LoginSource::of_user(object.spec.user.as_ref(), object.spec.password_secret_ref.as_ref()),
+                db_bytes: None,
+                pull_secrets: self.pull_secrets(object),
+            });
+        }
+        let name = object
+            .spec
+            .cluster_ref
+            .as_ref()
+            .map(|to| to.name.clone())
+            .unwrap_or_default();
+        let key = Key {
+            namespace: self.namespace.to_owned(),
+            name: name.clone(),
+        };
+        let cluster = self.context.clusters.get(&key).ok_or_else(|| {
+            Obstacle::NoCluster(format!(
+                "spec.clusterRef: EtcdCluster {name:?} does not exist in this namespace"
+            ))
+        })?;
+        // Only fields that cannot change are used, so that a rejected spec does not stop backups.
+        let mut desired = ClusterSpec::new(&name, &cluster.uid().unwrap_or_default(), 0);
+        self.namespace.clone_into(&mut desired.namespace);
+        let (spec, cluster_uid) = (&cluster.spec, convert::lineage_start(&cluster).and(cluster.uid()));
+        let adopted = spec
+            .bootstrap
+            .as_ref()
+            .and_then(|bootstrap| bootstrap.adopt.as_ref())
+            .map(|adopt| &adopt.client_tls_secret_ref);
+        let source = spec
+            .external
+            .as_ref()
+            .map(|external| &external.client_tls_secret_ref)
+            .or(adopted);
+        let status = cluster.status.clone().unwrap_or_default();
+        let serving = status.members.iter();
+        let is_recorder = object.spec.continuous.is_some();
+        let serving = serving.filter(|member| member.role == "Voter" && member.health == "Healthy");
+        let (external, own): (Vec<_>, Vec<_>) = serving.partition(|member| member.client_url.is_some());
+        let external = match is_recorder {
+            true => status
+                .members
+                .iter()
+                .filter(|member| member.client_url.is_some())
+                .collect(),
+            false => external,
+        };
+        let has_service = is_recorder && spec.external.is_none();
+        if own.is_empty() && external.is_empty() && !has_service {
+            return Err(Obstacle::NoMember(format!(
+                "waiting for a healthy member of EtcdCluster {name}"
+            )));
+        }
+        let login = LoginSource::of_cluster(spec, &Names::new(&desired, ""));
+        if let (true, Some(source)) = (own.is_empty() && !external.is_empty(), source) {
+            return Ok(Origin {
+                login,
+                db_bytes: status.db_size,
+                pull_secrets: self.pull_secrets(object),
+                cluster: name,
+                endpoints: external.iter().filter_map(|member| member.client_url.clone()).collect(),
+                cluster_id: status.cluster_id.clone(),
+                cluster_uid,
+                parent: None,
+                tls_secret: source.as_ref().map(|secret| secret.name.clone()),
+            });
+        }
+        let names = Names::new(
+            &desired,
+            cluster
+                .spec
+                .cluster_domain
+                .as_deref()
+                .unwrap_or(&self.context.runtime.settings.cluster_domain),
+        );
+        let scheme = if spec.tls.insecure { "http" } else { "https" };
+        let hosts: Vec<String> = match is_recorder {
+            true => vec![names.client_host()],
+            false => own.iter().map(|member| names.member_host(&member.name)).collect(),
+        };
+        let endpoints = hosts.iter().map(|host| format!("{scheme}://{host}:2379")).collect();
+        Ok(Origin {
+            db_bytes: status.db_size,
+            pull_secrets: self.pull_secrets(object),
+            cluster: name,
+            endpoints,
+            cluster_id: status.cluster_id,
+            parent: status.restored.and_then(|restored| Some(restored.parent()?.encode())),
+            cluster_uid,
+            login,
+            // The certificate of root: with etcd's auth enabled, only root may read all keys.
+            tls_secret: (!spec.tls.insecure).then(|| names.operator_secret()),
+        })
+    }
+
+    /// Pull secrets for the operator's image.
+    pub(super) fn pull_secrets(&self, object: &EtcdBackup) -> Vec<NameRef> {
+        let own = &object.spec.image_pull_secrets;
+        let of_cluster = cluster_of(object).filter(|_| own.is_empty());
+        let cluster = of_cluster.and_then(|key| self.context.clusters.get(&key));
+        cluster.map_or_else(|| own.clone(), |cluster| cluster.spec.image_pull_secrets.clone())
+    }
+}

@@ -1,0 +1,311 @@
+//! Describes the job pods of an EtcdBackup: they take, check or delete a backup, record for a policy, or read its history. Pure.
+//!
+//! Invariant: the name of an attempt's pod is a function of the backup's name, so two operators cannot create two pods.
+
+use super::login::LoginSource;
+use crate::api::EtcdBackup;
+use crate::api::etcd_backup::Verify;
+use crate::api::parts::NameRef;
+use crate::backup::continuous::backlog;
+use crate::backup::mounts;
+use crate::backup::pod::TLS;
+use crate::operator::reconciler::backups::{Attempt, Purpose};
+use crate::operator::runtime::kubernetes::jobs::{self, JobPod, StoreAccess};
+use crate::planner::resources::short_hash;
+use k8s_openapi::api::core::v1::VolumeMount;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::{Resource, ResourceExt};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Label: name of the backup.
+pub const BACKUP_LABEL: &str = "quorate.dev/backup";
+/// Annotation: number of the attempt, from 1.
+pub const ATTEMPT: &str = "quorate.dev/attempt";
+/// Annotation: [`Attempt::basis`].
+pub const BASIS: &str = "quorate.dev/basis";
+/// Label of a pod that reads a store for the plugin.
+pub const READER_LABEL: &str = "quorate.dev/reader";
+/// The plugin waits this long for that pod to start.
+pub const READER_START_TIMEOUT: Duration = Duration::from_secs(180);
+const READER_LIFETIME: Duration = Duration::from_secs(3 * 3600);
+/// The temporary member of `verify: Restore` preallocates two log files.
+const TRIAL_LOG_BYTES: u64 = 128 << 20;
+/// The deadline of a pod is this long after its timeout.
+const DEADLINE_GRACE: Duration = Duration::from_secs(60);
+
+/// The cluster that a backup is read from.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Origin {
+    /// Name of the cluster in keys and manifests.
+    pub cluster: String,
+    pub endpoints: Vec<String>,
+    /// Expected cluster id.
+    pub cluster_id: Option<String>,
+    pub cluster_uid: Option<String>,
+    /// See [`crate::backup::Manifest::parent`].
+    pub parent: Option<String>,
+    /// Secret with the client certificate.
+    pub tls_secret: Option<String>,
+    pub login: Option<LoginSource>,
+    pub db_bytes: Option<i64>,
+    pub pull_secrets: Vec<NameRef>,
+}
+
+pub fn name(backup: &str, purpose: Purpose) -> String {
+    let suffix = match purpose {
+        Purpose::Take => "backup",
+        Purpose::Check => "check",
+        Purpose::Remove => "remove",
+        Purpose::Record => "recorder",
+    };
+    if backup.len() + suffix.len() < 63 {
+        return format!("{backup}-{suffix}");
+    }
+    let mut end = 38;
+    while !backup.is_char_boundary(end) {
+        end -= 1;
+    }
+    format!(
+        "{}-{}-{suffix}",
+        backup[..end].trim_end_matches(['.', '-']),
+        short_hash(backup)
+    )
+}
+
+/// The pod of an attempt.
+pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> JobPod {
+    let mut job = on_store(object, name(&object.name_any(), attempt.purpose), origin);
+    job.arguments = arguments(object, attempt.purpose, origin);
+    let annotations = job.metadata.annotations.get_or_insert_default();
+    annotations.insert(ATTEMPT.into(), attempt.number.to_string());
+    if !attempt.basis.is_empty() {
+        annotations.insert(BASIS.into(), attempt.basis.clone());
+    }
+    if let Some(secret) = &origin.tls_secret {
+        let mount = VolumeMount {
+            name: "tls".into(),
+            mount_path: TLS.into(),
+            read_only: Some(true),
+            ..VolumeMount::default()
+        };
+        job.mounts.push((mounts::secret("tls", secret), mount));
+    }
+    job.mounts.extend(origin.login.as_ref().map(LoginSource::volume));
+    if attempt.purpose == Purpose::Record {
+        // Beside its spooled segments, a recorder keeps the snapshot from which it verifies the archive.
+        job.scratch_bytes = Some(jobs::scratch_bytes(origin.db_bytes.unwrap_or(0)).saturating_add(backlog::BYTES_MAX));
+        if let Some(pvc) = &object.spec.destination.pvc {
+            let labels = job.metadata.labels.get_or_insert_default();
+            labels.insert(mounts::RECORDS_TO.into(), short_hash(&pvc.claim_name));
+        }
+        return job;
+    }
+    if object.spec.verify == Verify::Restore {
+        job.scratch_bytes = job.scratch_bytes.map(|bytes| bytes.saturating_add(TRIAL_LOG_BYTES));
+    }
+    let timeout = object.spec.timeout.get().unwrap_or(Duration::from_secs(900));
+    let bytes = origin.db_bytes.max(object.artifact().map(|stored| stored.size_bytes));
+    let timeout = crate::system::clock::scaled_to_size(timeout, bytes.map_or(0, i64::unsigned_abs));
+    job.lifetime = Some(timeout.saturating_add(DEADLINE_GRACE));
+    job
+}
+
+/// The pod in which the plugin runs its queries. `source` is the argument with the store.
+pub fn for_reader(object: &EtcdBackup, name: String, source: String, origin: &Origin) -> JobPod {
+    let mut job = on_store(object, name, origin);
+    job.metadata
+        .labels
+        .get_or_insert_default()
+        .insert(READER_LABEL.into(), "true".into());
+    job.arguments = vec!["read-history".to_owned(), source];
+    job.lifetime = Some(READER_LIFETIME);
+    job
+}
+
+fn on_store(object: &EtcdBackup, name: String, origin: &Origin) -> JobPod {
+    let labels = [
+        ("app.kubernetes.io/name", "etcd-backup"),
+        ("app.kubernetes.io/managed-by", "quorate"),
+        ("quorate.dev/role", "backup"),
+    ];
+    let mut labels = BTreeMap::from(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    // A label holds 63 characters. Without it, the end of the pod is noticed at the next poll instead of at once.
+    if object.name_any().len() <= 63 {
+        labels.insert(BACKUP_LABEL.into(), object.name_any());
+    }
+    JobPod {
+        metadata: ObjectMeta {
+            name: Some(name),
+            namespace: object.namespace(),
+            labels: Some(labels),
+            owner_references: object.controller_owner_ref(&()).map(|mut owner| {
+                owner.block_owner_deletion = Some(false);
+                vec![owner]
+            }),
+            ..ObjectMeta::default()
+        },
+        template: object.spec.pod_template.clone().unwrap_or_default(),
+        store: Some(StoreAccess {
+            store: object.spec.destination.clone(),
+            read_only: false,
+            identity: object.spec.pod_template.clone(),
+        }),
+        mounts: vec![mounts::spool()],
+        resources: object.spec.resources.clone(),
+        scratch_bytes: origin.db_bytes.map(jobs::scratch_bytes),
+        pull_secrets: origin.pull_secrets.clone(),
+        ..JobPod::default()
+    }
+}
+
+fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<String> {
+    let mut passed = EtcdBackup::new(&object.name_any(), object.spec.clone());
+    passed.metadata.namespace = object.namespace();
+    passed.metadata.uid = object.uid();
+    // The program in the pod does not need it.
+    passed.spec.pod_template = None;
+    if !purpose.reads_cluster() {
+        passed.status.clone_from(&object.status);
+    }
+    let mut arguments = vec![
+        "backup".to_owned(),
+        format!("--object={}", serde_json::to_string(&passed).unwrap_or_default()),
+        format!("--cluster={}", origin.cluster),
+    ];
+    match purpose {
+        Purpose::Remove => arguments.push("--remove".into()),
+        Purpose::Check => arguments.push("--check".into()),
+        Purpose::Take | Purpose::Record => {
+            arguments.extend(origin.cluster_uid.iter().map(|uid| format!("--cluster-uid={uid}")));
+            arguments.push(format!("--endpoints={}", origin.endpoints.join(",")));
+            arguments.extend(origin.login.as_ref().and_then(LoginSource::argument));
+            match purpose {
+                // A restore changes the id, and the recorder then starts a new timeline.
+                Purpose::Record => arguments.push("--record".into()),
+                _ => {
+                    arguments.extend(origin.cluster_id.iter().map(|id| format!("--cluster-id={id}")));
+                    arguments.extend(origin.parent.iter().map(|parent| format!("--parent={parent}")));
+                }
+            }
+        }
+    }
+    arguments
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operator::runtime::kubernetes::Settings;
+
+    fn object(name: &str) -> EtcdBackup {
+        let spec = serde_yaml::from_str(
+            "{clusterRef: {name: db}, destination: {s3: {bucket: abc, credentialsSecretRef: {name: s3}}}}",
+        )
+        .unwrap();
+        let mut object = EtcdBackup::new(name, spec);
+        object.metadata.uid = Some("u".into());
+        object.metadata.namespace = Some("n".into());
+        object
+    }
+
+    #[test]
+    fn the_pod_is_restricted_and_has_a_deadline() {
+        let origin = Origin {
+            cluster_uid: None,
+            parent: None,
+            cluster: "db".into(),
+            endpoints: vec!["https://a:2379".into(), "https://b:2379".into()],
+            cluster_id: Some("cafe".into()),
+            tls_secret: Some("db-client".into()),
+            login: None,
+            db_bytes: Some(500),
+            pull_secrets: vec![NameRef {
+                name: "registry".into(),
+            }],
+        };
+        let pod = for_attempt(
+            &object("one"),
+            &Attempt {
+                purpose: Purpose::Take,
+                number: 2,
+                basis: String::new(),
+            },
+            &origin,
+        )
+        .render(&Settings::default());
+        let spec = pod.spec.unwrap();
+        let container = &spec.containers[0];
+        assert_eq!(spec.active_deadline_seconds, Some(960));
+        assert_eq!(spec.automount_service_account_token, Some(false));
+        assert_eq!(spec.restart_policy.as_deref(), Some("Never"));
+        assert!(container.env.is_none() && container.env_from.is_none());
+        let arguments = container.args.clone().unwrap();
+        assert!(
+            arguments.contains(&"--endpoints=https://a:2379,https://b:2379".to_owned()),
+            "{arguments:?}"
+        );
+        assert!(arguments.contains(&"--cluster-id=cafe".to_owned()));
+        assert_eq!(spec.image_pull_secrets.unwrap()[0].name, "registry");
+        assert_eq!(pod.metadata.annotations.unwrap()[ATTEMPT], "2");
+        let secure = container.security_context.clone().unwrap();
+        assert_eq!(
+            (secure.read_only_root_filesystem, secure.run_as_non_root),
+            (Some(true), Some(true))
+        );
+    }
+
+    #[test]
+    fn pod_names_fit_long_backup_names() {
+        assert_eq!(
+            name("nightly-202601010300", Purpose::Take),
+            "nightly-202601010300-backup"
+        );
+        let (a, b) = (format!("{}a", "x".repeat(200)), format!("{}b", "x".repeat(200)));
+        assert!(name(&a, Purpose::Take).len() <= 63);
+        assert_ne!(name(&a, Purpose::Take), name(&b, Purpose::Take));
+        assert_ne!(name(&a, Purpose::Take), name(&a, Purpose::Remove));
+    }
+
+    fn rendered(purpose: Purpose, verify: Verify, db_bytes: Option<i64>) -> serde_json::Value {
+        let mut object = object("one");
+        object.spec.verify = verify;
+        let attempt = Attempt {
+            purpose,
+            number: 1,
+            basis: String::new(),
+        };
+        let job = for_attempt(
+            &object,
+            &attempt,
+            &Origin {
+                db_bytes,
+                ..Origin::default()
+            },
+        );
+        serde_json::json!(job.render(&Settings::default()))
+    }
+
+    #[test]
+    fn the_storage_request_covers_the_trial_member_and_the_recorders_spool() {
+        for (purpose, verify, db_bytes, expected) in [
+            (Purpose::Take, Verify::Hash, Some(1 << 30), Some("2368Mi")),
+            (Purpose::Take, Verify::Restore, Some(24 << 10), Some("193Mi")),
+            (Purpose::Take, Verify::Restore, None, None),
+            (Purpose::Record, Verify::Hash, Some(24 << 10), Some("1089Mi")),
+        ] {
+            let pod = rendered(purpose, verify, db_bytes);
+            assert_eq!(
+                pod["spec"]["containers"][0]["resources"]["requests"]["ephemeral-storage"].as_str(),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_recorder_is_safe_to_evict() {
+        let key = "cluster-autoscaler.kubernetes.io/safe-to-evict";
+        let is_safe = |purpose| rendered(purpose, Verify::Hash, None)["metadata"]["annotations"][key] == "true";
+        assert!(is_safe(Purpose::Record) && !is_safe(Purpose::Take));
+    }
+}

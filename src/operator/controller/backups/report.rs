@@ -1,0 +1,51 @@
+//! Queries the pod of a recorder, which has no access to the API server.
+
+use crate::backup::continuous::report::{Known, Report};
+use crate::backup::pod::REPORT_PORT;
+use crate::etcd_client::api::Dialer;
+use crate::system::clock;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper_util::rt::TokioIo;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const BYTES_MAX: usize = 1 << 20;
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// `uid` is that of the policy. The recorder responds only to those who can read it.
+pub(super) async fn query(dialer: &dyn Dialer, pod: &Pod, uid: &str, known: &Known) -> Result<Report, String> {
+    let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref());
+    let address = address.ok_or("the recorder is starting")?;
+    let address = if address.contains(':') {
+        format!("[{address}]")
+    } else {
+        address.to_owned()
+    };
+    let result = clock::timeout(TIMEOUT, exchange(dialer, &address, uid, known)).await;
+    result.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| {
+        let name = pod.name_any();
+        format!("pod {name} does not respond ({error}): read its log, and allow the operator to reach its port {REPORT_PORT}")
+    })
+}
+
+async fn exchange(dialer: &dyn Dialer, address: &str, uid: &str, known: &Known) -> Result<Report, Error> {
+    let stream = dialer.open(address, REPORT_PORT.into()).await?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let request = http::Request::post(format!("/report/{uid}"))
+        .header("host", format!("{address}:{REPORT_PORT}"))
+        .header("connection", "close")
+        .body(Full::new(Bytes::from(serde_json::to_vec(known)?)))?;
+    let response = async move {
+        let response = sender.send_request(request).await?;
+        if !response.status().is_success() {
+            return Err(response.status().to_string().into());
+        }
+        let body = Limited::new(response.into_body(), BYTES_MAX).collect().await?;
+        Ok(serde_json::from_slice(&body.to_bytes())?)
+    };
+    futures_util::future::join(response, connection).await.0
+}

@@ -1,0 +1,305 @@
+//! Reconciles one cluster in a loop, in a worker of its own.
+//!
+//! Invariants:
+//! 1. A shutdown never interrupts a reconciliation; only the loss of the lease does.
+//! 2. A cluster is reconciled when one of its objects changes, and otherwise after a pause that its [`Pace`] determines.
+//! 3. A failed reconciliation is retried after a pause that doubles. Other clusters are not affected.
+//! 4. A cluster that has lost its quorum or a member is reconciled at once, through a client of its own. All others take turns.
+
+use super::Context;
+use super::watches::Change;
+use super::workers::{Queued, Requeue, WakeReason, Work};
+use crate::api::schedule::rfc3339;
+use crate::api::status::Condition;
+use crate::api::status::{EtcdClusterStatus, PlanStatus};
+use crate::api::{EtcdBackup, EtcdCluster, decode};
+use crate::operator::reconciler::pace::Pace;
+use crate::operator::reconciler::runtime::{Event, Runtime};
+use crate::operator::reconciler::{Memory, Outcome, reconcile};
+use crate::operator::runtime::kubernetes::cache::Key;
+use crate::operator::runtime::kubernetes::{KubernetesRuntime, status};
+use crate::planner::fleet::Standing;
+use crate::system::clock;
+use kube::ResourceExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A reconciliation that takes longer is cancelled and starts again from a new observation.
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(900);
+/// A reconciliation that does not even yield to its timeout by then has blocked its thread.
+const RECONCILE_STUCK: Duration = Duration::from_secs(960);
+/// The first pause after a failure, and the longest.
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
+/// The worker of a cluster, if the cluster exists.
+pub fn work(context: Arc<Context>, key: Key, requeue: Requeue) -> Option<Work> {
+    context.clusters.get(&key)?;
+    Some(Box::pin(run_worker(context, key, requeue)))
+}
+
+/// Whether a change of the object needs a reconciliation. The operator's own status updates do not.
+pub fn needs_reconcile(change: &Change<'_, EtcdCluster>) -> bool {
+    let (Some(before), Some(now)) = (change.before, change.now) else {
+        return true;
+    };
+    let (a, b) = (&before.metadata, &now.metadata);
+    a.uid != b.uid
+        || a.generation != b.generation
+        || a.annotations != b.annotations
+        || a.labels != b.labels
+        || a.finalizers != b.finalizers
+        || a.deletion_timestamp != b.deletion_timestamp
+}
+
+/// Whether a cluster has a healthy member again.
+pub fn starts_serving(change: &Change<'_, EtcdCluster>) -> bool {
+    let serves = |cluster: &EtcdCluster| cluster.status.as_ref().is_some_and(|status| status.ready_replicas > 0);
+    change.now.is_some_and(serves) && !change.before.is_some_and(serves)
+}
+
+async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
+    let mut worker: Option<Box<ClusterWorker>> = None;
+    let mut failures = 0u32;
+    // The time of the last step or event.
+    let mut last_activity = clock::now();
+    let is_routine =
+        || (context.clusters.get(&key)).is_some_and(|object| !context.runtime.watched.needs_repair(&object));
+    loop {
+        let (turn, client) = match requeue.queue(context.turns.next(), is_routine).await {
+            Queued::Admitted(turn) => (Some(turn), &context.clients.routine),
+            Queued::Exempt => (None, &context.clients.urgent),
+            Queued::Shutdown => return,
+        };
+        // The object is read each time: it may have been deleted, or created again under the same name.
+        let Some(object) = context.clusters.get(&key) else {
+            return;
+        };
+        let uid = object.uid().unwrap_or_default();
+        let mut current = match worker.take() {
+            Some(current) if current.uid == uid => current,
+            _ => Box::new(ClusterWorker::new(&context, &object)),
+        };
+        current.runtime.use_client(client.clone());
+        let started = clock::now();
+        let handle = context.watchdog.watch(format!("reconcile of {key}"), RECONCILE_STUCK);
+        // Boxed, so that a worker at rest does not hold the memory of this future.
+        let work = Box::pin(clock::timeout(
+            RECONCILE_TIMEOUT,
+            current.reconcile(&context, Arc::clone(&object)),
+        ));
+        let result = match turn {
+            Some(turn) => turn.run(work).await,
+            None => work.await,
+        };
+        let result = result.unwrap_or_else(|_| Err(format!("timed out after {RECONCILE_TIMEOUT:?}")));
+        drop(handle);
+        let is_elsewhere = context.runtime.managed_elsewhere.contains(&key.namespace, &key.name);
+        match &result {
+            Ok(Reconciled::Done(_)) => {}
+            Err(_) if !is_elsewhere => context.runtime.fleet.report_error(&object),
+            Ok(_) | Err(_) => drop(context.runtime.fleet.report(&object, Standing::default())),
+        }
+        drop(object);
+        context.metrics.reconcile(label(&result), clock::since(started));
+        let (pause, min_pause) = match &result {
+            // The object disappears in a moment, and its worker with it.
+            Ok(Reconciled::Done(outcome)) if outcome.released => (Duration::from_secs(5), Duration::ZERO),
+            Ok(reconciled) => {
+                failures = 0;
+                let (pace, requeue) = match reconciled {
+                    Reconciled::Done(outcome) => (outcome.pace, outcome.requeue),
+                    Reconciled::Invalid | Reconciled::Ignored => (Pace::Routine, Duration::ZERO),
+                };
+                if pace == Pace::Active {
+                    last_activity = clock::now();
+                }
+                (
+                    pace.pause(requeue, clock::since(last_activity), context.resync),
+                    Duration::ZERO,
+                )
+            }
+            Err(message) => {
+                let pause = (RETRY_BACKOFF.0 * 2u32.saturating_pow(failures.min(6))).min(RETRY_BACKOFF.1);
+                failures += 1;
+                tracing::warn!(cluster = %key, error = message, "reconcile failed, retrying in {pause:?}");
+                Box::pin(current.report(message)).await;
+                // What a failed reconciliation writes may wake this worker: it must not spin.
+                (pause, RETRY_BACKOFF.0)
+            }
+        };
+        match requeue.wait(pause, min_pause).await {
+            WakeReason::Timer => {}
+            WakeReason::Event => last_activity = clock::now(),
+            WakeReason::Shutdown => return,
+        }
+        worker = Some(current);
+    }
+}
+
+enum Reconciled {
+    Done(Outcome),
+    /// The spec is invalid, and none was ever accepted.
+    Invalid,
+    /// The cluster is reserved for another release of the operator.
+    Ignored,
+}
+
+/// The result as a metric label.
+fn label(result: &Result<Reconciled, String>) -> &'static str {
+    match result {
+        Err(_) => "failed",
+        Ok(Reconciled::Invalid) => "invalid",
+        Ok(Reconciled::Ignored) => "ignored",
+        Ok(Reconciled::Done(outcome)) if outcome.released => "released",
+        Ok(Reconciled::Done(outcome)) if outcome.settled => "settled",
+        Ok(Reconciled::Done(outcome)) if outcome.step.is_some() => "stepped",
+        Ok(Reconciled::Done(_)) => "waiting",
+    }
+}
+
+struct ClusterWorker {
+    uid: String,
+    runtime: KubernetesRuntime,
+    memory: Memory,
+    last_error: String,
+}
+
+impl ClusterWorker {
+    fn new(context: &Context, object: &Arc<EtcdCluster>) -> ClusterWorker {
+        ClusterWorker {
+            uid: object.uid().unwrap_or_default(),
+            runtime: KubernetesRuntime::new(
+                context.clients.routine.clone(),
+                Arc::clone(object),
+                context.runtime.clone(),
+            ),
+            memory: Memory::default(),
+            last_error: String::new(),
+        }
+    }
+
+    /// Reconciles once.
+    async fn reconcile(&mut self, context: &Context, object: Arc<EtcdCluster>) -> Result<Reconciled, String> {
+        let is_reserved = self.runtime.is_reserved_elsewhere(&object).await;
+        if is_reserved.map_err(|error| error.to_string())? {
+            return Ok(Reconciled::Ignored);
+        }
+        let backups = backups_of(context, &object);
+        let rejected = self
+            .runtime
+            .update(Arc::clone(&object), backups.clone())
+            .err()
+            .map(|invalid| invalid.to_string());
+        // A status that cannot be decoded is only reported, because the next one replaces it.
+        let problem = rejected.clone().or_else(|| decode::describe_errors(object.as_ref()));
+        if let Some(problem) = &problem {
+            self.report(problem).await;
+        }
+        if let Some(why) = &rejected {
+            let is_kept = self.runtime.keep_accepted(&object, backups, why).await;
+            if !is_kept.map_err(|error| error.to_string())? {
+                return refuse(context, &object, why).await.map(|()| Reconciled::Invalid);
+            }
+        }
+        let outcome = reconcile(&mut self.runtime, &mut self.memory).await;
+        let outcome = outcome.map_err(|error| error.to_string())?;
+        if let Some(step) = &outcome.step {
+            context.metrics.step(step.kind, step.succeeded);
+        }
+        self.last_error = problem.unwrap_or_default();
+        Ok(Reconciled::Done(outcome))
+    }
+
+    /// Emits an event for an error, once until the error changes.
+    async fn report(&mut self, error: &str) {
+        if self.last_error != error {
+            error.clone_into(&mut self.last_error);
+            self.runtime.emit(&Event::warning("Reconcile", error)).await;
+        }
+    }
+}
+
+/// The backups of a cluster, and the one that it is restored from, which may belong to another cluster.
+fn backups_of(context: &Context, object: &EtcdCluster) -> Vec<Arc<EtcdBackup>> {
+    let key = Key::of(object);
+    let restore = object
+        .spec
+        .bootstrap
+        .as_ref()
+        .and_then(|bootstrap| bootstrap.restore.as_ref());
+    let source = restore.and_then(|restore| {
+        context
+            .backups
+            .get(&Key::new(&key.namespace, &restore.backup_ref.as_ref()?.name))
+    });
+    let mut backups = context.backups.of_cluster(&key);
+    backups.extend(source.filter(|source| !source.is_of(&key.name)));
+    backups
+}
+
+/// Publishes that a cluster has no valid spec.
+async fn refuse(context: &Context, object: &EtcdCluster, why: &str) -> Result<(), String> {
+    let published = object.status.as_ref().and_then(|status| status.plan.as_ref());
+    if published.is_some_and(|plan| plan.blocked_by.as_deref() == Some(why)) {
+        return Ok(());
+    }
+    let mut status = EtcdClusterStatus {
+        observed_generation: object.metadata.generation,
+        plan: Some(PlanStatus {
+            next_action: "wait for a spec change".to_owned(),
+            blocked_by: Some(why.to_owned()),
+            ..PlanStatus::default()
+        }),
+        ..object.status.clone().unwrap_or_default()
+    };
+    // The members are not observed meanwhile, so their last state must not be shown as the current one.
+    status.phase = Some("Refused".to_owned());
+    let now = rfc3339(context.runtime.environment.timestamp());
+    for condition in &mut status.conditions {
+        (condition.status, condition.reason) = ("Unknown".to_owned(), "SpecRefused".to_owned());
+        condition.last_transition_time.clone_from(&now);
+    }
+    status
+        .conditions
+        .retain(|condition| !["Ready", "Stalled"].contains(&condition.kind.as_str()));
+    status.conditions.extend(
+        [("Ready", "False"), ("Stalled", "True")].map(|(kind, value)| Condition {
+            kind: kind.to_owned(),
+            status: value.to_owned(),
+            reason: "SpecRefused".to_owned(),
+            message: why.to_owned(),
+            last_transition_time: now.clone(),
+            observed_generation: object.metadata.generation,
+        }),
+    );
+    status::apply(&context.clients.routine, object, &status)
+        .await
+        .map_err(|error| format!("cannot publish that the spec is invalid: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn edits_need_a_reconcile_and_status_updates_do_not() {
+        let mut before = EtcdCluster::new("db", serde_yaml::from_str("{}").unwrap());
+        before.metadata.generation = Some(1);
+        let mut now = before.clone();
+        now.status = Some(crate::api::status::EtcdClusterStatus::default());
+        now.metadata.resource_version = Some("2".into());
+        let change = |before: &EtcdCluster, now: &EtcdCluster| {
+            needs_reconcile(&Change {
+                key: &Key::of(now),
+                before: Some(before),
+                now: Some(now),
+            })
+        };
+        assert!(!change(&before, &now));
+        now.metadata.generation = Some(2);
+        assert!(change(&before, &now));
+        now.metadata.generation = Some(1);
+        now.annotations_mut().insert("quorate.dev/restart".into(), "1".into());
+        assert!(change(&before, &now));
+    }
+}

@@ -1,0 +1,119 @@
+//! Which workers a change of an object wakes.
+
+use super::watches::{Change, Kind, Watches};
+use super::workers::Workers;
+use super::{Context, backups, clusters};
+use crate::operator::runtime::kubernetes::cache::Key;
+use crate::operator::runtime::kubernetes::names::CLUSTER;
+use crate::operator::runtime::kubernetes::watched::{OWNED, Owner, trim, trim_pod};
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret, Service};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::ResourceExt;
+use kube::core::PartialObjectMeta;
+
+/// Starts all watches.
+pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers, backup_workers: &Workers) {
+    let workers = || (cluster_workers.clone(), backup_workers.clone());
+    let watched = &context.runtime.watched;
+
+    let ((cluster_workers, backup_workers), known_backups) = (workers(), context.backups.clone());
+    let fleet = context.runtime.fleet.clone();
+    watches.cache(&context.clusters, move |change| {
+        if let (Some(deleted), None) = (change.before, change.now) {
+            fleet.forget(deleted);
+        }
+        let needs_reconcile = clusters::needs_reconcile(&change);
+        // A policy is kept for the last backup of its cluster, and may have been created first. A backup waits for a healthy member.
+        if needs_reconcile || clusters::starts_serving(&change) {
+            for backup in known_backups.of_cluster(change.key) {
+                backup_workers.wake(&Key::of(backup.as_ref()));
+            }
+        }
+        if needs_reconcile {
+            cluster_workers.wake(change.key);
+        }
+    });
+
+    let (cluster_workers, backup_workers) = workers();
+    watches.cache(&context.backups, move |change| {
+        if let Some(backup) = change.now.or(change.before) {
+            wake(&cluster_workers, change.key, backups::cluster_name(backup));
+            // The status of a policy depends on its backups.
+            wake(&backup_workers, change.key, backups::policy_of(backup).as_ref());
+        }
+        backup_workers.wake(change.key);
+    });
+
+    let (cluster_workers, backup_workers) = workers();
+    watches.selected(&owned(), &watched.pods, trim_pod, move |change| {
+        if let Some(pod) = change.now.or(change.before) {
+            wake(&cluster_workers, change.key, pod.labels().get(CLUSTER));
+            wake(&backup_workers, change.key, pod.labels().get(backups::BACKUP_LABEL));
+        }
+    });
+
+    let (cluster_workers, _) = workers();
+    // As in a live list: claims outlive their cluster, and the tools that restore or relabel them may change other labels.
+    watches.selected(CLUSTER, &watched.claims, trim, move |change| {
+        let claim = change.now.or(change.before);
+        wake(
+            &cluster_workers,
+            change.key,
+            claim.and_then(|claim| claim.labels().get(CLUSTER)),
+        );
+    });
+
+    let ((cluster_workers, _), pods) = (workers(), watched.pods.clone());
+    watches.nodes(&watched.nodes, move |change| {
+        let differs = |before: &Node| {
+            change
+                .now
+                .is_none_or(|now| now.status != before.status || now.spec != before.spec)
+        };
+        if change.before.is_some_and(differs) {
+            let is_on_node =
+                |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) == Some(&change.key.name);
+            for pod in pods.filter(None, is_on_node) {
+                wake(&cluster_workers, &Key::of(pod.as_ref()), pod.labels().get(CLUSTER));
+            }
+        }
+    });
+
+    let (cluster_workers, _) = workers();
+    watch_versions::<Secret>(watches, context, &cluster_workers);
+    watch_versions::<ConfigMap>(watches, context, &cluster_workers);
+    watch_versions::<Service>(watches, context, &cluster_workers);
+    watch_versions::<PodDisruptionBudget>(watches, context, &cluster_workers);
+    watch_versions::<NetworkPolicy>(watches, context, &cluster_workers);
+}
+
+/// Selects the objects that the operator has created.
+fn owned() -> String {
+    format!("{}={}", OWNED.0, OWNED.1)
+}
+
+/// Watches only the metadata of a kind.
+fn watch_versions<K: Kind<Scope = NamespaceResourceScope>>(
+    watches: &mut Watches,
+    context: &Context,
+    workers: &Workers,
+) {
+    let (cache, workers) = (context.runtime.watched.versions::<K>(), workers.clone());
+    let owner = |object: PartialObjectMeta<K>| object.labels().get(CLUSTER).cloned();
+    watches.selected(&owned(), &cache, owner, move |change: Change<'_, Owner>| {
+        wake(
+            &workers,
+            change.key,
+            change.now.or(change.before).and_then(Option::as_ref),
+        );
+    });
+}
+
+/// Wakes the worker of `name` in the namespace of the object that has changed.
+fn wake(workers: &Workers, changed: &Key, name: Option<&String>) {
+    if let Some(name) = name {
+        workers.wake(&Key::new(&changed.namespace, name));
+    }
+}

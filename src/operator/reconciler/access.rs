@@ -1,0 +1,313 @@
+//! Users, roles and permissions in etcd, kept as the spec says.
+//!
+//! Invariants:
+//! 1. Authentication is enabled only if the operator has root's password or certificate: it would lock itself out.
+//! 2. Reads of users write log entries too, so that nothing is read again before [`RESYNC_INTERVAL`] while nothing changes.
+
+use super::etcd;
+use super::runtime::Error;
+use crate::certificates::common_name_of;
+use crate::etcd_client::login::Password;
+use crate::etcd_client::token;
+use crate::etcd_client::{self, Connections, Member};
+use crate::planner::access::PasswordState;
+use crate::planner::access::{self, Access, AccessChange, AccessState, Client, Permission, ROOT};
+use crate::planner::{ClusterId, ClusterSpec};
+use crate::system::clock::{self, Instant};
+use ::etcd_client::{Permission as Granted, PermissionType, RoleRevokePermissionOptions, UserAddOptions};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Changes by others are noticed after this long.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The desired users of a cluster.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Users {
+    /// Whether authentication is enabled.
+    pub enabled: bool,
+    pub clients: Vec<Client>,
+    /// By user.
+    pub passwords: BTreeMap<String, Password>,
+    /// Clients are identified by their certificates.
+    pub with_certificates: bool,
+    pub cluster: ClusterId,
+}
+
+impl Users {
+    pub fn new(
+        spec: &ClusterSpec,
+        enabled: bool,
+        clients: &[Client],
+        passwords: BTreeMap<String, Password>,
+        cluster: ClusterId,
+    ) -> Users {
+        Users {
+            enabled,
+            clients: clients.to_vec(),
+            passwords,
+            with_certificates: spec.issues_client_certificates(),
+            cluster,
+        }
+    }
+}
+
+/// What was last written to a cluster.
+#[derive(Debug, Default)]
+pub struct AccessSync {
+    done: Option<(Users, Instant)>,
+}
+
+impl AccessSync {
+    /// Enables authentication with these users, or disables it.
+    pub async fn ensure<'a>(
+        &mut self,
+        connections: &Arc<Connections>,
+        endpoints: impl Iterator<Item = &'a String>,
+        users: Users,
+    ) -> Result<(), Error> {
+        if let Some((known, at)) = &self.done
+            && *known == users
+            && clock::since(*at) < RESYNC_INTERVAL
+        {
+            return Ok(());
+        }
+        self.done = None;
+        let (member, _) = etcd::leader(connections, endpoints).await?;
+        if !users.enabled {
+            apply(&member, AccessChange::Disable, &users).await?;
+        } else {
+            if !users.passwords.contains_key(ROOT) {
+                check_identity(connections)?;
+            }
+            let mut state = converge(&member, &users).await?;
+            // Passwords can be checked only now that authentication is enabled.
+            if state
+                .passwords
+                .values()
+                .any(|password| *password == PasswordState::Unknown)
+            {
+                state = converge(&member, &users).await?;
+            }
+            if state.passwords.get(ROOT) == Some(&PasswordState::Impossible) {
+                return Err(Error::refused(
+                    "auth: the user root was created without a password, and etcd cannot add one: set auth.enabled to false, run \
+                     `etcdctl user delete root`, and set auth.enabled to true again",
+                ));
+            }
+        }
+        self.done = Some((users, clock::now()));
+        Ok(())
+    }
+}
+
+/// Applies all changes. Returns the state before them.
+async fn converge(member: &Member, users: &Users) -> Result<AccessState, etcd_client::Error> {
+    let state = read(member, users).await?;
+    for change in access::changes(&users.clients, users.with_certificates, &state) {
+        apply(member, change, users).await?;
+    }
+    Ok(state)
+}
+
+async fn check_password(member: &Member, user: &str, password: &Password) -> Result<PasswordState, etcd_client::Error> {
+    let (user, password) = (user.to_owned(), password.expose().to_owned());
+    let login = member.auth(
+        "login",
+        |mut auth| async move { auth.authenticate(user, password).await },
+    );
+    match login.await {
+        Ok(_) => Ok(PasswordState::Current),
+        Err(error) if etcd::error_contains(&error, token::NO_PASSWORD_USER) => Ok(PasswordState::Impossible),
+        Err(error) if etcd::error_contains(&error, token::WRONG_PASSWORD) => Ok(PasswordState::Outdated),
+        Err(error) if etcd::error_contains(&error, token::AUTH_DISABLED) => Ok(PasswordState::Unknown),
+        Err(error) => Err(error),
+    }
+}
+
+fn check_identity(connections: &Connections) -> Result<(), Error> {
+    let certificate = connections.access().map(|access| access.identity.certificate);
+    let user = match &certificate {
+        Some(certificate) => common_name_of(certificate, "the operator").map_err(Error::runtime)?,
+        None => String::new(),
+    };
+    if user == ROOT {
+        return Ok(());
+    }
+    Err(Error::refused(format!(
+        "auth.enabled: the issuer gave the operator a certificate for {user:?} instead of {ROOT:?}, so authentication would lock it \
+         out: use an issuer that keeps the common name"
+    )))
+}
+
+/// All users and roles, with the details that the decision needs.
+async fn read(member: &Member, desired: &Users) -> Result<AccessState, etcd_client::Error> {
+    let clients = &desired.clients;
+    let names = member
+        .auth("user list", |mut auth| async move { auth.user_list().await })
+        .await?;
+    let desired_users = access::users(clients, desired.with_certificates);
+    let mut users = BTreeMap::new();
+    for name in names.users() {
+        let mut roles = Vec::new();
+        if desired_users.contains_key(name) {
+            let requested = name.clone();
+            let user = member
+                .auth("user get", |mut auth| async move { auth.user_get(requested).await })
+                .await?;
+            roles = user.roles().to_vec();
+        }
+        users.insert(name.clone(), roles);
+    }
+    let names = member
+        .auth("role list", |mut auth| async move { auth.role_list().await })
+        .await?;
+    let mut roles = BTreeMap::new();
+    for name in names.roles() {
+        let mut permissions = Vec::new();
+        if clients.iter().any(|client| access::role_of(&client.name) == *name) {
+            let requested = name.clone();
+            let role = member
+                .auth("role get", |mut auth| async move { auth.role_get(requested).await })
+                .await?;
+            permissions = role.permissions().iter().map(permission).collect();
+        }
+        roles.insert(name.clone(), permissions);
+    }
+    let mut passwords = BTreeMap::new();
+    for (user, password) in desired.passwords.iter().filter(|(user, _)| users.contains_key(*user)) {
+        passwords.insert(user.clone(), check_password(member, user, password).await?);
+    }
+    Ok(AccessState {
+        users,
+        roles,
+        passwords,
+    })
+}
+
+fn permission(granted: &Granted) -> Permission {
+    let is = |kind: PermissionType| granted.get_type() == i32::from(kind);
+    Permission {
+        access: match () {
+            () if is(PermissionType::Read) => Access::Read,
+            () if is(PermissionType::Write) => Access::Write,
+            () => Access::ReadWrite,
+        },
+        key: granted.key().to_vec(),
+        range_end: granted.range_end().to_vec(),
+    }
+}
+
+async fn apply(member: &Member, change: AccessChange, users: &Users) -> Result<(), etcd_client::Error> {
+    // Nobody knows a random password. It keeps the user able to get a real one later.
+    let password_of = |user: &str| {
+        users
+            .passwords
+            .get(user)
+            .cloned()
+            .unwrap_or_else(Password::random)
+            .expose()
+            .to_owned()
+    };
+    match change {
+        AccessChange::AddRole(role) => {
+            member
+                .auth(
+                    "role add",
+                    |mut auth| async move { auth.role_add(role).await.map(drop) },
+                )
+                .await
+        }
+        AccessChange::Grant { role, permission } => {
+            let kind = match permission.access {
+                Access::Read => PermissionType::Read,
+                Access::Write => PermissionType::Write,
+                Access::ReadWrite => PermissionType::Readwrite,
+            };
+            let granted = Granted::new(kind, permission.key).with_range_end(permission.range_end);
+            member
+                .auth("role grant permission", |mut auth| async move {
+                    auth.role_grant_permission(role, granted).await.map(drop)
+                })
+                .await
+        }
+        AccessChange::Revoke { role, permission } => {
+            let options = RoleRevokePermissionOptions::new().with_range_end(permission.range_end);
+            member
+                .auth("role revoke permission", |mut auth| async move {
+                    let revoked = auth.role_revoke_permission(role, permission.key, Some(options));
+                    revoked.await.map(drop)
+                })
+                .await
+        }
+        AccessChange::AddUser(user) => {
+            let has_password = user == ROOT
+                || users
+                    .clients
+                    .iter()
+                    .any(|client| client.name == user && client.password.is_some());
+            let (password, options) = match has_password {
+                true => (password_of(&user), None),
+                false => (String::new(), Some(UserAddOptions::new().with_no_pwd())),
+            };
+            member
+                .auth("user add", |mut auth| async move {
+                    auth.user_add(user, password, options).await.map(drop)
+                })
+                .await
+        }
+        AccessChange::SetPassword(user) => {
+            let password = password_of(&user);
+            member
+                .auth("user change password", |mut auth| async move {
+                    auth.user_change_password(user, password).await.map(drop)
+                })
+                .await
+        }
+        AccessChange::GrantRole { user, role } => {
+            member
+                .auth("user grant role", |mut auth| async move {
+                    auth.user_grant_role(user, role).await.map(drop)
+                })
+                .await
+        }
+        AccessChange::RevokeRole { user, role } => {
+            member
+                .auth("user revoke role", |mut auth| async move {
+                    auth.user_revoke_role(user, role).await.map(drop)
+                })
+                .await
+        }
+        AccessChange::Enable => {
+            member
+                .auth(
+                    "auth enable",
+                    |mut auth| async move { auth.auth_enable().await.map(drop) },
+                )
+                .await
+        }
+        AccessChange::Disable => {
+            member
+                .auth(
+                    "auth disable",
+                    |mut auth| async move { auth.auth_disable().await.map(drop) },
+                )
+                .await
+        }
+        AccessChange::DeleteUser(user) => {
+            member
+                .auth("user delete", |mut auth| async move {
+                    auth.user_delete(user).await.map(drop)
+                })
+                .await
+        }
+        AccessChange::DeleteRole(role) => {
+            member
+                .auth("role delete", |mut auth| async move {
+                    auth.role_delete(role).await.map(drop)
+                })
+                .await
+        }
+    }
+}

@@ -1,0 +1,564 @@
+//! Decides the next action for one backup from its object and its job. Pure.
+//!
+//! Invariants:
+//! 1. No second job starts while the first may be running: two writers of one key could store an artifact that does not match its
+//!    manifest.
+//! 2. An attempt counts once: its job is deleted only after its result is in the status.
+//! 3. A backup that has completed or failed is never taken again.
+
+use super::{Attempt, Job, JobState, Purpose, REQUEUE_WAITING};
+use crate::api::EtcdBackup;
+use crate::api::etcd_backup::{BackupPhase, CHECK, CHECKED_AT, DeletionPolicy, EtcdBackupStatus, PRUNE, RESTORABLE};
+use crate::api::schedule::{parse_rfc3339, rfc3339};
+use crate::api::status::Condition;
+use crate::backup::run::Outcome;
+use crate::operator::reconciler::runtime::Event;
+use crate::planner::Timestamp;
+use std::time::Duration;
+
+/// Keeps a backup with `deletionPolicy: Delete` until its artifact is deleted.
+pub const FINALIZER: &str = "quorate.dev/stored-object";
+/// Attempts before a backup has failed.
+const ATTEMPTS_MAX: i32 = 6;
+/// The pause after the first failed attempt. It doubles with each.
+const BACKOFF: Duration = Duration::from_secs(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// The reason of the condition `Ready` after a failed attempt.
+pub(super) const RETRYING: &str = "Retrying";
+/// A stored backup is checked this often, ...
+const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// ... and this often while its store cannot be read.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(900);
+/// The entry of `status.artifact.store` with the [`Attempt::basis`] of the last check.
+const CHECKED_FOR: &str = "checkedFor";
+/// The entry of `status.artifact.store` with the end of an Object Lock.
+const LOCKED_UNTIL: &str = "lockedUntil";
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Next {
+    /// The backup is finished.
+    Done,
+    /// Wait for an event, or for this long.
+    Wait(Duration),
+    /// Add the finalizer, before anything is stored.
+    Protect,
+    Start(Attempt),
+    SetPhase(BackupPhase),
+    /// Record the result of an attempt.
+    Record(Attempt, Box<Outcome>),
+    /// Publish what keeps the job from running.
+    ReportBlocked(Purpose, String),
+    DeleteJob(Job),
+    /// The artifact is deleted or retained: delete the object.
+    Release,
+}
+
+pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Timestamp) -> Next {
+    let basis = format!("{key_version}{}", request_suffix(object.annotation(CHECK)));
+    let until_check = next_check(object, &basis).map(|at| at.since(now));
+    let status = object.status.clone().unwrap_or_default();
+    let is_deleted = object.metadata.deletion_timestamp.is_some();
+    let deletes = object.spec.deletion_policy == DeletionPolicy::Delete;
+    let purpose = match object.phase() {
+        _ if object.annotation(PRUNE).is_some() || (is_deleted && deletes) => Some(Purpose::Remove),
+        // The job is deleted with its owner.
+        _ if is_deleted => return Next::Release,
+        BackupPhase::Completed | BackupPhase::Unusable => {
+            (until_check == Some(Duration::ZERO)).then_some(Purpose::Check)
+        }
+        BackupPhase::Failed => None,
+        _ => Some(Purpose::Take),
+    };
+    let attempt = purpose.map(|purpose| Attempt {
+        purpose,
+        number: status.failures + 1,
+        basis,
+    });
+    if let Some(job) = job {
+        // Only a check is outdated by another basis.
+        let is_current = |attempt: &Attempt| {
+            (attempt.purpose, attempt.number) == (job.attempt.purpose, job.attempt.number)
+                && (attempt.purpose != Purpose::Check || attempt.basis == job.attempt.basis)
+        };
+        return match attempt.as_ref().is_some_and(is_current) {
+            true => follow(object, job),
+            false => Next::DeleteJob(job.clone()),
+        };
+    }
+    let Some(attempt) = attempt else {
+        return until_check.map_or(Next::Done, Next::Wait);
+    };
+    let is_protected = object
+        .metadata
+        .finalizers
+        .iter()
+        .flatten()
+        .any(|name| name == FINALIZER);
+    match attempt.purpose {
+        Purpose::Take if deletes && !is_protected => Next::Protect,
+        Purpose::Take if object.phase() != BackupPhase::Pending => Next::Record(
+            attempt,
+            Box::new(Outcome::failure(
+                "it was interrupted: its pod was deleted, or its process ended",
+                true,
+            )),
+        ),
+        Purpose::Remove if object.artifact_key().is_none() => Next::Release,
+        Purpose::Check | Purpose::Record => Next::Start(attempt),
+        Purpose::Take | Purpose::Remove => match retry_time(&status).map(|at| at.since(now)) {
+            Some(left) if !left.is_zero() => Next::Wait(left),
+            _ => Next::Start(attempt),
+        },
+    }
+}
+
+fn request_suffix(request: Option<&str>) -> String {
+    request.map_or(String::new(), |request| format!("/{request}"))
+}
+
+/// Whether the check that this value of the annotation requests has been made.
+pub fn is_checked(object: &EtcdBackup, request: &str) -> bool {
+    let basis = object.artifact().and_then(|artifact| artifact.store.get(CHECKED_FOR));
+    basis.is_some_and(|basis| basis.ends_with(&request_suffix(Some(request))))
+}
+
+/// When the stored backup is to be checked. `None` if there is none.
+fn next_check(object: &EtcdBackup, basis: &str) -> Option<Timestamp> {
+    let (status, entries) = (object.status.as_ref()?, &object.artifact()?.store);
+    if entries.get(CHECKED_FOR).map_or("", String::as_str) != basis {
+        return Some(Timestamp::default());
+    }
+    let last = entries
+        .get(CHECKED_AT)
+        .or(status.completed_at.as_ref())
+        .and_then(|time| parse_rfc3339(time));
+    let is_unknown = status
+        .conditions
+        .iter()
+        .any(|known| known.kind == RESTORABLE && known.status == "Unknown");
+    Some(
+        last.unwrap_or_default()
+            .plus(if is_unknown { RECHECK_INTERVAL } else { CHECK_INTERVAL }),
+    )
+}
+
+/// Records the result of a check. A store that cannot be read changes nothing that is known about the backup.
+fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp) -> Option<Event> {
+    let before = status.message.take();
+    let (value, reason, message) = match (outcome.error(), &outcome.defect) {
+        (None, _) => ("True", "Stored", "the backup is in its store".to_owned()),
+        (Some(why), Some(defect)) => ("False", defect.as_str(), format!("cannot be restored: {why}")),
+        (Some(why), None) => ("Unknown", "StoreUnreachable", format!("could not be checked: {why}")),
+    };
+    set_condition(status, RESTORABLE, value, reason, &message, now);
+    if value != "Unknown" {
+        status.phase = Some(if value == "True" {
+            BackupPhase::Completed
+        } else {
+            BackupPhase::Unusable
+        });
+        set_condition(status, "Ready", value, reason, &message, now);
+    }
+    status.message = Some(message).filter(|_| value != "True");
+    let news = status.message.as_ref().filter(|_| status.message != before)?;
+    Some(Event::warning(
+        if value == "False" {
+            "BackupUnusable"
+        } else {
+            "BackupUnchecked"
+        },
+        news,
+    ))
+}
+
+/// The next action while the current attempt has a job.
+fn follow(object: &EtcdBackup, job: &Job) -> Next {
+    let attempt = job.attempt.clone();
+    let phase = match &job.state {
+        JobState::Ended(outcome) if attempt.purpose == Purpose::Remove && outcome.error().is_none() => {
+            return Next::Release;
+        }
+        JobState::Ended(outcome) => return Next::Record(attempt, outcome.clone()),
+        JobState::Outdated => return Next::DeleteJob(job.clone()),
+        JobState::Blocked(why) if object.pod_problem() != Some(why) => {
+            return Next::ReportBlocked(attempt.purpose, why.clone());
+        }
+        JobState::Starting | JobState::Blocked(_) => return Next::Wait(REQUEUE_WAITING),
+        JobState::Running => BackupPhase::Running,
+        JobState::Verifying => BackupPhase::Verifying,
+    };
+    match attempt.purpose == Purpose::Take && (object.phase() != phase || object.pod_problem().is_some()) {
+        true => Next::SetPhase(phase),
+        // The end of a pod is an event, but its deadline and the failure of its node are not.
+        false => Next::Wait(REQUEUE_WAITING),
+    }
+}
+
+fn backoff(failures: i32) -> Duration {
+    let doublings = u32::try_from(failures.max(1) - 1).unwrap_or(0).min(10);
+    (BACKOFF * 2u32.pow(doublings)).min(BACKOFF_MAX)
+}
+
+/// The end of the pause after a failed attempt.
+fn retry_time(status: &EtcdBackupStatus) -> Option<Timestamp> {
+    let retrying = status.conditions.iter().find(|known| known.reason == RETRYING)?;
+    let retry = parse_rfc3339(&retrying.last_transition_time)?.plus(backoff(status.failures));
+    let locked = status
+        .artifact
+        .as_ref()
+        .and_then(|artifact| artifact.store.get(LOCKED_UNTIL));
+    locked.and_then(|until| parse_rfc3339(until)).max(Some(retry))
+}
+
+/// The status after an attempt, and the event that reports it.
+pub fn record(
+    object: &EtcdBackup,
+    attempt: &Attempt,
+    outcome: &Outcome,
+    now: Timestamp,
+) -> (EtcdBackupStatus, Option<Event>) {
+    let mut status = object.status.clone().unwrap_or_default();
+    let note_check = |status: &mut EtcdBackupStatus| {
+        if let Some(artifact) = &mut status.artifact {
+            artifact.store.insert(CHECKED_AT.to_owned(), rfc3339(now));
+            artifact.store.insert(CHECKED_FOR.to_owned(), attempt.basis.clone());
+        }
+    };
+    if attempt.purpose == Purpose::Check {
+        note_check(&mut status);
+        let event = record_check(&mut status, outcome, now);
+        return (status, event);
+    }
+    let Some(why) = outcome.error() else {
+        let (uri, revision) =
+            (outcome.status.artifact.as_ref()).map_or(("", 0), |stored| (&stored.uri, stored.revision));
+        let verified = outcome
+            .status
+            .verified
+            .as_ref()
+            .map_or("", |_| ", read back and verified");
+        let event = Event::normal(
+            "BackupCompleted",
+            format!("stored as {uri}, revision {revision}{verified}"),
+        );
+        let started_at = outcome.status.started_at.clone().or(status.started_at);
+        status = EtcdBackupStatus {
+            started_at,
+            ..outcome.status.clone()
+        };
+        note_check(&mut status);
+        return (status, Some(event));
+    };
+    status.failures = attempt.number;
+    // The time of the condition is that of this failure.
+    status.conditions.retain(|known| known.kind != "Ready");
+    let pause = backoff(status.failures).as_secs();
+    let event = match (attempt.purpose, outcome.locked_until) {
+        (Purpose::Remove, Some(until)) => {
+            if let Some(artifact) = &mut status.artifact {
+                artifact.store.insert(LOCKED_UNTIL.to_owned(), until.to_string());
+            }
+            let remedy =
+                format!("To leave it in the store and delete this object now, remove its finalizer {FINALIZER}");
+            Event::normal(
+                "RemoveDelayed",
+                format!("{why}: its deletion is retried later. {remedy}"),
+            )
+        }
+        (Purpose::Remove, None) => Event::warning(
+            "RemoveFailed",
+            format!("cannot delete the stored backup, retrying in {pause} s: {why}"),
+        ),
+        (Purpose::Take, _) if outcome.waits_for_secret || (outcome.retryable && status.failures < ATTEMPTS_MAX) => {
+            status.phase = Some(BackupPhase::Pending);
+            Event::warning(
+                "BackupRetried",
+                format!("attempt {} failed, retrying in {pause} s: {why}", attempt.number),
+            )
+        }
+        (Purpose::Take | Purpose::Check | Purpose::Record, _) => {
+            (status.phase, status.completed_at) = (Some(BackupPhase::Failed), Some(rfc3339(now)));
+            Event::warning("BackupFailed", why)
+        }
+    };
+    status.message = Some(event.message.clone());
+    if status.phase == Some(BackupPhase::Failed) {
+        set_condition(&mut status, "Ready", "False", "Failed", why, now);
+        // Without it, tools that follow kstatus would wait for a success that never comes.
+        set_condition(&mut status, "Stalled", "True", "Failed", why, now);
+    } else {
+        set_condition(&mut status, "Ready", "False", RETRYING, &event.message, now);
+    }
+    (status, Some(event))
+}
+
+/// Sets a condition. Its time stays unless its status or its reason changes.
+pub(super) fn set_condition(
+    status: &mut EtcdBackupStatus,
+    kind: &str,
+    value: &str,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) {
+    let mut condition = Condition {
+        kind: kind.into(),
+        status: value.into(),
+        reason: reason.into(),
+        message: message.into(),
+        last_transition_time: rfc3339(now),
+        observed_generation: None,
+    };
+    let Some(known) = status.conditions.iter_mut().find(|known| known.kind == kind) else {
+        return status.conditions.push(condition);
+    };
+    if known.status == value && known.reason == reason {
+        condition.last_transition_time.clone_from(&known.last_transition_time);
+    }
+    *known = condition;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn decide(object: &EtcdBackup, job: Option<&Job>, now: Timestamp) -> Next {
+        super::decide(object, job, "", now)
+    }
+
+    const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
+    const STORED: &str = "{phase: Completed, completedAt: '2027-01-15T08:00:00Z', artifact: {uri: u, sizeBytes: 1, checksum: c, revision: 1, store: {key: k}}}";
+
+    fn backup(more: &str, status: &str) -> EtcdBackup {
+        let spec = format!("{{clusterRef: {{name: db}}, destination: {{s3: {{bucket: abc}}}}{more}}}");
+        let mut object = EtcdBackup::new("b", serde_yaml::from_str(&spec).unwrap());
+        object.status = Some(serde_yaml::from_str(status).unwrap());
+        object
+    }
+
+    fn attempt(purpose: Purpose, number: i32) -> Attempt {
+        Attempt {
+            purpose,
+            number,
+            basis: String::new(),
+        }
+    }
+
+    fn job(purpose: Purpose, number: i32, state: JobState) -> Job {
+        Job {
+            attempt: attempt(purpose, number),
+            state,
+            terminating: false,
+        }
+    }
+
+    /// Records the result that the lifecycle finds, and returns the reason of its event.
+    fn finish(object: &mut EtcdBackup, job: Option<&Job>, now: Timestamp) -> String {
+        let Next::Record(attempt, outcome) = decide(object, job, now) else {
+            panic!("no result is recorded");
+        };
+        let (status, event) = record(object, &attempt, &outcome, now);
+        object.status = Some(status);
+        event.map(|event| event.reason).unwrap_or_default()
+    }
+
+    fn ended(outcome: Outcome) -> JobState {
+        JobState::Ended(Box::new(outcome))
+    }
+
+    fn annotate(object: &mut EtcdBackup, key: &str) {
+        object.metadata.annotations = Some([(key.to_owned(), "true".to_owned())].into());
+    }
+
+    #[test]
+    fn a_successful_backup_runs_once() {
+        let mut object = backup("", "{}");
+        assert_eq!(decide(&object, None, NOW), Next::Start(attempt(Purpose::Take, 1)));
+        let running = job(Purpose::Take, 1, JobState::Running);
+        assert_eq!(
+            decide(&object, Some(&running), NOW),
+            Next::SetPhase(BackupPhase::Running)
+        );
+        let status = serde_yaml::from_str(STORED).unwrap();
+        let done = job(
+            Purpose::Take,
+            1,
+            ended(Outcome {
+                status,
+                ..Outcome::default()
+            }),
+        );
+        assert_eq!(finish(&mut object, Some(&done), NOW), "BackupCompleted");
+        assert_eq!(decide(&object, Some(&done), NOW), Next::DeleteJob(done));
+        assert_eq!(decide(&object, None, NOW), Next::Wait(CHECK_INTERVAL));
+    }
+
+    #[test]
+    fn an_interrupted_attempt_is_retried_after_a_pause() {
+        let mut object = backup("", "{phase: Running}");
+        assert_eq!(finish(&mut object, None, NOW), "BackupRetried");
+        assert_eq!(decide(&object, None, NOW), Next::Wait(BACKOFF));
+        let later = NOW.plus(BACKOFF);
+        assert_eq!(decide(&object, None, later), Next::Start(attempt(Purpose::Take, 2)));
+        // The previous job is deleted first.
+        let mut old = job(Purpose::Take, 1, JobState::Running);
+        assert_eq!(decide(&object, Some(&old), later), Next::DeleteJob(old.clone()));
+        old.terminating = true;
+        assert_eq!(decide(&object, Some(&old), later), Next::DeleteJob(old));
+    }
+
+    #[test]
+    fn permanent_errors_fail_at_once_and_others_after_all_attempts() {
+        let results = |outcome: Outcome| {
+            let (mut object, mut reasons) = (backup("", "{}"), Vec::new());
+            while object.phase() != BackupPhase::Failed && reasons.len() < 10 {
+                let number = i32::try_from(reasons.len()).unwrap() + 1;
+                reasons.push(finish(
+                    &mut object,
+                    Some(&job(Purpose::Take, number, ended(outcome.clone()))),
+                    NOW,
+                ));
+            }
+            let is_stalled = object
+                .status
+                .unwrap()
+                .conditions
+                .iter()
+                .any(|known| known.kind == "Stalled");
+            (reasons.len(), is_stalled)
+        };
+        assert_eq!(results(Outcome::failure("no bucket", false)), (1, true));
+        assert_eq!(results(Outcome::failure("refused", true)), (6, true));
+        let incomplete = Outcome {
+            waits_for_secret: true,
+            ..Outcome::failure("no entry", true)
+        };
+        assert_eq!(
+            results(incomplete),
+            (10, false),
+            "the Secret may be completed at any time"
+        );
+    }
+
+    #[test]
+    fn a_blocked_job_is_reported_once_and_until_it_runs() {
+        let blocked = job(Purpose::Take, 1, JobState::Blocked("no image".into()));
+        assert_eq!(
+            decide(&backup("", "{}"), Some(&blocked), NOW),
+            Next::ReportBlocked(Purpose::Take, "no image".into())
+        );
+        let mut object = backup("", "{phase: Running}");
+        set_condition(
+            object.status.as_mut().unwrap(),
+            "Ready",
+            "False",
+            "PodBlocked",
+            "no image",
+            NOW,
+        );
+        assert_eq!(decide(&object, Some(&blocked), NOW), Next::Wait(REQUEUE_WAITING));
+        let running = job(Purpose::Take, 1, JobState::Running);
+        assert_eq!(
+            decide(&object, Some(&running), NOW),
+            Next::SetPhase(BackupPhase::Running)
+        );
+        let outdated = job(Purpose::Take, 1, JobState::Outdated);
+        assert_eq!(decide(&object, Some(&outdated), NOW), Next::DeleteJob(outdated));
+    }
+
+    #[test]
+    fn deletion_policy_delete_removes_the_artifact_before_the_object() {
+        assert_eq!(
+            decide(&backup(", deletionPolicy: Delete", "{}"), None, NOW),
+            Next::Protect
+        );
+        let deleted = |more| {
+            let mut object = backup(more, STORED);
+            object.metadata.deletion_timestamp = serde_json::from_value(rfc3339(NOW).into()).unwrap();
+            object
+        };
+        assert_eq!(decide(&deleted(""), None, NOW), Next::Release);
+        let object = deleted(", deletionPolicy: Delete");
+        assert_eq!(decide(&object, None, NOW), Next::Start(attempt(Purpose::Remove, 1)));
+        assert_eq!(
+            decide(&object, Some(&job(Purpose::Remove, 1, ended(Outcome::default()))), NOW),
+            Next::Release
+        );
+    }
+
+    #[test]
+    fn the_pause_between_failed_deletions_grows_and_outlasts_a_lock() {
+        let mut object = backup("", STORED);
+        annotate(&mut object, PRUNE);
+        for (number, seconds) in [(1, 10), (2, 20), (3, 40)] {
+            let denied = job(Purpose::Remove, number, ended(Outcome::failure("AccessDenied", false)));
+            assert_eq!(finish(&mut object, Some(&denied), NOW), "RemoveFailed");
+            assert_eq!(decide(&object, None, NOW), Next::Wait(Duration::from_secs(seconds)));
+        }
+        let day = Duration::from_secs(86_400);
+        let locked = Outcome {
+            locked_until: rfc3339(NOW.plus(day)).parse().ok(),
+            ..Outcome::failure("locked", true)
+        };
+        assert_eq!(
+            finish(&mut object, Some(&job(Purpose::Remove, 4, ended(locked))), NOW),
+            "RemoveDelayed"
+        );
+        assert_eq!(decide(&object, None, NOW), Next::Wait(day));
+    }
+
+    #[test]
+    fn a_check_marks_a_backup_unusable_only_with_proof() {
+        let mut object = backup("", STORED);
+        let mut now = NOW;
+        let missing = Outcome {
+            defect: Some("Missing".into()),
+            ..Outcome::failure("k does not exist", true)
+        };
+        for (outcome, event, phase, pause) in [
+            (
+                Outcome::failure("refused", true),
+                "BackupUnchecked",
+                BackupPhase::Completed,
+                RECHECK_INTERVAL,
+            ),
+            (missing, "BackupUnusable", BackupPhase::Unusable, CHECK_INTERVAL),
+            (
+                Outcome::failure("refused", true),
+                "BackupUnchecked",
+                BackupPhase::Unusable,
+                RECHECK_INTERVAL,
+            ),
+            (Outcome::default(), "", BackupPhase::Completed, CHECK_INTERVAL),
+        ] {
+            now = now.plus(CHECK_INTERVAL);
+            assert_eq!(decide(&object, None, now), Next::Start(attempt(Purpose::Check, 1)));
+            let done = job(Purpose::Check, 1, ended(outcome));
+            assert_eq!(
+                (finish(&mut object, Some(&done), now).as_str(), object.phase()),
+                (event, phase)
+            );
+            assert_eq!(decide(&object, Some(&done), now), Next::DeleteJob(done));
+            assert_eq!(decide(&object, None, now), Next::Wait(pause));
+        }
+    }
+
+    #[test]
+    fn a_changed_secret_or_a_request_starts_a_check_at_once() {
+        let mut object = backup("", STORED);
+        assert!(matches!(
+            super::decide(&object, None, "v2", NOW),
+            Next::Start(Attempt {
+                purpose: Purpose::Check,
+                ..
+            })
+        ));
+        annotate(&mut object, CHECK);
+        let Next::Start(attempt) = decide(&object, None, NOW) else {
+            panic!("no check starts")
+        };
+        assert!(!is_checked(&object, "true"));
+        object.status = Some(record(&object, &attempt, &Outcome::default(), NOW).0);
+        assert!(is_checked(&object, "true"));
+    }
+}

@@ -1,0 +1,235 @@
+//! Carries out the schedule and the retention of a policy, and publishes its status.
+//!
+//! Invariants:
+//! 1. The name of a backup is a function of policy and tick, so repeating a tick never creates a second backup.
+//! 2. A backup that waits with outdated settings is replaced. Its successor is created first, so that its tick is not lost.
+//! 3. A policy is not `Ready` from a failed backup until the next one has completed, nor while a backup cannot run.
+//! 4. Until a backup with the current settings exists, its job is tried without being started.
+
+use super::lifecycle::{RETRYING, set_condition};
+use super::{
+    Admission, BackupRuntime, Obstacle, Purpose, QUEUED, REQUEUE_REJECTED, REQUEUE_WAITING, RESYNC, obstacle, publish,
+    recorder, report,
+};
+use crate::api::continuous::ARCHIVING;
+use crate::api::etcd_backup::{BackupPhase, POD_BLOCKED};
+use crate::api::schedule::rfc3339;
+use crate::api::{EtcdBackup, convert, decode};
+use crate::operator::reconciler::runtime::{Error, Event};
+use crate::planner::backup::{self, Phase, Run, ScheduleState};
+use crate::planner::continuous::extra_snapshot;
+use crate::planner::resources::short_hash;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Only a backup shows that the store accepts the credentials.
+const UNTRIED: &str = "backups are scheduled, but none has been taken with these settings yet";
+
+/// Returns the requeue interval.
+pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Result<Duration, Error> {
+    let now = runtime.now();
+    let mut status = object.status.clone().unwrap_or_default();
+    // It is reported now, not at the next tick. Members that are down may be back by then.
+    let obstacle = obstacle(runtime, object, Purpose::Take).await?;
+    let obstacle = obstacle.filter(|obstacle| !matches!(obstacle, Obstacle::NoMember(_)));
+    if let Some(invalid @ Obstacle::Invalid(_)) = &obstacle {
+        status.phase = Some(BackupPhase::Pending);
+        report(runtime, object, status, invalid).await?;
+        return Ok(RESYNC);
+    }
+    let Some(policy) = convert::policy(object, now) else {
+        return Ok(RESYNC);
+    };
+    let children = runtime.children(object);
+    for child in &children {
+        if let Some(successor) = successor(object, child) {
+            let name = |backup: &EtcdBackup| backup.metadata.name.clone().unwrap_or_default();
+            let message = format!(
+                "the spec has changed, so backup {} replaces {}",
+                name(&successor),
+                name(child)
+            );
+            runtime.replace(child, successor).await?;
+            runtime.emit(object, &Event::normal("BackupReplaced", message)).await;
+        }
+    }
+    let runs: Vec<Run> = children.iter().filter_map(|child| convert::run(child)).collect();
+    let due = backup::plan(&policy, &runs, runtime.cluster_created(object), now);
+    let is_deleting = object.metadata.deletion_timestamp.is_some();
+    if !is_deleting {
+        for name in &due.prune {
+            runtime.prune(object, name).await?;
+        }
+    }
+
+    let (next_report, event) = match is_deleting {
+        true => (None, None),
+        false => recorder::reconcile(runtime, object, (&policy, &runs), &mut status).await?,
+    };
+    // Until the store has a backup from after a rollback, its newest one is the discarded state. A recorder asks for one itself.
+    let after_rollback = || {
+        let (id, restored) = runtime.provenance(object)?;
+        let is_due = restored.warning.is_some() && !policy.suspended && policy.continuous.is_none();
+        let is_stored = runs.iter().any(|run| run.stored.cluster_id == Some(id));
+        extra_snapshot(&policy, &runs, Some(id), now).filter(|_| is_due && !is_stored)
+    };
+    // This comes last: a quota that rejects the backup must not stop retention or the recorder.
+    if let Some(request) = due.create.clone().or_else(after_rollback).filter(|_| !is_deleting) {
+        runtime.create(object, &request).await?;
+    }
+    let newest = runs.iter().max_by_key(|run| run.scheduled);
+    let completed = runs.iter().filter(|run| run.phase == Phase::Completed);
+    let completed = completed.filter_map(|run| run.completed).max();
+    status.last_schedule_time = newest.map(|run| rfc3339(run.scheduled)).or(status.last_schedule_time);
+    status.last_successful_time = completed.map(rfc3339).or(status.last_successful_time);
+    status.next_schedule_time = policy.next_tick.filter(|_| !policy.suspended).map(rfc3339);
+    status.phase = Some(if policy.suspended {
+        BackupPhase::Suspended
+    } else {
+        BackupPhase::Scheduled
+    });
+    // Shortly after the tick rather than shortly before it.
+    let mut pause = policy
+        .next_tick
+        .map_or(RESYNC, |tick| tick.since(now) + Duration::from_millis(20))
+        .min(next_report.unwrap_or(RESYNC));
+    if let Some(obstacle) = obstacle.filter(|_| !policy.suspended) {
+        report(runtime, object, status, &obstacle).await?;
+        return Ok(pause.min(REQUEUE_WAITING));
+    }
+    status.message = match &due.state {
+        ScheduleState::Overlapping(run) => Some(format!(
+            "the next backup is waiting for {run} (concurrencyPolicy: Forbid)"
+        )),
+        ScheduleState::Missed(tick) => Some(format!(
+            "the backup of {} was skipped: startingDeadlineSeconds has passed",
+            rfc3339(*tick)
+        )),
+        ScheduleState::Due(_) | ScheduleState::Waiting(_) | ScheduleState::Suspended => (due.inherited > 0).then(|| format!("{} backups of an earlier cluster are exempt from retention: delete them when they are no longer needed", due.inherited)),
+    };
+    let recorder = status
+        .conditions
+        .iter()
+        .find(|known| known.kind == ARCHIVING && known.reason == POD_BLOCKED);
+    let missed = status
+        .message
+        .clone()
+        .filter(|_| matches!(due.state, ScheduleState::Missed(_)));
+    let mut problem = backup_problem(&children)
+        .or(recorder.map(|blocked| (POD_BLOCKED, blocked.message.clone())))
+        .or(missed.map(|why| ("Missed", why)));
+    let next = convert::child(object, &policy.name, now);
+    let is_untried = children.iter().all(|child| child.spec != next.spec);
+    let is_active = !policy.suspended && !is_deleting && runs.iter().all(|run| !run.phase.open());
+    if is_untried
+        && is_active
+        && problem.is_none()
+        && let Admission::Rejected(why) = runtime.try_job(&next).await?
+    {
+        (problem, pause) = (Some((POD_BLOCKED, why)), pause.min(REQUEUE_REJECTED));
+    }
+    let (ready, reason, message) = match &problem {
+        Some((reason, why)) => ("False", *reason, why.as_str()),
+        None if policy.suspended => ("True", "Suspended", "suspend is true"),
+        None if is_untried => ("True", "Scheduled", UNTRIED),
+        None => ("True", "Scheduled", "backups are taken on schedule"),
+    };
+    set_condition(&mut status, "Ready", ready, reason, message, now);
+    // A blocked check or removal does not stop new backups, so only the message reports it.
+    let blocked = children.iter().find_map(|child| child.pod_problem());
+    status.message = blocked.map(str::to_owned).or(status.message);
+    publish(runtime, object, status, event).await?;
+    Ok(pause.min(if is_deleting { REQUEUE_WAITING } else { RESYNC }))
+}
+
+/// The replacement of a backup that is waiting with other settings than its policy has now. The spec of a backup is immutable.
+fn successor(policy: &EtcdBackup, child: &EtcdBackup) -> Option<EtcdBackup> {
+    let is_waiting = child.phase() == BackupPhase::Pending && child.condition("Ready").is_some();
+    // A phase that is unknown or cannot be decoded also appears as `Pending`.
+    let may_be_stored = child.artifact().is_some() || !decode::errors_in(child, "status").is_empty();
+    if !is_waiting || may_be_stored || child.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
+    let run = convert::run(child)?;
+    let tick_name = backup::child_name(policy.metadata.name.as_deref()?, run.scheduled);
+    let name = format!("{tick_name}-{}", &short_hash(&run.name)[10..]);
+    let mut successor = convert::child(policy, &name, run.scheduled);
+    // The last backup of a cluster has no owner, whatever the policy specifies.
+    successor
+        .metadata
+        .owner_references
+        .clone_from(&child.metadata.owner_references);
+    (successor.spec != child.spec).then_some(successor)
+}
+
+/// The condition reason and the message if the newest backup that has a result or an obstacle did not succeed.
+fn backup_problem(children: &[Arc<EtcdBackup>]) -> Option<(&str, String)> {
+    let runs = children.iter().filter_map(|child| {
+        let run = convert::run(child)?;
+        let unready = child
+            .condition("Ready")
+            .filter(|ready| ready.status == "False" && ready.reason != QUEUED);
+        (!run.phase.open() || unready.is_some()).then_some((run, unready))
+    });
+    let (run, unready) = runs.max_by_key(|(run, _)| run.scheduled)?;
+    let reason = match unready {
+        _ if run.phase == Phase::Completed => return None,
+        Some(unready) if run.phase.open() && unready.reason != RETRYING => &unready.reason,
+        _ => "LastBackupFailed",
+    };
+    let why = unready.map_or("see its status", |unready| &unready.message);
+    Some((reason, format!("backup {}: {why}", run.name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::planner::Timestamp;
+
+    fn policy(bucket: &str) -> EtcdBackup {
+        let spec =
+            format!("{{clusterRef: {{name: db}}, schedule: '@hourly', destination: {{s3: {{bucket: {bucket}}}}}}}");
+        EtcdBackup::new("p", serde_yaml::from_str(&spec).unwrap())
+    }
+
+    /// `unready` is the reason of `Ready=False`.
+    fn child(tick: u64, phase: BackupPhase, unready: Option<&str>) -> Arc<EtcdBackup> {
+        let mut child = convert::child(&policy("old"), "b", Timestamp(tick));
+        let status = child.status.get_or_insert_default();
+        status.phase = Some(phase);
+        if let Some(reason) = unready {
+            set_condition(status, "Ready", "False", reason, "why", Timestamp(0));
+        }
+        Arc::new(child)
+    }
+
+    #[test]
+    fn only_a_waiting_backup_with_other_settings_is_replaced() {
+        let waiting = child(7, BackupPhase::Pending, Some("SecretMissing"));
+        assert_eq!(successor(&policy("old"), &waiting), None);
+        let new = successor(&policy("new"), &waiting).unwrap();
+        assert_eq!(new.spec.destination, policy("new").spec.destination);
+        assert_eq!(convert::run(&new).unwrap().scheduled, Timestamp(7));
+        for phase in [BackupPhase::Running, BackupPhase::Completed, BackupPhase::Unusable] {
+            assert_eq!(successor(&policy("new"), &child(7, phase, Some(RETRYING))), None);
+        }
+    }
+
+    #[test]
+    fn a_failure_is_reported_until_a_later_backup_completes() {
+        let after_failure = |phase, unready| {
+            let children = [child(1, BackupPhase::Failed, Some("Failed")), child(2, phase, unready)];
+            backup_problem(&children).map(|(reason, _)| reason.to_owned())
+        };
+        assert_eq!(after_failure(BackupPhase::Running, None).unwrap(), "LastBackupFailed");
+        assert_eq!(
+            after_failure(BackupPhase::Pending, Some(QUEUED)).unwrap(),
+            "LastBackupFailed"
+        );
+        assert_eq!(
+            after_failure(BackupPhase::Pending, Some(POD_BLOCKED)).unwrap(),
+            POD_BLOCKED
+        );
+        assert_eq!(after_failure(BackupPhase::Completed, None), None);
+    }
+}

@@ -1,0 +1,224 @@
+//! Keeps the recorder of a continuous policy running, copies its report into the status, and creates the snapshots that it needs.
+//!
+//! Invariants:
+//! - The condition exists before a recorder is started, so a policy without it has no recorder to stop.
+//! - While the recorder does not report, the last known windows stay and the condition is `Unknown`.
+//! - A recorder whose backlog would be lost with it is replaced only for an edit that may be needed to reach the store.
+
+use super::lifecycle::set_condition;
+use super::{Admission, Attempt, BackupRuntime, JobState, Purpose};
+use crate::api::continuous::{ARCHIVING, ArchiveStatus};
+use crate::api::etcd_backup::{CHECK, EtcdBackupStatus, POD_BLOCKED};
+use crate::api::schedule::parse_rfc3339;
+use crate::api::{EtcdBackup, convert};
+use crate::backup::continuous::report::{Known, Report};
+use crate::operator::reconciler::runtime::{Error, Event};
+use crate::planner::backup::{Phase, Policy, Run};
+use crate::planner::continuous::extra_snapshot;
+use crate::planner::resources::short_hash;
+use std::time::Duration;
+
+/// A recorder with a new problem is queried this many times as often, for this long.
+const URGENCY: u32 = 4;
+const URGENT_FOR: Duration = Duration::from_secs(120);
+
+const RESTARTING: &str = "the recorder is restarting";
+
+/// The result of querying a recorder.
+enum Response {
+    Report(Box<Report>),
+    /// The recorder is starting, or does not respond.
+    Missing(String),
+    /// Its pod cannot run.
+    Blocked(String),
+}
+
+/// Updates `status`. Returns when to call it again, and the event of a change.
+pub(super) async fn reconcile<R: BackupRuntime>(
+    runtime: &R,
+    object: &EtcdBackup,
+    (policy, runs): (&Policy, &[Run]),
+    status: &mut EtcdBackupStatus,
+) -> Result<(Option<Duration>, Option<Event>), Error> {
+    let (before, now) = (object.condition(ARCHIVING), runtime.now());
+    let is_desired = policy.continuous.is_some() && !policy.suspended;
+    if !is_desired {
+        if before.is_some_and(|before| before.reason != "Suspended")
+            && let Some(job) = runtime.job(object).await?
+        {
+            runtime.delete_job(object, &job).await?;
+            return Ok((Some(R::REPORT_INTERVAL), None));
+        }
+        match policy.continuous {
+            Some(_) => set_condition(status, ARCHIVING, "False", "Suspended", "suspend is true", now),
+            None => {
+                status.archive = None;
+                status.conditions.retain(|known| known.kind != ARCHIVING);
+            }
+        }
+        return Ok((None, None));
+    }
+    let Some(before) = before.filter(|before| before.reason != "Suspended") else {
+        set_condition(
+            status,
+            ARCHIVING,
+            "Unknown",
+            "Starting",
+            "the recorder is starting",
+            now,
+        );
+        return Ok((Some(R::REPORT_INTERVAL / URGENCY), None));
+    };
+    // Each new status wakes the worker, so the time of the last query limits the rate.
+    let is_new = parse_rfc3339(&before.last_transition_time).is_some_and(|since| now.since(since) < URGENT_FOR);
+    let interval = R::REPORT_INTERVAL / if before.status != "True" && is_new { URGENCY } else { 1 };
+    let observed = object
+        .archive()
+        .and_then(|archive| parse_rfc3339(archive.observed_at.as_ref()?));
+    let age = observed
+        .filter(|observed| *observed <= now)
+        .map(|observed| now.since(observed));
+    let is_current = status.observed_generation == object.metadata.generation;
+    if let Some(age) = age.filter(|age| *age < interval && is_current) {
+        return Ok((Some(interval - age), None));
+    }
+    let (value, (reason, message)) = match query(runtime, object, runs).await? {
+        Response::Blocked(why) => ("Unknown", (POD_BLOCKED.to_owned(), why)),
+        Response::Missing(why) => ("Unknown", ("NoReport".to_owned(), why)),
+        Response::Report(report) => {
+            let restored = runtime.provenance(object).map(|(id, _)| id);
+            if let Some(request) = extra_snapshot(policy, runs, restored, now).filter(|_| report.needs_snapshot) {
+                runtime.create(object, &request).await?;
+            }
+            status.archive = report.archive.or(status.archive.take());
+            let recording = || ("True", ("Recording".to_owned(), "every write is archived".to_owned()));
+            report.problem.map_or_else(recording, |problem| ("False", problem))
+        }
+    };
+    let archive = status.archive.get_or_insert_default();
+    archive.observed_at = Some(now.exact());
+    let recorded = archive.time.as_deref().and_then(parse_rfc3339);
+    archive.lag_seconds = recorded.and_then(|recorded| i64::try_from(now.since(recorded).as_secs()).ok());
+    let is_expected = archive.revision.is_none()
+        || ["Recording", "Starting", "SnapshotNeeded", "NoReport"].contains(&reason.as_str());
+    let failure =
+        (!is_expected && reason != before.reason).then(|| Event::warning("ArchivingFailed", message.as_str()));
+    let event = new_gap(object.archive(), archive).or(failure);
+    set_condition(status, ARCHIVING, value, &reason, &message, now);
+    Ok((Some(interval), event))
+}
+
+fn new_gap(before: Option<&ArchiveStatus>, now: &ArchiveStatus) -> Option<Event> {
+    let known = &before?.gaps;
+    let gap = now
+        .gaps
+        .iter()
+        .rfind(|gap| known.iter().all(|old| old.from != gap.from && old.to != gap.to))?;
+    let message = format!(
+        "times from {} to {} cannot be restored: {}",
+        gap.from, gap.to, gap.reason
+    );
+    Some(Event::warning("ArchiveGap", message))
+}
+
+/// The part of a recorder's basis that determines whether it reaches its store.
+fn access(basis: &str) -> Option<&str> {
+    basis.split_once('-').map(|(access, _)| access)
+}
+
+/// Starts or replaces the recorder if necessary. Returns its report, or why there is none.
+async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run]) -> Result<Response, Error> {
+    let spec = &object.spec;
+    let store = serde_json::to_string(&(&spec.destination, &spec.pod_template)).unwrap_or_default();
+    let settings = format!(
+        "{} {} {:?} {}",
+        serde_json::to_string(spec).unwrap_or_default(),
+        runtime.key_version(object).await?,
+        object.annotation(CHECK),
+        runtime.recorder_settings(object),
+    );
+    let basis = format!("{}-{}", short_hash(&store), short_hash(&settings));
+    let Some(job) = runtime.job(object).await? else {
+        if let Some(obstacle) = runtime.obstacle(object, Purpose::Record).await? {
+            return Ok(Response::Missing(obstacle.describe().1.to_owned()));
+        }
+        let attempt = Attempt {
+            purpose: Purpose::Record,
+            number: 1,
+            basis,
+        };
+        return Ok(match runtime.start_job(object, &attempt).await? {
+            Admission::Accepted => Response::Missing("the recorder is starting".to_owned()),
+            Admission::Rejected(why) => Response::Blocked(why),
+        });
+    };
+    let is_current = !job.terminating && job.attempt.basis == basis;
+    let why = match &job.state {
+        JobState::Ended(outcome) => format!(
+            "the recorder has exited: {}",
+            outcome.error().unwrap_or("the recorder was stopped")
+        ),
+        JobState::Running | JobState::Verifying if !job.terminating => {
+            let report = runtime.report(object, known(runtime, object, runs)).await;
+            if job.attempt.basis == basis {
+                return Ok(report.map(Box::new).map_or_else(Response::Missing, Response::Report));
+            }
+            let can_wait = !R::KEEPS_BACKLOG && access(&job.attempt.basis) == access(&basis);
+            let had_backlog = object
+                .condition(ARCHIVING)
+                .is_some_and(|last| last.reason == "StoreUnreachable");
+            match report {
+                Ok(report) if can_wait && report.backlog > 0 => return Ok(postponed(report)),
+                // One missed report does not cost the backlog.
+                Err(why) if can_wait && had_backlog => return Ok(Response::Missing(why)),
+                Ok(report) if !R::KEEPS_BACKLOG && report.backlog > 0 => {
+                    let message = format!(
+                        "the recorder is replaced while {} segments wait for the store; the next one reads those writes from the \
+                         cluster again, unless they were compacted",
+                        report.backlog
+                    );
+                    runtime.emit(object, &Event::warning("BacklogDiscarded", message)).await;
+                }
+                _ => {}
+            }
+            RESTARTING.to_owned()
+        }
+        JobState::Starting if is_current => return Ok(Response::Missing("the recorder is starting".to_owned())),
+        JobState::Blocked(why) if is_current => return Ok(Response::Blocked(why.clone())),
+        _ => RESTARTING.to_owned(),
+    };
+    runtime.delete_job(object, &job).await?;
+    Ok(Response::Missing(why))
+}
+
+/// The report of a recorder that keeps its old settings until it has uploaded its backlog.
+fn postponed(mut report: Report) -> Response {
+    let lagging = || ("Lagging".to_owned(), "segments wait for the store".to_owned());
+    let (_, message) = report.problem.get_or_insert_with(lagging);
+    message
+        .push_str(". New settings apply once the recorder has uploaded its backlog; to discard that, delete its pod");
+    Response::Report(Box::new(report))
+}
+
+fn known(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) -> Known {
+    let names = |phase| {
+        runs.iter()
+            .filter(move |run| run.phase == phase)
+            .map(|run| run.name.clone())
+    };
+    // A copy of the backup in a new destination may be intact.
+    let children = runtime.children(object);
+    let destination = convert::child(object, "", runtime.now()).spec.destination;
+    let is_here = |name: &String| {
+        let mut named = children
+            .iter()
+            .filter(|child| child.metadata.name.as_ref() == Some(name));
+        named.any(|child| child.spec.destination.is_same_place(&destination))
+    };
+    let provenance = runtime.provenance(object);
+    Known {
+        parent: provenance.and_then(|(id, restored)| Some((id.to_string(), restored.parent()?.encode()))),
+        version: short_hash(&names(Phase::Completed).collect::<Vec<_>>().join(",")),
+        unusable: names(Phase::Unusable).filter(is_here).collect(),
+    }
+}

@@ -1,0 +1,540 @@
+//! One `EtcdCluster` on Kubernetes: members are bare Pods, each with a PersistentVolumeClaim of its own.
+//!
+//! ```text
+//! names     names, labels, annotations            observe        volumes, pods, nodes and members
+//! render    manifests (pure)                      pods           what a pod shows (pure)
+//! apply     server-side apply, owned objects only nodes          nodes, PersistentVolumes, StorageClasses
+//! record    journal and volumes in a ConfigMap    members        create, start, resize, stop
+//! volumes   PersistentVolumeClaims                claims         claims that were never bound
+//! data_jobs pods that work on a member's data     data_command   what runs in those pods
+//! events    events.k8s.io                         status         the status subresource
+//! certificates  TLS Secrets and their rotation    backup_search  finds the backup to restore
+//! account   ServiceAccount of backup pods         external       external members
+//! backups   creates EtcdBackups          predecessor    what is left of an earlier cluster
+//! releases  other releases of the operator           resources      requests and limits as admitted
+//! observer  everything that only reads               chores         writes that follow from an observation
+//! reader    a client that cannot write               settings       options of the operator
+//! clients   Secrets for clients in the spec        external_addresses  addresses for external clients
+//! network_policy  who may connect (pure)           copies         copied client credentials (pure)
+//! containers  our container among others (pure)    pod_security   the user of pods; creates pods
+//! eviction  marks for cluster-autoscaler (pure)    passwords      the root password and the token key
+//! adopted_services  Services of an adopted cluster   cache        the objects of one watched kind
+//! watched   the caches that all clusters share     source         cached or live reads, and their confirmation
+//! jobs      builds and supervises every job pod    cluster_jobs   the job pods of a cluster (pure)
+//! digest    detects changed values (pure)          fleet          the turns of all clusters for updates
+//! image_trial  tries an image before a member runs it
+//! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
+//! ```
+//! Invariants:
+//! 1. An object belongs to a cluster if its owner reference has the cluster's uid. Volumes have no owner reference (no deletion
+//!    may cascade to data) and belong to the cluster whose record contains their uid. Foreign objects with our names are refused.
+//! 2. Deletes carry the uid and the resource version that were read in the same step.
+//! 3. The journal is written with the resource version that it was read at: of two operators, one gets a conflict.
+//! 4. The spec of an `EtcdCluster` is never written.
+
+mod account;
+mod adopted_services;
+mod apply;
+mod backup_search;
+pub mod backups;
+mod blocked;
+pub mod cache;
+mod certificates;
+mod chores;
+mod claims;
+mod clients;
+mod cluster_jobs;
+pub mod containers;
+mod copies;
+pub mod data_command;
+mod data_jobs;
+mod digest;
+pub mod events;
+mod eviction;
+mod external;
+mod external_addresses;
+pub mod fleet;
+mod image_trial;
+pub mod jobs;
+mod members;
+pub mod names;
+mod network_policy;
+mod nodes;
+mod observe;
+mod observer;
+mod ordinal_names;
+mod passwords;
+mod pod_security;
+mod pods;
+mod predecessor;
+pub(crate) mod reader;
+mod record;
+mod releases;
+pub mod render;
+mod resources;
+mod settings;
+mod source;
+mod stale_pods;
+pub mod status;
+mod volumes;
+pub mod watched;
+
+use self::apply::Creation;
+use crate::api::decode::Decoded;
+use crate::api::{EtcdBackup, EtcdCluster, convert};
+use crate::operator::reconciler::access::AccessSync;
+use crate::operator::reconciler::passwords::ClientPasswords;
+use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
+use crate::operator::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
+use crate::planner::ClusterSpec;
+use crate::planner::backup::Request;
+use crate::planner::fleet::Turn;
+use crate::planner::step::{CreateMode, StartMode};
+use crate::planner::update::{Operator, Trial};
+use crate::planner::{ClusterState, Ensure, Journal, Next, Plan};
+use crate::system::clock::Instant;
+use crate::system::environment::Environment;
+use events::Recorder;
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::api::{Api, Patch};
+use kube::{Client, Resource, ResourceExt};
+use names::FINALIZER;
+pub use observer::KubernetesObserver;
+pub use pods::creation_time;
+pub use releases::ManagedElsewhere;
+use serde_json::json;
+pub use settings::Settings;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use watched::Watched;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// The API server returned an error, or cannot be reached.
+    #[error("{}", describe(.0))]
+    Api(#[from] kube::Error),
+    #[error("{kind} {name} exists and does not belong to this cluster: delete or rename it, or rename the cluster")]
+    Taken { kind: String, name: String },
+    #[error(transparent)]
+    Certificate(#[from] crate::certificates::Error),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl Failure {
+    fn taken(kind: &str, name: &str) -> Failure {
+        Failure::Taken {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+        }
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Error {
+        Error::runtime(failure)
+    }
+}
+
+impl From<kube::Error> for Error {
+    fn from(error: kube::Error) -> Error {
+        Failure::Api(error).into()
+    }
+}
+
+fn describe(error: &kube::Error) -> String {
+    match error {
+        kube::Error::Api(status) => format!("the API server refused: {} ({})", status.message, status.reason),
+        other => other.to_string(),
+    }
+}
+
+/// What the runtimes of all clusters share.
+#[derive(Debug, Clone)]
+pub struct Shared {
+    pub settings: Arc<Settings>,
+    pub environment: Arc<dyn Environment>,
+    pub events: Recorder,
+    pub watched: Watched,
+    pub fleet: fleet::Fleet,
+    /// See [`Operator::soak`].
+    pub update_soak: Duration,
+    /// Namespace and name of the Lease by which others recognize this release of the operator; `None` without leader election.
+    pub release: Option<String>,
+    pub managed_elsewhere: ManagedElsewhere,
+}
+
+/// One cluster on Kubernetes.
+pub struct KubernetesRuntime {
+    observer: KubernetesObserver,
+    client: Client,
+    shared: Shared,
+    turn: Turn,
+    /// The image whose trial pod the API server has rejected.
+    trial_rejection: Option<(String, Trial)>,
+    other_release: releases::OtherRelease,
+    /// The finalizer was added, although the cached object may not show it yet.
+    has_finalizer: bool,
+    clients: clients::PublishedClients,
+    access: AccessSync,
+    passwords: ClientPasswords,
+    applied: apply::Applied,
+    ordinal_names: ordinal_names::Published,
+    /// Hashes of the cert-manager Certificates that were applied, and when.
+    requested_certificates: BTreeMap<String, (String, Instant)>,
+    published: status::Published,
+    /// Objects that could not be applied.
+    ensure_errors: BTreeMap<&'static str, String>,
+}
+
+impl KubernetesRuntime {
+    pub fn new(client: Client, object: Arc<EtcdCluster>, shared: Shared) -> KubernetesRuntime {
+        let (settings, environment) = (Arc::clone(&shared.settings), Arc::clone(&shared.environment));
+        let applied = apply::Applied::new(shared.watched.clone(), object.namespace().unwrap_or_default());
+        let mut observer = KubernetesObserver::new(client.clone(), object, settings, environment);
+        observer.watched = shared.watched.clone();
+        KubernetesRuntime {
+            observer,
+            client,
+            shared,
+            turn: Turn::default(),
+            trial_rejection: None,
+            other_release: releases::OtherRelease::default(),
+            has_finalizer: false,
+            clients: clients::PublishedClients::default(),
+            access: AccessSync::default(),
+            passwords: ClientPasswords::default(),
+            applied,
+            ordinal_names: ordinal_names::Published::Unknown,
+            requested_certificates: BTreeMap::new(),
+            published: status::Published::default(),
+            ensure_errors: BTreeMap::new(),
+        }
+    }
+
+    /// Sets the latest object and the `EtcdBackup`s that it may use. Call it before each reconciliation.
+    pub fn update(&mut self, object: Arc<EtcdCluster>, backups: Vec<Arc<EtcdBackup>>) -> Result<(), convert::Invalid> {
+        if let Some(status) = &object.status {
+            self.published.seen(status);
+        }
+        self.has_finalizer &= object.resource_version() == self.observer.render.object.resource_version();
+        self.observer.update(object, backups)
+    }
+
+    /// Call it after [`KubernetesRuntime::update`] has rejected an object. Returns whether the last accepted spec is used instead.
+    pub async fn keep_accepted(
+        &mut self,
+        object: &EtcdCluster,
+        backups: Vec<Arc<EtcdBackup>>,
+        why: &str,
+    ) -> Result<bool, Failure> {
+        self.observer.keep_accepted(object, backups, why).await
+    }
+
+    /// Sends all further requests through this client.
+    pub fn use_client(&mut self, client: Client) {
+        self.observer.reader = reader::Reader::new(client.clone());
+        self.client = client;
+    }
+
+    fn api<K>(&self) -> Api<K>
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
+    {
+        Api::namespaced(self.client.clone(), &self.observer.render.desired.namespace)
+    }
+
+    /// Creates or updates an object that this cluster owns.
+    async fn apply<K: apply::Object>(&mut self, object: &K) -> Result<(), Failure> {
+        let (api, owner) = (self.api(), &self.observer.render.desired.uid);
+        self.applied.apply(&api, object, owner, Creation::Apply).await.map(drop)
+    }
+
+    /// Deletes the object with this name if this cluster owns it.
+    async fn remove<K: apply::Object>(&mut self, name: &str) -> Result<(), Failure> {
+        let api: Api<K> = self.api();
+        self.applied.absent(&api, name, &self.observer.render.desired.uid).await
+    }
+
+    /// Adds or removes the finalizer, which keeps the object until its deletion policy was carried out. Not by server-side apply,
+    /// which would keep a finalizer that came with an exported manifest.
+    async fn set_finalizer(&self, keep: bool) -> Result<(), Failure> {
+        let (api, desired) = (self.api::<Decoded<EtcdCluster>>(), &self.observer.render.desired);
+        let live = api.get_metadata_opt(&desired.name).await?;
+        let Some(live) = live.filter(|live| live.uid().as_ref() == Some(&desired.uid)) else {
+            return Ok(());
+        };
+        let mut finalizers = live.finalizers().to_vec();
+        finalizers.retain(|finalizer| finalizer != FINALIZER);
+        if keep {
+            finalizers.push(FINALIZER.to_owned());
+        }
+        // With the resource version, so that no other finalizer that was changed meanwhile is overwritten.
+        let version = live.resource_version();
+        let body = json!({ "metadata": { "resourceVersion": version, "finalizers": finalizers } });
+        match api.patch(&desired.name, &apply::merge(), &Patch::Merge(&body)).await {
+            Ok(_) => Ok(()),
+            Err(kube::Error::Api(status)) if status.code == 404 && !keep => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn ensure_object(&mut self, what: &Ensure) -> Result<(), Failure> {
+        let render = Arc::clone(&self.observer.render);
+        match what {
+            Ensure::Certificates { tls, members } => self.ensure_certificates(tls, members).await,
+            Ensure::Login(settings) => self.ensure_login(settings).await,
+            Ensure::Access {
+                enabled,
+                clients,
+                cluster,
+            } => self.ensure_access(*enabled, clients, *cluster).await,
+            Ensure::ClientSecrets(clients) => self.publish_clients(clients).await,
+            Ensure::OrdinalNames => self.publish_ordinal_names().await,
+            Ensure::NoOrdinalNames => self.remove_ordinal_names().await,
+            Ensure::UnboundVolumes => self.recreate_unusable_claims().await,
+            Ensure::ImageTrial(program) => self.ensure_trial(program.as_ref()).await,
+            Ensure::PeerService => self.apply(&render.peer_service()).await,
+            Ensure::ClientService(settings) => self.apply(&render.client_service(settings)).await,
+            Ensure::DisruptionBudget { min_available, .. } => {
+                // A budget that is too low even for a moment lets a drain evict the quorum.
+                let (api, budget) = (self.api(), render.disruption_budget(*min_available));
+                self.applied
+                    .apply(&api, &budget, &render.desired.uid, Creation::Exclusive)
+                    .await
+                    .map(drop)
+            }
+            Ensure::NoDisruptionBudget => self.remove::<PodDisruptionBudget>(render.names.own()).await,
+            Ensure::NetworkPolicy { external_peers } => self.apply(&render.network_policy(*external_peers)).await,
+            Ensure::NoNetworkPolicy => self.remove::<NetworkPolicy>(render.names.own()).await,
+        }
+    }
+}
+
+impl Runtime for KubernetesRuntime {
+    type Observer = KubernetesObserver;
+
+    fn observer(&self) -> &KubernetesObserver {
+        &self.observer
+    }
+
+    fn observer_mut(&mut self) -> &mut KubernetesObserver {
+        &mut self.observer
+    }
+
+    async fn record_observation(&mut self, state: &mut ClusterState) -> Result<(), Error> {
+        self.must_be_managed_here().await?;
+        state.problems.extend(self.do_chores().await?);
+        state.problems.extend(self.ensure_errors.values().cloned());
+        let render = &self.observer.render;
+        state.operator = Some(Operator {
+            release: render.settings.release(),
+            default_image: render.default_image(),
+            is_image_default: render.spec().image.is_none(),
+            soak: self.shared.update_soak,
+            turn: self.turn.clone(),
+            trial: self.trial_result(),
+        });
+        Ok(())
+    }
+
+    async fn confirm(&mut self, plan: &Plan) -> Result<bool, Error> {
+        let turn = self
+            .shared
+            .fleet
+            .report(&self.observer.render.object, plan.standing.clone());
+        let planned_with = std::mem::replace(&mut self.turn, turn.clone().unwrap_or_default());
+        if turn.is_some_and(|turn| turn != planned_with) {
+            return Ok(false);
+        }
+        let acts = matches!(plan.next, Next::Take { .. })
+            || !plan.background.is_empty()
+            || (self.observer.record.as_ref()).is_none_or(|record| record.is_changed_by(&plan.journal));
+        Ok(!acts || self.observer.confirm().await?)
+    }
+
+    async fn persist(&mut self, journal: &Journal) -> Result<(), Error> {
+        let render = Arc::clone(&self.observer.render);
+        // The finalizer comes before anything is created, so that the deletion policy is always carried out.
+        let has_finalizer = render
+            .object
+            .finalizers()
+            .iter()
+            .any(|finalizer| finalizer == FINALIZER);
+        let deleting = render.object.metadata.deletion_timestamp.is_some();
+        if !has_finalizer && !self.has_finalizer && !deleting {
+            self.set_finalizer(true).await?;
+        }
+        self.has_finalizer = true;
+        let api = self.api();
+        let Some(record) = &mut self.observer.record else {
+            return Err(Error::runtime(format!(
+                "the cluster record (ConfigMap {}) must be read again first; the operator retries automatically",
+                render.names.record()
+            )));
+        };
+        record.accepted = serde_json::to_string(&convert::Accepted::of(&render.object)).ok();
+        if let Err(failure) = record
+            .write(
+                &api,
+                render.meta(&render.names.record()),
+                journal,
+                self.shared.release.as_ref(),
+            )
+            .await
+        {
+            // The stored record may differ from this one: read it again.
+            self.observer.record = None;
+            // Nothing can be created in a namespace that is being deleted, and a deletion needs no journal.
+            if !deleting {
+                return Err(failure.into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn publish(&mut self, plan: &Plan) -> Result<(), Error> {
+        Ok(self
+            .published
+            .publish(
+                &self.client,
+                &self.observer.render,
+                &self.observer.external_addresses(),
+                &self.clients,
+                plan,
+            )
+            .await?)
+    }
+
+    async fn emit(&mut self, event: &Event) {
+        let object = self.observer.render.object.object_ref(&());
+        self.shared.events.emit(&object, event).await;
+    }
+
+    async fn check_record(&mut self) -> Result<(), Error> {
+        if self.observer.stored_record_version().await?.as_deref() == self.observer.record_version() {
+            return Ok(());
+        }
+        self.observer.record = None;
+        Err(Error::refused("conflict: the cluster record was modified concurrently"))
+    }
+
+    async fn create_backup(&mut self, request: &Request) -> Result<(), Error> {
+        let find = |name: &str| self.observer.backups.iter().find(|backup| backup.name_any() == name);
+        let (Some(policy), None) = (find(&request.policy), find(&request.name)) else {
+            return Ok(());
+        };
+        let is_last = self.observer.render.desired.deleting.is_some();
+        Ok(backups::create(&self.api(), &self.shared.events, policy, request, is_last).await?)
+    }
+
+    async fn release(&mut self, delete_data: bool) -> Result<(), Error> {
+        Ok(self.release_cluster(delete_data).await?)
+    }
+}
+
+impl MemberRuntime for KubernetesRuntime {
+    fn use_spec(&mut self, spec: Arc<ClusterSpec>) {
+        Arc::make_mut(&mut self.observer.render).desired = spec;
+    }
+
+    async fn route_clients(&mut self, service: &str, to_new_members: bool) -> Result<(), Error> {
+        Ok(self.point_service(service, to_new_members).await?)
+    }
+
+    /// The kubelet pulls the image when it starts the pod.
+    async fn check_program(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// The pod's preStop hook waits for them.
+    async fn drain_clients(&mut self, _member: &str) {}
+
+    async fn ensure(&mut self, ensure: &Ensure) -> Result<(), Error> {
+        let key = ensure.object();
+        match self.ensure_object(ensure).await {
+            Ok(()) => {
+                self.ensure_errors.remove(key);
+                Ok(())
+            }
+            Err(failure) => {
+                self.ensure_errors.insert(key, format!("{key}: {failure}"));
+                Err(failure.into())
+            }
+        }
+    }
+
+    async fn check_volume(&mut self, member: &str) -> Result<(), Error> {
+        let uid = self.observer.recorded_volume(member).map(|volume| volume.uid.clone());
+        match self.live_claim(member, &uid.unwrap_or_default()).await? {
+            None => Err(Error::refused("its PersistentVolumeClaim is gone")),
+            Some(claim) if claim.metadata.deletion_timestamp.is_some() => {
+                Err(Error::refused("its PersistentVolumeClaim is being deleted"))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    async fn save_volume(&mut self, member: &str, state: VolumeState) -> Result<(), Error> {
+        if let Some(volume) = self.observer.recorded_volume(member)
+            && volume.state != state
+        {
+            let uid = volume.uid.clone();
+            self.write_state(member, &uid, state).await?;
+        }
+        Ok(())
+    }
+
+    async fn is_running(&mut self, member: &str) -> Result<bool, Error> {
+        let pod = self.api::<Pod>().get_opt(member).await;
+        Ok(pod.map_err(Failure::from)?.is_some())
+    }
+
+    async fn create_member(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {
+        self.create(member, create).await
+    }
+
+    async fn start_member(&mut self, member: &str, start: &StartMode, state: VolumeState) -> Result<(), Error> {
+        self.start(member, start, state).await
+    }
+
+    async fn stop_member(&mut self, member: &str) -> Result<(), Error> {
+        Ok(self.stop(member).await?)
+    }
+
+    async fn resize_in_place(&mut self, member: &str) -> Result<bool, Error> {
+        Ok(self.resize(member).await?)
+    }
+
+    async fn retire_member(&mut self, member: &str) -> Result<(), Error> {
+        Ok(self.retire(member).await?)
+    }
+
+    async fn purge_volume(&mut self, member: &str, volume: &str) -> Result<(), Error> {
+        Ok(self.purge(member, volume).await?)
+    }
+
+    async fn expand_volume(&mut self, member: &str, bytes: u64) -> Result<(), Error> {
+        Ok(self.expand(member, bytes).await?)
+    }
+
+    async fn inspect_data(&mut self, member: &str) -> Result<LogRecord, Error> {
+        self.inspect(member).await
+    }
+
+    async fn inspect_damage(&mut self, member: &str) -> Result<SalvageRecord, Error> {
+        self.salvage(member).await
+    }
+
+    async fn copy_data(&mut self, member: &str) -> Result<(), Error> {
+        self.copy(member).await
+    }
+
+    async fn recover_data(&mut self, member: &str, above_revision: i64, hash: &str) -> Result<(), Error> {
+        self.recover(member, above_revision, hash).await
+    }
+}

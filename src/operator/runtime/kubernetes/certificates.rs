@@ -1,0 +1,318 @@
+//! The Secrets of a cluster: certificates of members, of the operator and of users.
+//!
+//! ```text
+//! CA   own CAs     cert_manager   certificates issued by cert-manager
+//! read        reads Secrets
+//! ```
+//!
+//! Invariants:
+//! 1. The key of a CA is in a separate Secret that no pod mounts. It is written with the resource version that was read, so
+//!    two operators never create two CAs.
+//! 2. A rotation advances only after a TLS handshake with every member has shown that it trusts the new CA, or presents a
+//!    certificate of it, and after clients had time to read their Secrets.
+//! 3. A member's Secret is complete before its pod is created.
+//! 4. Users' Secrets are copied, never changed.
+
+mod ca;
+mod cert_manager;
+mod read;
+
+use super::apply::Creation;
+use super::names::Names;
+use super::watched::trim;
+use super::{Failure, KubernetesRuntime};
+use crate::certificates::{Identity, Signer, Usage};
+use crate::etcd_client::Access;
+use crate::operator::reconciler::certificates::{CLIENT, PEER, PEER_CLIENT, Side, summary};
+use crate::operator::reconciler::client_secret::{self, Credentials};
+use crate::planner::access::SecretFormat;
+use crate::planner::spec::{Issuer, Tls, TlsSide};
+use crate::planner::state::Certificate;
+use crate::system::clock::{self, Instant};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use serde_json::json;
+use std::collections::BTreeMap;
+
+/// Clients of the members, with the common name that etcd uses as their user name.
+const USERS: [(&str, &str); 3] = [
+    ("operator", "root"),
+    ("client", "client"),
+    ("apiserver", "kube-apiserver-etcd-client"),
+];
+
+/// The Secrets that were read or written, and when.
+#[derive(Debug, Default)]
+pub struct Secrets {
+    known: BTreeMap<String, (Option<Box<Secret>>, Instant)>,
+    /// Certificates of members, for the status.
+    certificates: BTreeMap<String, Certificate>,
+    /// Members that have certificates.
+    pub members: Vec<String>,
+}
+
+impl Secrets {
+    fn remember(&mut self, name: String, secret: Option<Secret>) {
+        self.known.insert(name, (secret.map(trim).map(Box::new), clock::now()));
+    }
+}
+
+pub(super) enum CertificateOrigin {
+    /// The cluster's own CA.
+    Own(Box<Signer>),
+    /// Certificates from users or cert-manager, by member or client.
+    Provided(BTreeMap<String, Access>),
+}
+
+impl KubernetesRuntime {
+    /// Issues and renews all certificates.
+    pub(super) async fn ensure_certificates(&mut self, tls: &Tls, members: &[String]) -> Result<(), Failure> {
+        let secrets = &mut self.observer.secrets;
+        for gone in secrets.members.iter().filter(|member| !members.contains(member)) {
+            secrets.known.remove(&Names::member_secret(gone));
+        }
+        secrets.members = members.to_vec();
+        let external = self.observer.external_addresses().names;
+        let mut parts: BTreeMap<&str, BTreeMap<String, ByteString>> = BTreeMap::new();
+        for (side, settings) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
+            let Some(settings) = settings else { continue };
+            let source = self.source(side, settings, members).await?;
+            let (certificate, key) = (format!("{}.crt", side.leaf), format!("{}.key", side.leaf));
+            for member in members {
+                let names = self.observer.render.names.alternative_names(side, member, &external);
+                let old = self.pair(&Names::member_secret(member), &certificate, &key).await?;
+                let material = source.leaf(member, member, &names, Usage::Member, old)?;
+                parts.entry(member).or_default().extend([
+                    (certificate.clone(), bytes(&material.identity.certificate)),
+                    (key.clone(), bytes(&material.identity.key)),
+                    (side.bundle.to_owned(), bytes(&material.ca_bundle)),
+                ]);
+                if side == PEER && self.observer.render.has_peer_client_certificate() {
+                    let (certificate, key) = (format!("{PEER_CLIENT}.crt"), format!("{PEER_CLIENT}.key"));
+                    let old = self.pair(&Names::member_secret(member), &certificate, &key).await?;
+                    let identity = source.leaf(member, member, &[], Usage::Client, old)?.identity;
+                    let files = [(certificate, bytes(&identity.certificate)), (key, bytes(&identity.key))];
+                    parts.entry(member).or_default().extend(files);
+                }
+            }
+            if side == CLIENT {
+                self.client_secrets(&source).await?;
+            }
+        }
+        for (member, data) in parts {
+            if let Some(certificate) = summary(|file| text(&data, file)) {
+                self.observer
+                    .secrets
+                    .certificates
+                    .insert(member.to_owned(), certificate);
+            }
+            self.put_secret(&Names::member_secret(member), "Opaque", data).await?;
+        }
+        self.observer
+            .secrets
+            .certificates
+            .retain(|member, _| members.contains(member));
+        self.observer.load_client_certificate().await
+    }
+
+    /// The Secrets of the operator and of users.
+    async fn client_secrets(&mut self, source: &CertificateOrigin) -> Result<(), Failure> {
+        // With etcd's auth the common name is the user (etcd server/auth/store.go, AuthInfoFromTLS): the operator is
+        // root, so that it can maintain a cluster that has auth enabled.
+        for (what, subject) in USERS {
+            let secret = match what {
+                "operator" => self.observer.render.names.operator_secret(),
+                "client" => self.observer.render.names.client_secret(),
+                _ => self.observer.render.names.apiserver_secret(),
+            };
+            // Users must not get the members' key.
+            if what != "operator"
+                && matches!(source, CertificateOrigin::Provided(provided) if !provided.contains_key(what))
+            {
+                self.remove::<Secret>(&secret).await?;
+                continue;
+            }
+            let old = self.pair(&secret, "tls.crt", "tls.key").await?;
+            let material = source.leaf(what, subject, &[], Usage::Client, old)?;
+            let credentials = Credentials {
+                identity: material.identity,
+                ca_bundle: material.ca_bundle,
+                ca_key: None,
+                endpoints: vec![
+                    self.observer
+                        .render
+                        .client_url(&self.observer.render.names.client_host()),
+                ],
+                external_endpoints: self.observer.external_addresses().endpoints,
+            };
+            let format = match what {
+                "apiserver" => SecretFormat::KubeApiServer,
+                _ => SecretFormat::Plain,
+            };
+            for content in client_secret::secrets(format, &secret, &credentials) {
+                let data = content.data.iter().map(|(key, text)| (key.clone(), bytes(text)));
+                self.put_secret(&content.name, content.kind, data.collect()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn source(
+        &mut self,
+        side: Side,
+        settings: &TlsSide,
+        members: &[String],
+    ) -> Result<CertificateOrigin, Failure> {
+        match &settings.issuer {
+            Issuer::SelfSigned => Ok(CertificateOrigin::Own(Box::new(self.signer(side, settings).await?))),
+            Issuer::Secret { name, clients } => {
+                let field = format!("spec.tls.{}.secretRef", side.name);
+                let members = self.observer.user_material(name, &field, Some(side)).await?;
+                let mut provided = BTreeMap::from([(String::new(), members)]);
+                if let Some(name) = clients {
+                    let field = "spec.tls.client.clientSecretRef";
+                    let material = self.observer.user_material(name, field, None).await?;
+                    provided.extend(USERS.map(|(what, _)| (what.to_owned(), material.clone())));
+                }
+                trust_all(&mut provided);
+                Ok(CertificateOrigin::Provided(provided))
+            }
+            Issuer::CertManager { name, kind, group, ca } => {
+                let issuer = json!({ "name": name, "kind": kind, "group": group });
+                self.cert_manager_source(side, settings, members, &issuer, ca.as_deref())
+                    .await
+            }
+        }
+    }
+
+    pub(super) fn remember_secret(&mut self, secret: Secret) {
+        self.observer.secrets.remember(secret.name_any(), Some(secret));
+    }
+
+    async fn pair(&mut self, secret: &str, certificate: &str, key: &str) -> Result<Option<Identity>, Failure> {
+        let data = self.observer.secret(secret).await?.and_then(|secret| secret.data);
+        Ok(data.and_then(|data| identity(&data, certificate, key)))
+    }
+
+    pub(super) async fn put_secret(
+        &mut self,
+        name: &str,
+        kind: &str,
+        data: BTreeMap<String, ByteString>,
+    ) -> Result<(), Failure> {
+        if let Some((Some(known), _)) = self.observer.secrets.known.get(name)
+            && known.data.as_ref() == Some(&data)
+            && self.observer.is_ours(known.as_ref())
+        {
+            return Ok(());
+        }
+        let mut secret = Secret {
+            metadata: self.observer.render.meta(name),
+            type_: Some(kind.to_owned()),
+            data: Some(data),
+            ..Secret::default()
+        };
+        let (api, owner) = (self.api(), &self.observer.render.desired.uid);
+        secret.metadata.resource_version = self.applied.apply(&api, &secret, owner, Creation::Apply).await?;
+        self.remember_secret(secret);
+        Ok(())
+    }
+}
+
+impl CertificateOrigin {
+    /// Identifies the certificate of a client in the spec among those of members and of the operator.
+    pub(super) fn client_key(client: &str) -> String {
+        format!("client {client}")
+    }
+
+    /// The private key of the CA that signs, if it is the cluster's own.
+    pub(super) fn key(&self) -> Option<String> {
+        match self {
+            CertificateOrigin::Own(signer) => Some(signer.ca.signing().key.clone()),
+            CertificateOrigin::Provided(_) => None,
+        }
+    }
+
+    /// The certificate for `what`: the existing one while it is valid.
+    pub(super) fn leaf(
+        &self,
+        what: &str,
+        subject: &str,
+        names: &[String],
+        usage: Usage,
+        old: Option<Identity>,
+    ) -> Result<Access, Failure> {
+        match self {
+            CertificateOrigin::Own(signer) => Ok(Access {
+                identity: signer.renew(old, subject, names, usage)?.0,
+                ca_bundle: signer.ca.bundle(),
+            }),
+            CertificateOrigin::Provided(provided) => provided
+                .get(what)
+                .or_else(|| provided.get(""))
+                .cloned()
+                .ok_or_else(|| Failure::Other(format!("there is no certificate for {what}"))),
+        }
+    }
+}
+
+fn text(data: &BTreeMap<String, ByteString>, key: &str) -> Option<String> {
+    let bytes = data.get(key)?;
+    Some(String::from_utf8_lossy(&bytes.0).into_owned())
+}
+
+pub(super) fn identity(data: &BTreeMap<String, ByteString>, certificate: &str, key: &str) -> Option<Identity> {
+    Some(Identity {
+        certificate: text(data, certificate)?,
+        key: text(data, key)?,
+    })
+}
+
+/// Trusts the CAs of all certificates everywhere: an issuer may have several, or change them between two certificates.
+fn trust_all(provided: &mut BTreeMap<String, Access>) {
+    let mut all: Vec<&str> = Vec::new();
+    for ca in provided.values().flat_map(|one| pem_blocks(&one.ca_bundle)) {
+        if !all.contains(&ca.trim_end()) {
+            all.push(ca.trim_end());
+        }
+    }
+    let bundle = all.join("\n") + "\n";
+    for one in provided.values_mut() {
+        one.ca_bundle.clone_from(&bundle);
+    }
+}
+
+/// The certificates in a PEM text, with their line ends.
+pub(super) fn pem_blocks(text: &str) -> Vec<&str> {
+    const END: &str = "-----END CERTIFICATE-----";
+    let mut blocks = Vec::new();
+    let mut rest = text;
+    while let (Some(from), Some(to)) = (rest.find("-----BEGIN CERTIFICATE-----"), rest.find(END)) {
+        let to = to + END.len();
+        let to = if rest[to..].starts_with('\n') { to + 1 } else { to };
+        if from >= to {
+            break;
+        }
+        blocks.push(&rest[from..to]);
+        rest = &rest[to..];
+    }
+    blocks
+}
+
+fn bytes(text: &str) -> ByteString {
+    ByteString(text.as_bytes().to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn splits_a_bundle_into_certificates() {
+        let one = "-----BEGIN CERTIFICATE-----\nAA\n-----END CERTIFICATE-----\n";
+        let two = "-----BEGIN CERTIFICATE-----\nBB\n-----END CERTIFICATE-----\n";
+        assert_eq!(pem_blocks(&format!("{one}{two}")), [one, two]);
+        assert!(pem_blocks("garbage").is_empty());
+    }
+}

@@ -1,0 +1,111 @@
+//! The writes that follow from an observation. They come before the plan is made, and disrupt no member.
+
+use super::{Failure, KubernetesRuntime, apply, jobs};
+use crate::operator::reconciler::runtime::Observer;
+use crate::operator::reconciler::volume::VolumeState;
+use crate::planner::step::StartMode;
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
+use kube::ResourceExt;
+use kube::api::{Patch, PostParams};
+use serde_json::json;
+
+pub(super) enum Chore {
+    DeletePod(Box<Pod>),
+    DeleteClaim(Box<PersistentVolumeClaim>),
+    CreateJob(Box<Pod>),
+    DeleteJob(Box<Pod>),
+    /// Applies a merge patch to the annotations of a pod.
+    Annotate(Box<Pod>, serde_json::Value),
+    /// From its next start on, the container of this pod resumes from its data or exits.
+    ResumeOnly(Box<Pod>),
+    SaveVolume {
+        member: String,
+        uid: String,
+        state: Box<VolumeState>,
+    },
+    RemoveInstanceLabel(Box<PersistentVolumeClaim>),
+
+    /// Find out whether the namespace is being deleted.
+    ProbeNamespace,
+}
+
+impl KubernetesRuntime {
+    /// Fails if a fact about a member's data cannot be stored. Returns the other failures, which do not affect the plan.
+    pub(super) async fn do_chores(&mut self) -> Result<Vec<String>, Failure> {
+        let mut problems = Vec::new();
+        for chore in std::mem::take(&mut self.observer.chores) {
+            let mut report = |what: &str, name: String, result: Result<(), Failure>| {
+                problems.extend(result.err().map(|error| format!("cannot {what} {name}: {error}")));
+            };
+            match chore {
+                Chore::DeletePod(pod) => {
+                    let deleted = apply::delete(&self.api::<Pod>(), &*pod, None).await;
+                    report("delete the unneeded pod", pod.name_any(), deleted);
+                }
+                Chore::DeleteClaim(claim) => {
+                    let deleted = apply::delete(&self.api::<PersistentVolumeClaim>(), &*claim, None).await;
+                    report("delete the unfinished volume", claim.name_any(), deleted);
+                }
+                Chore::CreateJob(pod) => {
+                    let created = jobs::create(&self.client, &pod).await;
+                    report("create pod", pod.name_any(), created.map(drop).map_err(Failure::Api));
+                }
+                Chore::DeleteJob(pod) => {
+                    let deleted = jobs::delete(&self.api(), &pod, self.observer.now()).await;
+                    report("delete the unneeded pod", pod.name_any(), deleted);
+                }
+                Chore::Annotate(pod, annotations) => {
+                    report("annotate pod", pod.name_any(), self.annotate(&pod, annotations).await);
+                }
+                Chore::ResumeOnly(pod) => self.resume_only(&pod).await?,
+                Chore::SaveVolume { member, uid, state } => self.write_state(&member, &uid, *state).await?,
+                Chore::RemoveInstanceLabel(claim) => {
+                    let removed = self.remove_instance_label(&claim).await;
+                    report("remove an outdated label of volume", claim.name_any(), removed);
+                }
+                Chore::ProbeNamespace => {
+                    self.observer.namespace_terminating = self.is_namespace_terminating().await;
+                    if self.observer.namespace_terminating {
+                        let desired = &self.observer.render.desired;
+                        tracing::warn!(
+                            namespace = desired.namespace,
+                            cluster = desired.name,
+                            "the namespace is being deleted with its volumes, and no pod can start in it: no last backup is taken"
+                        );
+                    }
+                }
+            }
+        }
+        Ok(problems)
+    }
+
+    async fn resume_only(&self, pod: &Pod) -> Result<(), Failure> {
+        let annotations = self.observer.render.initial(&pod.name_any(), &StartMode::Resume);
+        self.annotate(pod, json!(annotations)).await
+    }
+
+    async fn annotate(&self, pod: &Pod, annotations: serde_json::Value) -> Result<(), Failure> {
+        let body = json!({ "metadata": { "uid": pod.uid(), "annotations": annotations } });
+        self.api::<Pod>()
+            .patch(&pod.name_any(), &apply::merge(), &Patch::Merge(&body))
+            .await?;
+        Ok(())
+    }
+
+    /// Whether the namespace is being deleted, so that the API server creates nothing in it.
+    async fn is_namespace_terminating(&self) -> bool {
+        let probe = ConfigMap {
+            metadata: self
+                .observer
+                .render
+                .meta(&format!("{}-probe", self.observer.render.names.own())),
+            ..ConfigMap::default()
+        };
+        let dry = PostParams {
+            dry_run: true,
+            ..apply::post()
+        };
+        let refused = self.api::<ConfigMap>().create(&dry, &probe).await;
+        matches!(refused, Err(kube::Error::Api(said)) if said.code == 403 && said.message.contains("being terminated"))
+    }
+}

@@ -1,0 +1,90 @@
+//! Collects what all clusters report about their updates, and gives each its turn ([`crate::planner::fleet`]).
+//!
+//! Invariants:
+//! 1. Nothing is stored here that a restarted operator does not observe again. It starts no change until every cluster has reported.
+//! 2. Turns are decided and reserved under one lock, so two clusters cannot both be the first.
+
+use super::cache::{Cache, Key};
+use crate::api::EtcdCluster;
+use crate::planner::fleet::{Standing, Turn, turn};
+use crate::system::clock::{self, Instant};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// A cluster whose reconciliation fails for this long is broken, and no longer delays the others.
+const FAILING_MAX: Duration = Duration::from_secs(600);
+
+/// Clones share their content.
+#[derive(Debug, Clone)]
+pub struct Fleet {
+    clusters: Cache<EtcdCluster>,
+    /// By the uid of the cluster.
+    reports: Arc<Mutex<BTreeMap<String, Report>>>,
+}
+
+#[derive(Debug)]
+struct Report {
+    name: String,
+    standing: Option<Standing>,
+    at: Instant,
+}
+
+impl Report {
+    fn new(cluster: &EtcdCluster, standing: Option<Standing>) -> Report {
+        Report {
+            name: Key::of(cluster).to_string(),
+            standing,
+            at: clock::now(),
+        }
+    }
+}
+
+fn uid(cluster: &EtcdCluster) -> &str {
+    cluster.metadata.uid.as_deref().unwrap_or_default()
+}
+
+impl Fleet {
+    pub fn new(clusters: Cache<EtcdCluster>) -> Fleet {
+        Fleet {
+            clusters,
+            reports: Arc::default(),
+        }
+    }
+
+    /// Returns the cluster's turn if it is waiting for one.
+    pub fn report(&self, cluster: &EtcdCluster, mut standing: Standing) -> Option<Turn> {
+        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = standing.is_waiting().then(|| {
+            let all = self.clusters.all();
+            let others = all.iter().filter(|other| uid(other) != uid(cluster));
+            let others = others.map(|other| match reports.get(uid(other)) {
+                Some(report) => (report.name.as_str(), report.standing.as_ref()),
+                None => ("", None),
+            });
+            turn(&standing, &others.collect::<Vec<_>>())
+        });
+        standing.reserve(turn.as_ref().unwrap_or(&Turn::Wait));
+        reports.insert(uid(cluster).to_owned(), Report::new(cluster, Some(standing)));
+        turn
+    }
+
+    /// Call it after a reconciliation that has failed. A failed update is not forgotten because of that.
+    pub fn report_error(&self, cluster: &EtcdCluster) {
+        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let report = reports
+            .entry(uid(cluster).to_owned())
+            .or_insert_with(|| Report::new(cluster, None));
+        let has_failed = cluster.status.as_ref().is_some_and(|status| status.halts_updates());
+        if clock::since(report.at) >= FAILING_MAX && !has_failed {
+            report.standing = Some(Standing::default());
+        }
+    }
+
+    pub fn forget(&self, cluster: &EtcdCluster) {
+        self.reports
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(uid(cluster));
+    }
+}

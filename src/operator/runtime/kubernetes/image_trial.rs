@@ -1,0 +1,140 @@
+//! Runs `--version` of a new image in a pod of its own, before a member is stopped for that image.
+//!
+//! Invariant: the pod has the members' placement, user and pull settings, but none of their volumes or Secrets.
+
+use super::jobs::{self, JobPod, Progress};
+use super::names::TRIAL_IMAGE;
+use super::render::Render;
+use super::{Failure, KubernetesRuntime, containers, pods};
+use crate::operator::reconciler::runtime::Observer;
+use crate::planner::spec::Engine;
+use crate::planner::update::Trial;
+use crate::planner::{Program, Timestamp};
+use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::ResourceExt;
+use std::time::Duration;
+
+/// The timeout for pulling and running the image. A trial that has not passed is retried after twice this timeout.
+const LIFETIME: Duration = Duration::from_secs(300);
+/// The kubelet's reasons for a container that it cannot start. `ErrImagePull` is only the first attempt.
+const UNSTARTABLE: [&str; 6] = [
+    "ImagePullBackOff",
+    "ErrImageNeverPull",
+    "InvalidImageName",
+    "CreateContainerError",
+    "CreateContainerConfigError",
+    "RunContainerError",
+];
+
+pub(super) fn image_of(pod: &Pod) -> Option<&String> {
+    pod.annotations().get(TRIAL_IMAGE)
+}
+
+impl Render {
+    fn trial_pod(&self, program: &Program) -> Pod {
+        let small =
+            [("cpu", "50m"), ("memory", "64Mi")].map(|(name, amount)| (name.to_owned(), Quantity(amount.into())));
+        let mut metadata = self.job_metadata(&format!("{}-image-trial", self.names.own()));
+        metadata.annotations = program
+            .image
+            .clone()
+            .map(|image| [(TRIAL_IMAGE.to_owned(), image)].into());
+        let job = JobPod {
+            metadata,
+            arguments: vec!["--version".into()],
+            template: self.volume_job_template(),
+            resources: Some(ResourceRequirements {
+                requests: Some(small.clone().into()),
+                limits: Some(small.into()),
+                claims: None,
+            }),
+            pull_secrets: self.spec().image_pull_secrets.clone(),
+            lifetime: Some(LIFETIME),
+            ..JobPod::default()
+        };
+        let mut pod = job.render(&self.settings);
+        for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
+            container.image.clone_from(&program.image);
+            container.image_pull_policy = self.pull_policy();
+            container.command = (program.engine == Engine::Etcd).then(|| vec!["etcd".into()]);
+        }
+        pod
+    }
+}
+
+/// `None` while the pod may still succeed soon.
+fn result(pod: &Pod, progress: Progress) -> Option<Trial> {
+    let state = containers::status(pod, containers::JOB).and_then(|status| status.state.as_ref());
+    let waiting = state.and_then(|state| state.waiting.as_ref()?.reason.as_deref());
+    let why = format!("does not start ({})", pods::pending_reason(pod, containers::JOB));
+    match progress {
+        Progress::Succeeded(_) => Some(Trial::Passed),
+        _ if waiting.is_some_and(|reason| UNSTARTABLE.contains(&reason)) => Some(Trial::Failed(why)),
+        Progress::Blocked(_) if waiting == Some("ErrImagePull") => Some(Trial::Failed(why)),
+        Progress::Blocked(_) | Progress::Failed(_) if pods::node_name(pod).is_empty() => Some(Trial::NoRoom(why)),
+        Progress::Failed(jobs::JobFailure::NodeLost(_) | jobs::JobFailure::Terminated(_)) => None,
+        Progress::Failed(failure) => Some(Trial::Failed(failure.to_string())),
+        Progress::Starting | Progress::Running | Progress::Blocked(_) | Progress::Unreachable(_) => None,
+    }
+}
+
+fn is_reusable(live: &Pod, desired: &Pod, now: Timestamp) -> bool {
+    image_of(live) == image_of(desired)
+        && !jobs::is_outdated(live, desired)
+        && now.since(pods::creation_time(live)) < LIFETIME * 2
+}
+
+impl KubernetesRuntime {
+    pub(super) fn trial_result(&self) -> Option<(String, Trial)> {
+        let Some(pod) = &self.observer.trial_pod else {
+            return self.trial_rejection.clone();
+        };
+        let image = image_of(pod).filter(|_| pod.metadata.deletion_timestamp.is_none())?;
+        Some((image.clone(), result(pod, self.observer.job_progress(pod))?))
+    }
+
+    pub(super) async fn ensure_trial(&mut self, program: Option<&Program>) -> Result<(), Failure> {
+        self.trial_rejection = None;
+        let now = self.observer.now();
+        let result = match (
+            &self.observer.trial_pod,
+            program.map(|program| self.observer.render.trial_pod(program)),
+        ) {
+            (Some(live), Some(desired)) if is_reusable(live, &desired, now) => Ok(()),
+            (Some(live), _) => jobs::delete(&self.api(), live, now).await,
+            (None, Some(desired)) => self.create_trial(desired).await,
+            (None, None) => Ok(()),
+        };
+        match result {
+            // The observation was stale.
+            Err(Failure::Api(kube::Error::Api(status))) if status.code == 409 => Ok(()),
+            result => result,
+        }
+    }
+
+    async fn create_trial(&mut self, mut pod: Pod) -> Result<(), Failure> {
+        let mut created = jobs::create(&self.client, &pod).await;
+        // A LimitRange may demand more resources. It admits those of the members.
+        if matches!(&created, Err(kube::Error::Api(status)) if status.code == 403) {
+            for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
+                container.resources = Some(self.observer.render.resources());
+            }
+            created = jobs::create(&self.client, &pod).await;
+        }
+        match created {
+            Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
+                let why = format!("is rejected ({})", status.message);
+                // The API server has no reason code for a ResourceQuota.
+                let trial = if status.message.contains("exceeded quota") {
+                    Trial::NoRoom(why)
+                } else {
+                    Trial::Rejected(why)
+                };
+                self.trial_rejection = image_of(&pod).map(|image| (image.clone(), trial));
+                Ok(())
+            }
+            created => Ok(created.map(drop)?),
+        }
+    }
+}

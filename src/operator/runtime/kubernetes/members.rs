@@ -1,0 +1,245 @@
+//! Creates, starts, resizes and stops members: one pod and one PersistentVolumeClaim each.
+//!
+//! Invariants:
+//! 1. A pod is deleted by uid and resource version.
+//! 2. A member is started only when no other pod uses its volume.
+//! 3. A member on a silent node is not waited for: its name and its volume are never used again.
+
+use super::names::{CLUSTER_UID, Names, SHAPE, TEMPLATE};
+use super::record::VolumeRecord;
+use super::{Failure, KubernetesRuntime, apply, pods, resources};
+use super::{containers, pod_security};
+use crate::operator::reconciler::runtime::{Error, MemberRuntime, Observer};
+use crate::operator::reconciler::volume::VolumeState;
+use crate::planner::resources::template;
+use crate::planner::step::{CreateMode, StartMode};
+use crate::system::clock;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceRequirements, Secret};
+use kube::ResourceExt;
+use kube::api::{Api, Patch};
+use mutant::Bug;
+use serde_json::json;
+use std::time::Duration;
+
+/// Time beyond the grace period in which a kubelet reports that a pod is gone.
+const REPORT_DELAY: Duration = Duration::from_secs(30);
+/// A pod that is not resized within this time is restarted.
+const RESIZE_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl KubernetesRuntime {
+    pub(super) async fn create(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {
+        let state = VolumeState::created(create);
+        let claim = self.observer.render.claim(member, &state);
+        let api: Api<PersistentVolumeClaim> = self.api();
+        let created = match api.create(&apply::post(), &claim).await {
+            Ok(created) => created,
+            Err(kube::Error::Api(status)) if status.code == 409 => {
+                // A restore that was interrupted continues on its own claim.
+                let live = api.get(member).await?;
+                let ours = live.annotations().get(CLUSTER_UID) == Some(&self.observer.render.desired.uid)
+                    && super::record::state_of(&live).is_some_and(|state| !state.started);
+                if !ours || !matches!(create, CreateMode::Restored { .. }) {
+                    return Err(Error::refused(format!("PersistentVolumeClaim {member} exists")));
+                }
+                live
+            }
+            Err(error) => return Err(Failure::from(error).into()),
+        };
+        let mut volume = VolumeRecord {
+            uid: created.uid().unwrap_or_default(),
+            created: pods::creation_time(&created).0,
+            state,
+        };
+        if let CreateMode::Restored { .. } = create {
+            volume.state.provenance = self.restore_data(member, create).await?;
+            (volume.state.started, volume.state.wrote) = (true, true);
+            self.write_state(member, &volume.uid, volume.state.clone()).await?;
+        }
+        if let Some(record) = &mut self.observer.record {
+            record.volumes.insert(member.to_owned(), volume);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn start(&mut self, member: &str, start: &StartMode, state: VolumeState) -> Result<(), Error> {
+        let pods: Api<Pod> = self.api();
+        let present = pods.list(&pods::of_member(member)).await?;
+        for pod in present.items.into_iter().filter(|pod| self.observer.is_ours(pod)) {
+            let ended = containers::have_all_ended(&pod) || containers::termination(&pod, containers::JOB).is_some();
+            // The job of an abandoned recovery is deleted; a member's pod is in use.
+            if !ended && !pods::is_data_job(&pod) {
+                return Err(Error::refused(format!(
+                    "pod {} has not ended, and two processes must not share a volume; the member starts when that pod is gone",
+                    pod.name_any()
+                )));
+            }
+            apply::delete(&pods, &pod, ended.then_some(0)).await?;
+            self.wait_until_gone(&pod, REPORT_DELAY * 2).await?;
+        }
+        self.save_volume(member, state).await?;
+        let pod = self.observer.render.pod(member, start);
+        match pod_security::create(&self.client, &apply::post(), &pod).await {
+            Ok(_) => Ok(()),
+            Err(kube::Error::Api(status)) if status.code == 409 => {
+                let live = pods.get(member).await?;
+                self.observer.must_be_ours(&live)?;
+                Err(Error::refused("its previous pod still exists"))
+            }
+            Err(error) => Err(Failure::from(error).into()),
+        }
+    }
+
+    /// Deletes a member's pod and waits until it is gone.
+    pub(super) async fn stop(&mut self, member: &str) -> Result<(), Failure> {
+        let Some(pod) = self.delete_pod(member).await? else {
+            return Ok(());
+        };
+        let grace = pod
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.termination_grace_period_seconds)
+            .unwrap_or(30);
+        let grace = Duration::from_secs(u64::try_from(grace).unwrap_or(30));
+        self.wait_until_gone(&pod, grace + REPORT_DELAY).await
+    }
+
+    /// Requests the deletion of a member's pod. Returns the pod, if it existed.
+    async fn delete_pod(&self, member: &str) -> Result<Option<Pod>, Failure> {
+        let pods: Api<Pod> = self.api();
+        let mut first: Option<Pod> = None;
+        loop {
+            if mutant::planted(Bug::DeletePodByCachedName) {
+                return self.delete_cached_pod(member).await;
+            }
+            let live = match mutant::planted(Bug::ReadPodFromCacheBeforeDelete) {
+                true => pods.get_with(member, &kube::api::GetParams::any()).await.ok(),
+                false => self.observer.find(member).await?,
+            };
+            let Some(pod) = live else {
+                return Ok(first);
+            };
+            let same = first.as_ref().is_none_or(|first| first.uid() == pod.uid());
+            if !same || pod.metadata.deletion_timestamp.is_some() {
+                return Ok(first.or(Some(pod)));
+            }
+            let deleted = apply::delete(&pods, &pod, None).await;
+            first = Some(pod);
+            match deleted {
+                // A kubelet wrote its status in between: read the pod again.
+                Err(Failure::Api(kube::Error::Api(status))) if status.code == 409 => {}
+                Err(failure) => return Err(failure),
+                Ok(()) => return Ok(first),
+            }
+        }
+    }
+
+    /// A planted bug: deletes by name what a cache shows.
+    async fn delete_cached_pod(&self, member: &str) -> Result<Option<Pod>, Failure> {
+        let pods: Api<Pod> = self.api();
+        let cached = pods.get_with(member, &kube::api::GetParams::any()).await.ok();
+        if cached.is_some() {
+            pods.delete(member, &kube::api::DeleteParams::default()).await?;
+        }
+        Ok(cached)
+    }
+
+    async fn wait_until_gone(&self, pod: &Pod, timeout: Duration) -> Result<(), Failure> {
+        let end = clock::now() + timeout;
+        let name = pod.name_any();
+        loop {
+            match self.api::<Pod>().get_metadata_opt(&name).await? {
+                Some(live) if live.uid() == pod.uid() => {}
+                Some(_) | None => return Ok(()),
+            }
+            if clock::now() > end {
+                return Err(Failure::Other(format!(
+                    "pod {name} is still being deleted after {} s: check its node {}",
+                    timeout.as_secs(),
+                    pods::node_name(pod)
+                )));
+            }
+            clock::sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    /// Updates a running pod if it needs no restart: nothing changes, or only its resources and the API server supports that.
+    pub(super) async fn resize(&mut self, member: &str) -> Result<bool, Failure> {
+        let pods: Api<Pod> = self.api();
+        let Some(live) = self.observer.find::<Pod>(member).await? else {
+            return Ok(false);
+        };
+        let next = self.observer.render.pod(member, &StartMode::Resume);
+        let running = pods::address(&live).is_some() && live.metadata.deletion_timestamp.is_none();
+        let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
+        let desired = self.admitted_resources(&next).await?;
+        if !running || !same_shape {
+            return Ok(false);
+        }
+        let current = resources::of_pod(&live).unwrap_or_default();
+        if !resources::equal(&current, &desired) && !self.resize_pod(member, &desired).await? {
+            return Ok(false);
+        }
+        let template = template(&self.observer.render.desired);
+        let body = json!({ "metadata": { "uid": live.uid(), "annotations": { TEMPLATE: template } } });
+        pods.patch(member, &apply::merge(), &Patch::Merge(&body)).await?;
+        Ok(true)
+    }
+
+    /// False if the API server or the kubelet does not change the resources of a running pod.
+    async fn resize_pod(&self, member: &str, resources: &ResourceRequirements) -> Result<bool, Failure> {
+        let pods: Api<Pod> = self.api();
+        let body = json!({ "spec": { "containers": [{ "name": containers::MEMBER, "resources": resources }] } });
+        // Older API servers lack this subresource, and all refuse some changes (of the QoS class).
+        if let Err(error) = pods
+            .patch_resize(member, &apply::merge(), &Patch::Strategic(&body))
+            .await
+        {
+            tracing::info!(pod = member, %error, "cannot resize in place, restarting");
+            return Ok(false);
+        }
+        let end = clock::now() + RESIZE_TIMEOUT;
+        while !pods::is_resized(&pods.get(member).await?, resources) {
+            if clock::now() > end {
+                return Ok(false);
+            }
+            clock::sleep(Duration::from_millis(500)).await;
+        }
+        Ok(true)
+    }
+
+    pub(super) async fn retire(&mut self, member: &str) -> Result<(), Failure> {
+        let Some(volume) = self.observer.recorded_volume(member).cloned() else {
+            return Ok(());
+        };
+        let pods: Api<Pod> = self.api();
+        for pod in pods.list(&pods::of_member(member)).await? {
+            if self.observer.is_ours(&pod) && pods::is_data_job(&pod) {
+                apply::delete(&pods, &pod, None).await?;
+            }
+        }
+        if let Some(pod) = self.observer.find::<Pod>(member).await? {
+            if self.observer.is_silent(&pods::node_name(&pod)).await {
+                // No kubelet confirms that it is gone. The cluster refuses it, and its name and volume stay unused.
+                self.delete_pod(member).await?;
+            } else {
+                self.stop(member).await?;
+            }
+        }
+        if let Some(secret) = self.observer.find::<Secret>(&Names::member_secret(member)).await? {
+            apply::delete(&self.api::<Secret>(), &secret, None).await?;
+        }
+        // A leftover Certificate costs a renewal now and then, which is no reason to keep the member.
+        if let Err(error) = self.delete_certificates(member).await {
+            tracing::warn!(member, %error, "cannot delete its cert-manager Certificates");
+        }
+        if self.live_claim(member, &volume.uid).await?.is_some() {
+            let mut state = volume.state;
+            state.retired = Some(self.observer.now().0);
+            self.write_state(member, &volume.uid, state).await?;
+        } else if let Some(record) = &mut self.observer.record {
+            record.volumes.remove(member);
+        }
+        self.observer.health.remove(member);
+        Ok(())
+    }
+}

@@ -1,0 +1,379 @@
+//! The nodes, PersistentVolumes and StorageClasses that a cluster uses. They change rarely, so live reads are reused for a while.
+//!
+//! Invariant: without permission to read them nothing is assumed lost, and the status says what is missing.
+
+use super::KubernetesObserver;
+use super::cache::Key;
+use super::pods::{creation_time, timestamp};
+use super::watched::trim_node;
+use crate::operator::reconciler::runtime::Observer;
+use crate::planner::Timestamp;
+use crate::planner::state::{Member, NodeState};
+use crate::system::clock::{self, Instant};
+use k8s_openapi::api::core::v1::{
+    Node, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim, Taint, Toleration,
+};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use kube::api::ListParams;
+use kube::core::PartialObjectMeta;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The state of a node, and a StorageClass that does not exist, are read again after this long.
+const NODE_INTERVAL: Duration = Duration::from_secs(3);
+/// Which nodes could run another member is determined again after this long, and when a member changes its node.
+const USABLE_INTERVAL: Duration = Duration::from_secs(60);
+/// The start of the error for a node that cannot be read.
+const NODE_ERROR: &str = "cannot read Node";
+/// Label with the host name of a node.
+const HOSTNAME: &str = "kubernetes.io/hostname";
+/// An administrator's statement that all pods of a node are stopped.
+const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+
+#[derive(Debug, Default)]
+pub struct NodeCache {
+    nodes: BTreeMap<String, (NodeState, Instant)>,
+    /// States that the current observation took from the watch cache.
+    pub(super) unconfirmed: BTreeMap<String, NodeState>,
+    /// The only host of a volume, by the volume's name.
+    hosts: BTreeMap<String, Option<String>>,
+    usable: Option<UsableNodes>,
+    /// Whether a StorageClass exists, and when it was read.
+    classes: BTreeMap<String, (bool, Instant)>,
+    /// Why something cannot be read.
+    pub error: Option<String>,
+}
+
+/// Nodes that could run another member.
+#[derive(Debug)]
+struct UsableNodes {
+    names: Vec<String>,
+    listed: Instant,
+    /// The nodes of the members at that time. A member that has left one may have done so because it failed.
+    occupied: Vec<String>,
+}
+
+impl KubernetesObserver {
+    /// Why a claim cannot be bound, if its owner must act. The scheduler does not report it.
+    pub(super) async fn why_unbound(&mut self, claim: &PersistentVolumeClaim) -> Option<String> {
+        let class = claim.spec.as_ref()?.storage_class_name.clone();
+        let Some(class) = class.filter(|class| !class.is_empty()) else {
+            return Some("there is no default StorageClass: name one in spec.storage.storageClassName".to_owned());
+        };
+        let exists = match self.nodes.classes.get(&class) {
+            Some((exists, read)) if *exists || clock::since(*read) < NODE_INTERVAL => *exists,
+            _ => {
+                let found = self.reader.all::<StorageClass>().get_metadata_opt(&class).await;
+                let found = found.inspect_err(|error| tracing::debug!(class, %error, "cannot read a StorageClass"));
+                let exists = found.ok()?.is_some();
+                self.nodes.classes.insert(class.clone(), (exists, clock::now()));
+                exists
+            }
+        };
+        (!exists).then(|| {
+            format!(
+                "StorageClass {class:?} does not exist: create it, or name another in spec.storage.storageClassName"
+            )
+        })
+    }
+
+    /// The host of a bound volume that can be used on one host only.
+    pub(super) async fn only_host(&mut self, claim: &PersistentVolumeClaim) -> Option<String> {
+        let name = claim
+            .spec
+            .as_ref()?
+            .volume_name
+            .clone()
+            .filter(|name| !name.is_empty())?;
+        if let Some(known) = self.nodes.hosts.get(&name) {
+            return known.clone();
+        }
+        match self.host_of_volume(&name).await {
+            Ok(Some(host)) => {
+                self.nodes.error = None;
+                self.nodes.hosts.insert(name, host.clone());
+                host
+            }
+            Ok(None) => None,
+            Err(error) => {
+                self.nodes.error = Some(format!(
+                    "cannot read PersistentVolume {name} and its nodes, so volumes on lost nodes cannot be detected: {error}"
+                ));
+                None
+            }
+        }
+    }
+
+    /// The only host of a volume, if it has one. `None`: there is no such volume.
+    async fn host_of_volume(&self, name: &str) -> Result<Option<Option<String>>, kube::Error> {
+        let volumes = self.reader.all::<PersistentVolume>();
+        let Some(volume) = volumes.get_opt(name).await? else {
+            return Ok(None);
+        };
+        for (key, value) in required_labels(&volume) {
+            if ["metadata.name", HOSTNAME].contains(&key.as_str()) {
+                return Ok(Some(Some(value)));
+            }
+            let nodes = self.reader.all::<Node>();
+            let labelled = nodes.list_metadata(&ListParams::default().labels(&key)).await?;
+            if names_nodes(&key, &labelled.items) {
+                return Ok(Some(Some(value)));
+            }
+        }
+        Ok(Some(None))
+    }
+
+    /// Whether no kubelet on this node would confirm the end of a pod.
+    pub(super) async fn is_silent(&mut self, node: &str) -> bool {
+        let at = self.now();
+        !node.is_empty() && self.node_state(node, at).await != NodeState::Ready
+    }
+
+    /// The nodes that could run another member, if two members share one. Whether there are enough resources is up to the scheduler.
+    pub(super) async fn usable_nodes(&mut self, members: &[Member]) -> Vec<String> {
+        let occupied: Vec<String> = members.iter().map(|member| member.node.name.clone()).collect();
+        let is_shared = |name: &String| !name.is_empty() && occupied.iter().filter(|other| *other == name).count() > 1;
+        let template = self.render.object.spec.pod_template.clone().unwrap_or_default();
+        let template = template.spec.unwrap_or_default();
+        // With an affinity of their own, users decide on the placement.
+        if !occupied.iter().any(is_shared) || template.affinity.is_some() {
+            return Vec::new();
+        }
+        let at = self.now();
+        let is_usable = |node: &Node| can_run(node, &template.node_selector, &template.tolerations, at);
+        if self.uses_cached_nodes() {
+            let usable = self.watched.nodes.filter(None, is_usable);
+            return usable.iter().map(|node| node.name_any()).collect();
+        }
+        if let Some(usable) = &self.nodes.usable
+            && clock::since(usable.listed) < USABLE_INTERVAL
+            && usable.occupied == occupied
+        {
+            return usable.names.clone();
+        }
+        let listed = self.reader.all::<Node>().list(&ListParams::default()).await;
+        let usable: Vec<String> = match listed {
+            Ok(nodes) => {
+                let usable = nodes.into_iter().map(trim_node).filter(is_usable);
+                usable.map(|node| node.name_any()).collect()
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot list nodes, so no member is moved to another one");
+                Vec::new()
+            }
+        };
+        self.nodes.usable = Some(UsableNodes {
+            names: usable.clone(),
+            listed: clock::now(),
+            occupied,
+        });
+        usable
+    }
+
+    fn uses_cached_nodes(&self) -> bool {
+        self.source.is_cached() && self.watched.nodes.is_synced()
+    }
+
+    /// Whether the API server reports the states that the last observation took from the watch cache.
+    pub(super) async fn confirm_nodes(&mut self) -> bool {
+        let at = self.now();
+        for (name, cached) in std::mem::take(&mut self.nodes.unconfirmed) {
+            if self.node_state(&name, at).await != cached {
+                return false;
+            }
+        }
+        true
+    }
+
+    pub(super) async fn node_state(&mut self, name: &str, at: Timestamp) -> NodeState {
+        if name.is_empty() {
+            return NodeState::Ready;
+        }
+        if self.uses_cached_nodes() {
+            let state = self
+                .cached_node(name)
+                .map_or(NodeState::Deleted, |node| state_of(&node, at));
+            self.nodes.unconfirmed.insert(name.to_owned(), state);
+            self.nodes.error.take_if(|error| error.starts_with(NODE_ERROR));
+            return state;
+        }
+        if let Some((state, seen)) = self.nodes.nodes.get(name)
+            && clock::since(*seen) < NODE_INTERVAL
+        {
+            return *state;
+        }
+        let state = match self.node(name).await {
+            Ok(found) => {
+                self.nodes.error = None;
+                found.map_or(NodeState::Deleted, |node| state_of(&trim_node(node), at))
+            }
+            Err(error) => {
+                self.nodes.error = Some(format!(
+                    "{NODE_ERROR} {name}, so lost nodes cannot be detected: {error}"
+                ));
+                NodeState::Ready
+            }
+        };
+        self.nodes.nodes.insert(name.to_owned(), (state, clock::now()));
+        state
+    }
+
+    /// The node with this name or, as volumes name them, with this host name.
+    async fn node(&self, name: &str) -> Result<Option<Node>, kube::Error> {
+        let nodes = self.reader.all::<Node>();
+        if let Some(node) = nodes.get_opt(name).await? {
+            return Ok(Some(node));
+        }
+        let by_host = ListParams::default().labels(&format!("{HOSTNAME}={name}"));
+        Ok(nodes.list(&by_host).await?.into_iter().next())
+    }
+
+    /// As [`KubernetesObserver::node`], from the watch cache.
+    fn cached_node(&self, name: &str) -> Option<Arc<Node>> {
+        let nodes = &self.watched.nodes;
+        let has_host_name = |node: &Node| node.labels().get(HOSTNAME).is_some_and(|host| host == name);
+        (nodes.get(&Key::new("", name))).or_else(|| nodes.filter(None, has_host_name).into_iter().next())
+    }
+}
+
+/// The labels that a node must have to use the volume, where one value is possible.
+fn required_labels(volume: &PersistentVolume) -> BTreeMap<String, String> {
+    let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
+    let Some(required) = affinity.and_then(|affinity| affinity.required.as_ref()) else {
+        return BTreeMap::new();
+    };
+    // A node has to match one of the terms: only what all of them require is required.
+    let terms = required.node_selector_terms.iter().map(|term| {
+        let all = term.match_fields.iter().chain(&term.match_expressions).flatten();
+        let only = |one: &NodeSelectorRequirement| match one.values.as_deref() {
+            Some([value]) if one.operator == "In" => Some((one.key.clone(), value.clone())),
+            _ => None,
+        };
+        all.filter_map(only).collect::<BTreeSet<_>>()
+    });
+    let common = terms.reduce(|a, b| a.intersection(&b).cloned().collect());
+    common.unwrap_or_default().into_iter().collect()
+}
+
+/// Whether a label identifies nodes, as those of many drivers for local volumes do. A label of zones does not, even if each has one node.
+fn names_nodes(key: &str, labelled: &[PartialObjectMeta<Node>]) -> bool {
+    let is_name = |node: &PartialObjectMeta<Node>| {
+        let value = node.labels().get(key);
+        value == Some(&node.name_any()) || value == node.labels().get(HOSTNAME)
+    };
+    !labelled.is_empty() && labelled.iter().all(is_name)
+}
+
+/// Whether a pod with this selector and these tolerations can be scheduled on a node, apart from its resources.
+fn can_run(node: &Node, selector: &BTreeMap<String, String>, tolerations: &[Toleration], at: Timestamp) -> bool {
+    let spec = node.spec.clone().unwrap_or_default();
+    let mut taints = spec
+        .taints
+        .iter()
+        .flatten()
+        .filter(|taint| taint.effect != "PreferNoSchedule");
+    state_of(node, at) == NodeState::Ready
+        && spec.unschedulable != Some(true)
+        && selector
+            .iter()
+            .all(|(key, value)| node.labels().get(key) == Some(value))
+        && taints.all(|taint| tolerations.iter().any(|toleration| tolerates(toleration, taint)))
+}
+
+/// As in k8s.io/api/core/v1/toleration.go.
+fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
+    let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+    given(&toleration.effect).is_none_or(|effect| effect == taint.effect)
+        && given(&toleration.key).is_none_or(|key| key == taint.key)
+        && match toleration.operator.as_deref() {
+            Some("Exists") => true,
+            _ => toleration.value.clone().unwrap_or_default() == taint.value.clone().unwrap_or_default(),
+        }
+}
+
+fn state_of(node: &Node, at: Timestamp) -> NodeState {
+    let taints = node
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.taints.clone())
+        .unwrap_or_default();
+    if taints.iter().any(|taint| taint.key == OUT_OF_SERVICE) {
+        return NodeState::OutOfService;
+    }
+    let conditions = node
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.clone())
+        .unwrap_or_default();
+    match conditions.iter().find(|condition| condition.type_ == "Ready") {
+        Some(ready) if ready.status == "True" => NodeState::Ready,
+        Some(ready) => NodeState::NotReady(ready.last_transition_time.as_ref().map_or(at, timestamp)),
+        None => NodeState::NotReady(creation_time(node)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn knows_the_nodes_that_could_run_a_member() {
+        let can_run = |spec: &str| {
+            let text = format!(
+                "metadata: {{name: n, labels: {{disk: ssd}}}}\nstatus: {{conditions: [{{type: Ready, status: 'True'}}]}}\nspec: {spec}"
+            );
+            let node: Node = serde_yaml::from_str(&text).unwrap();
+            let tolerations: Vec<Toleration> =
+                serde_yaml::from_str("[{key: a, operator: Exists}, {key: b, value: x}]").unwrap();
+            let selector = BTreeMap::from([("disk".to_owned(), "ssd".to_owned())]);
+            assert!(!can_run(
+                &node,
+                &BTreeMap::from([("disk".to_owned(), "slow".to_owned())]),
+                &[],
+                Timestamp(0)
+            ));
+            can_run(&node, &selector, &tolerations, Timestamp(0))
+        };
+        assert!(can_run("{}"));
+        assert!(!can_run("{unschedulable: true}"));
+        assert!(can_run(
+            "{taints: [{key: a, effect: NoSchedule, value: y}, {key: b, effect: NoExecute, value: x}]}"
+        ));
+        assert!(!can_run("{taints: [{key: b, effect: NoSchedule, value: y}]}"));
+        assert!(can_run("{taints: [{key: c, effect: PreferNoSchedule}]}"));
+    }
+
+    #[test]
+    fn finds_what_binds_a_volume_to_a_node() {
+        let labels = |terms: &str| {
+            let text = format!("spec: {{nodeAffinity: {{required: {{nodeSelectorTerms: {terms}}}}}}}");
+            let volume: PersistentVolume = serde_yaml::from_str(&text).unwrap();
+            let labels = required_labels(&volume).into_iter();
+            labels.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>()
+        };
+        let n1 = "{key: kubernetes.io/hostname, operator: In, values: [n1]}";
+        assert_eq!(
+            labels(&format!("[{{matchExpressions: [{n1}]}}]")),
+            ["kubernetes.io/hostname=n1"]
+        );
+        assert!(labels(&format!("[{{matchExpressions: [{n1}]}}, {{matchExpressions: []}}]")).is_empty());
+        assert!(labels("[{matchExpressions: [{key: a, operator: In, values: [b, c]}]}]").is_empty());
+        assert!(required_labels(&PersistentVolume::default()).is_empty());
+    }
+
+    #[test]
+    fn zones_are_not_nodes() {
+        let nodes: Vec<PartialObjectMeta<Node>> = ["n1", "n2"]
+            .map(|name| {
+                let text =
+                    format!("metadata: {{name: {name}, labels: {{topology.topolvm.io/node: {name}, zone: z-{name}}}}}");
+                serde_yaml::from_str(&text).unwrap()
+            })
+            .into();
+        assert!(names_nodes("topology.topolvm.io/node", &nodes));
+        assert!(!names_nodes("zone", &nodes));
+        assert!(!names_nodes("zone", &[]));
+    }
+}

@@ -1,0 +1,200 @@
+//! Publishes `EtcdCluster.status`.
+//!
+//! Invariants:
+//! 1. It is computed from one plan, which is based on one observation, never from an older status.
+//! 2. An idle cluster costs no writes. Values that always change (revision, sizes, terms) are published with the next relevant
+//!    change, and at a low rate.
+//! 3. The request never contains the spec.
+//! 4. It is written to the observed object, never to a later one with the same name.
+
+use super::Failure;
+use super::clients::PublishedClients;
+use super::digest::Digest;
+use super::external_addresses::ExternalAddresses;
+use super::names::FIELD_MANAGER;
+use super::render::Render;
+use crate::api::EtcdCluster;
+use crate::api::decode::Decoded;
+use crate::api::status::EtcdClusterStatus;
+use crate::planner::Plan;
+use crate::system::clock::{self, Instant};
+use kube::api::{Api, Patch, PatchParams};
+use kube::{Client, Resource, ResourceExt};
+use mutant::Bug;
+use serde_json::json;
+use std::time::Duration;
+
+/// Values that always change are published at most this often.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Attempts after write conflicts.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// Writes the status of this object, if it still exists. Every status update uses this function, so that server-side apply
+/// removes outdated fields.
+pub async fn apply(client: &Client, object: &EtcdCluster, status: &EtcdClusterStatus) -> Result<(), kube::Error> {
+    let name = &object.name_any();
+    let api: Api<Decoded<EtcdCluster>> = Api::namespaced(client.clone(), &object.namespace().unwrap_or_default());
+    let params = PatchParams::apply(FIELD_MANAGER).force();
+    let mut left = ATTEMPTS_MAX;
+    loop {
+        left -= 1;
+        let live = api.get_metadata_opt(name).await?;
+        let Some(live) = live.filter(|live| live.uid() == object.uid()) else {
+            return Ok(());
+        };
+        // The API server checks the resource version of a status update, but not the uid.
+        let body = json!({
+            "apiVersion": EtcdCluster::api_version(&()),
+            "kind": EtcdCluster::kind(&()),
+            "metadata": { "name": name, "resourceVersion": live.metadata.resource_version },
+            "status": status,
+        });
+        match api.patch_status(name, &params, &Patch::Apply(&body)).await {
+            Err(kube::Error::Api(error)) if error.code == 409 && left > 0 => {}
+            response => return response.map(drop),
+        }
+    }
+}
+
+/// The last published status.
+#[derive(Debug, Default)]
+pub struct Published {
+    last: Option<Summary>,
+}
+
+/// What is compared of a status, and when it was computed.
+#[derive(Debug)]
+struct Summary {
+    without_times: Digest,
+    without_progress: Digest,
+    at: Instant,
+}
+
+impl Summary {
+    fn of(status: &EtcdClusterStatus) -> Summary {
+        Summary {
+            without_times: Digest::of(&without_times(status)),
+            without_progress: Digest::of(&without_progress(status)),
+            at: clock::now(),
+        }
+    }
+}
+
+impl Published {
+    /// Initializes the last status from the object.
+    pub fn seen(&mut self, status: &EtcdClusterStatus) {
+        if self.last.is_none() {
+            self.last = Some(Summary::of(status));
+        }
+    }
+
+    /// Publishes the status of a plan if it has a relevant change.
+    pub async fn publish(
+        &mut self,
+        client: &Client,
+        render: &Render,
+        external_addresses: &ExternalAddresses,
+        clients: &PublishedClients,
+        plan: &Plan,
+    ) -> Result<(), Failure> {
+        let mut status = EtcdClusterStatus::from(plan);
+        status.selector = Some(render.names.selector_text());
+        status.endpoints = vec![render.client_url(&render.names.client_host())];
+        status.external_endpoints.clone_from(&external_addresses.endpoints);
+        status.clients = clients.status(render);
+        // The journal is kept in the cluster's record.
+        status.journal = None;
+        let summary = Summary::of(&status);
+        if let Some(last) = &self.last
+            && !mutant::planted(Bug::WriteUnchangedStatus)
+        {
+            let progressed = summary.without_times != last.without_times;
+            if summary.without_progress == last.without_progress
+                && !(progressed && clock::since(last.at) >= PROGRESS_INTERVAL)
+            {
+                return Ok(());
+            }
+        }
+        match apply(client, &render.object, &status).await {
+            Ok(()) => {}
+            // It was deleted a moment ago.
+            Err(kube::Error::Api(error)) if error.code == 404 => {}
+            Err(error) => return Err(error.into()),
+        }
+        self.last = Some(summary);
+        Ok(())
+    }
+}
+
+/// The status without observation times.
+fn without_times(status: &EtcdClusterStatus) -> EtcdClusterStatus {
+    let mut plain = status.clone();
+    for member in &mut plain.members {
+        member.observed_at = String::new();
+    }
+    plain
+}
+
+/// The status without values that change while nothing happens.
+fn without_progress(status: &EtcdClusterStatus) -> EtcdClusterStatus {
+    let mut plain = without_times(status);
+    plain.revision = None;
+    plain.revision_high_water = None;
+    plain.db_size = None;
+    plain.db_size_in_use = None;
+    plain
+        .limits
+        .iter_mut()
+        .for_each(|limit| (limit.used, limit.percent) = (0, 0));
+    for member in &mut plain.members {
+        member.db_size = None;
+        member.raft_index_lag = None;
+        member.message = member.message.as_deref().map(without_numbers);
+        if member.volume.is_none() {
+            // Without a volume the time is that of the observation.
+            member.health_since = String::new();
+        }
+    }
+    if let Some(recovery) = &mut plain.recovery {
+        recovery.loss_bound = without_numbers(&recovery.loss_bound);
+    }
+    if let Some(plan) = &mut plain.plan {
+        plan.next_action = without_numbers(&plan.next_action);
+        plan.blocked_by = plan.blocked_by.as_deref().map(without_numbers);
+    }
+    for condition in &mut plain.conditions {
+        condition.message = without_numbers(&condition.message);
+    }
+    plain
+}
+
+/// Ignores numbers, such as a countdown, in a message.
+fn without_numbers(text: &str) -> String {
+    text.chars().filter(|c| !c.is_ascii_digit()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::status::MemberStatus;
+
+    #[test]
+    fn ignores_volatile_status_fields() {
+        let at = |time: &str, revision: i64| EtcdClusterStatus {
+            revision: Some(revision),
+            members: vec![MemberStatus {
+                observed_at: time.into(),
+                health: "Healthy".into(),
+                ..MemberStatus::default()
+            }],
+            ..EtcdClusterStatus::default()
+        };
+        assert_eq!(without_times(&at("1", 5)), without_times(&at("2", 5)));
+        assert_ne!(without_times(&at("1", 5)), without_times(&at("1", 6)));
+        assert_eq!(without_progress(&at("1", 5)), without_progress(&at("2", 6)));
+        let mut unhealthy = at("1", 5);
+        unhealthy.members[0].health = "Unknown".into();
+        assert_ne!(without_progress(&unhealthy), without_progress(&at("1", 5)));
+    }
+}

@@ -1,0 +1,510 @@
+//! Members as child processes under one directory of this machine: needs nothing but this binary.
+//!
+//! ```text
+//! records   files of a cluster                  observe    directories, processes and members
+//! secure    certificates on disk                members    create, start, stop, retire
+//! presence  whether a member's data is there    backups    EtcdBackup objects and their work
+//! up        `quorate local up`                  manifests  the file that it applies
+//! clients   credentials of clients in the spec   external   external members
+//! upstream  etcd's programs on PATH              observer   everything that only reads
+//! backup_search  finds the backup to restore     passwords  the root password and the token key
+//! arguments, ports, journal, lock
+//! ```
+//! Invariants:
+//! 1. Members outlive the operator. An operator that was killed at any moment resumes from what it observes: nothing that
+//!    matters is in memory only.
+//! 2. A process is started on an empty data directory only if nothing was ever written there.
+//! 3. Data is deleted only when a retired volume is purged, or by a deletion that the owner asked for.
+
+pub mod arguments;
+mod backup_search;
+pub mod backups;
+mod clients;
+mod external;
+pub mod journal;
+pub mod lock;
+pub mod manifests;
+mod members;
+mod observe;
+mod observer;
+pub mod passwords;
+pub mod ports;
+pub mod presence;
+pub mod records;
+pub mod secure;
+pub mod up;
+mod upstream;
+
+use crate::backup::run::SourceCluster;
+use crate::etcd_client::login;
+use crate::operator::reconciler::access::AccessSync;
+use crate::operator::reconciler::passwords::ClientPasswords;
+use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
+use crate::operator::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
+use crate::planner::backup::Request;
+use crate::planner::resources::template;
+use crate::planner::spec::Engine;
+use crate::planner::step::{CreateMode, StartMode};
+use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan, Step, Timestamp};
+use crate::system::files;
+use crate::system::process::Programs;
+pub use observer::LocalObserver;
+use records::{ClusterRecord, Layout};
+use std::io::Write;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tokio::sync::Notify;
+
+/// `client.env` no longer names a member for this long before it is removed, so that clients can leave it.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+
+/// One cluster in a directory.
+pub struct LocalRuntime {
+    observer: LocalObserver,
+    /// Notified when a process exits.
+    wake: Arc<Notify>,
+    /// Events are printed as well.
+    verbose: bool,
+    access: AccessSync,
+    passwords: ClientPasswords,
+    sources: backups::Sources,
+    /// The members that serve no clients, because they are learners.
+    learners: Vec<String>,
+}
+
+impl LocalRuntime {
+    /// Opens the cluster `name` under `directory`, and creates its record if there is none. `wake` is notified when a member's
+    /// process exits. Without `verbose`, events are written to events.log only.
+    pub fn open(
+        directory: &Path,
+        name: &str,
+        programs: Programs,
+        wake: Arc<Notify>,
+        verbose: bool,
+    ) -> Result<LocalRuntime, files::Error> {
+        let observer = LocalObserver::open(directory, name, programs)?;
+        observer.record.save(&observer.layout)?;
+        Ok(LocalRuntime {
+            observer,
+            wake,
+            verbose,
+            access: AccessSync::default(),
+            passwords: ClientPasswords::default(),
+            sources: Arc::default(),
+            learners: Vec::new(),
+        })
+    }
+
+    pub fn layout(&self) -> &Layout {
+        &self.observer.layout
+    }
+
+    /// Stops all processes and keeps their data. Returns the members that were running.
+    pub async fn stop_all(&mut self) -> Vec<String> {
+        let mut stopped = Vec::new();
+        let names: Vec<String> = self.observer.record.volumes.keys().cloned().collect();
+        let mut stopping = tokio::task::JoinSet::new();
+        for name in names {
+            if let Some(process) = self.observer.find_process(&name) {
+                // Recorded first, so that the next observation does not report a crash.
+                let _ = self.forget_process(&name);
+                stopped.push(name);
+                stopping.spawn(async move { process.stop(members::STOP_GRACE).await });
+            }
+        }
+        stopping.join_all().await;
+        stopped
+    }
+}
+
+impl From<files::Error> for Error {
+    fn from(error: files::Error) -> Error {
+        Error::runtime(error)
+    }
+}
+
+impl From<crate::operator::reconciler::data_dir::Error> for Error {
+    fn from(error: crate::operator::reconciler::data_dir::Error) -> Error {
+        Error::runtime(error)
+    }
+}
+
+impl Runtime for LocalRuntime {
+    type Observer = LocalObserver;
+
+    fn observer(&self) -> &LocalObserver {
+        &self.observer
+    }
+
+    fn observer_mut(&mut self) -> &mut LocalObserver {
+        &mut self.observer
+    }
+
+    async fn record_observation(&mut self, state: &mut ClusterState) -> Result<(), Error> {
+        let voters = state.members.iter().filter(|member| member.healthy());
+        let voters = voters.filter(|member| {
+            member
+                .report
+                .as_ref()
+                .is_some_and(|report| !report.learner && !state.journal.verification.is_damaged(report.member_id))
+        });
+        let cluster_id = voters
+            .clone()
+            .find_map(|member| Some(member.report.as_ref()?.cluster_id));
+        let provenance = cluster_id.and_then(|id| state.provenance(id));
+        let source = SourceCluster {
+            cluster: self.observer.desired.name.clone(),
+            cluster_id: cluster_id.map(|id| id.0),
+            parent: provenance.as_ref().and_then(|known| Some(known.parent()?.encode())),
+            cluster_uid: self.observer.desired.created.map(|_| self.observer.record.uid.clone()),
+            endpoints: voters
+                .filter_map(|member| self.observer.endpoints.get(&member.name).cloned())
+                .collect(),
+            connections: Arc::clone(&self.observer.connections),
+        };
+        backups::lock(&self.sources).insert(
+            source.cluster.clone(),
+            (source, self.observer.desired.created, provenance),
+        );
+        for (name, record) in std::mem::take(&mut self.observer.exits) {
+            self.put_process_record(&name, &record)?;
+        }
+        self.observer.record.save_changes(&self.observer.layout)?;
+        state
+            .problems
+            .extend(self.store_external_access().err().map(|error| error.to_string()));
+        Ok(())
+    }
+
+    /// The lock of the directory keeps other operators out.
+    async fn check_record(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn create_backup(&mut self, request: &Request) -> Result<(), Error> {
+        Ok(backups::create_requested(&self.observer.layout, request)?)
+    }
+
+    async fn persist(&mut self, journal: &Journal) -> Result<(), Error> {
+        Ok(journal::save(&self.observer.layout, journal)?)
+    }
+
+    async fn publish(&mut self, plan: &Plan) -> Result<(), Error> {
+        let learners = plan.status.members.iter().filter(|member| member.role == "Learner");
+        self.learners = learners.map(|member| member.name.clone()).collect();
+        self.write_client_env(plan)?;
+        Ok(self.write_status(plan)?)
+    }
+
+    async fn emit(&mut self, event: &Event) {
+        log_event(&self.observer.layout, event, self.verbose);
+    }
+
+    async fn release(&mut self, delete_data: bool) -> Result<(), Error> {
+        backups::lock(&self.sources).remove(&self.observer.desired.name);
+        self.stop_all().await;
+        if delete_data {
+            files::remove(self.observer.layout.root())?;
+        }
+        // As on Kubernetes, a deleted cluster has no status.
+        Ok(files::remove(&self.observer.layout.file("status.yaml"))?)
+    }
+}
+
+impl MemberRuntime for LocalRuntime {
+    fn use_spec(&mut self, spec: Arc<ClusterSpec>) {
+        self.observer.desired = spec;
+    }
+
+    async fn route_clients(&mut self, _service: &str, _to_new_members: bool) -> Result<(), Error> {
+        Err(Error::refused("Services exist only on Kubernetes"))
+    }
+
+    async fn check_program(&mut self) -> Result<(), Error> {
+        self.observer.server_program().await.map(drop).map_err(Error::refused)
+    }
+
+    async fn ensure(&mut self, ensure: &Ensure) -> Result<(), Error> {
+        match ensure {
+            Ensure::Certificates { tls, members } => {
+                self.store_first_cas(tls, !members.is_empty()).map_err(Error::runtime)?;
+                let running: Vec<Timestamp> = self.observer.start_times();
+                let mut desired = ClusterSpec::clone(&self.observer.desired);
+                // While the engine changes, some members may still run upstream etcd.
+                if !self.all_run(&template(&desired)) {
+                    desired.engine = Engine::Etcd;
+                }
+                // A missing volume gets no certificates: creating its directory again would hide the loss.
+                let members: Vec<String> = members
+                    .iter()
+                    .filter(|name| self.observer.layout.member(name).is_dir())
+                    .cloned()
+                    .collect();
+                let rotated =
+                    secure::ensure(&self.observer.layout, &desired, tls, &members, &running).map_err(Error::runtime)?;
+                self.observer
+                    .connections
+                    .trust(secure::access(&self.observer.layout, tls).map_err(Error::runtime)?);
+                for message in rotated {
+                    log_event(
+                        &self.observer.layout,
+                        &Event::normal("Certificates", message),
+                        self.verbose,
+                    );
+                }
+                Ok(())
+            }
+            Ensure::Login(settings) => self.ensure_login(settings).await,
+            Ensure::Access {
+                enabled,
+                clients,
+                cluster,
+            } => self.ensure_access(*enabled, clients, *cluster).await,
+            Ensure::ClientSecrets(clients) => self.publish_clients(clients).await,
+            // Endpoints are published with the status. One machine has no Services, budgets or network policies.
+            Ensure::PeerService
+            | Ensure::ClientService(_)
+            | Ensure::OrdinalNames
+            | Ensure::NoOrdinalNames
+            | Ensure::ImageTrial(_)
+            | Ensure::DisruptionBudget { .. }
+            | Ensure::UnboundVolumes
+            | Ensure::NoDisruptionBudget
+            | Ensure::NetworkPolicy { .. }
+            | Ensure::NoNetworkPolicy => Ok(()),
+        }
+    }
+
+    /// Each operation checks the member's directory itself.
+    async fn check_volume(&mut self, _member: &str) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn resize_in_place(&mut self, _member: &str) -> Result<bool, Error> {
+        Ok(false)
+    }
+
+    async fn expand_volume(&mut self, _member: &str, _bytes: u64) -> Result<(), Error> {
+        Err(Error::refused("a directory cannot be expanded"))
+    }
+
+    async fn save_volume(&mut self, member: &str, state: VolumeState) -> Result<(), Error> {
+        let Some(mut volume) = self.observer.record.volumes.get(member).cloned() else {
+            return Ok(());
+        };
+        if state.refused.is_none() {
+            volume.refused_print = None;
+        }
+        volume.state = state;
+        Ok(self.observer.record.put_volume(&self.observer.layout, member, volume)?)
+    }
+
+    async fn is_running(&mut self, member: &str) -> Result<bool, Error> {
+        Ok(self.observer.find_process(member).is_some())
+    }
+
+    async fn create_member(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {
+        self.create(member, create).await
+    }
+
+    async fn start_member(&mut self, member: &str, start: &StartMode, state: VolumeState) -> Result<(), Error> {
+        self.start(member, start, state).await
+    }
+
+    async fn stop_member(&mut self, member: &str) -> Result<(), Error> {
+        self.stop(member).await
+    }
+
+    async fn drain_clients(&mut self, member: &str) {
+        if self.observer.endpoints.contains_key(member) {
+            tokio::time::sleep(DRAIN_TIME).await;
+        }
+    }
+
+    async fn retire_member(&mut self, member: &str) -> Result<(), Error> {
+        self.retire(member).await
+    }
+
+    async fn purge_volume(&mut self, member: &str, volume: &str) -> Result<(), Error> {
+        Ok(self.purge(member, volume)?)
+    }
+
+    async fn inspect_data(&mut self, member: &str) -> Result<LogRecord, Error> {
+        Ok(self.data_dir(member).inspect().await?)
+    }
+
+    async fn inspect_damage(&mut self, member: &str) -> Result<SalvageRecord, Error> {
+        Ok(self
+            .data_dir(member)
+            .inspect_damage(&self.observer.layout.file("salvage.db"))
+            .await?)
+    }
+
+    async fn copy_data(&mut self, member: &str) -> Result<(), Error> {
+        let copies = self.observer.layout.copies();
+        Ok(self.data_dir(member).copy(copies, &format!("{member}-")).await?)
+    }
+
+    async fn recover_data(&mut self, member: &str, above_revision: i64, hash: &str) -> Result<(), Error> {
+        self.recover(member, above_revision, hash).await
+    }
+}
+
+impl LocalRuntime {
+    /// Writes the file that users source before they call etcdctl. It omits a member that is about to be removed.
+    fn write_client_env(&self, plan: &Plan) -> Result<(), files::Error> {
+        let leaving = match &plan.next {
+            Next::Take { step, .. } => match step {
+                Step::RemoveMember { name, .. } => Some(name),
+                Step::RetireMember { member } => Some(&member.name),
+                _ => None,
+            },
+            Next::Settled | Next::Wait { .. } | Next::Blocked { .. } => None,
+        };
+        let own = self
+            .observer
+            .record
+            .volumes
+            .iter()
+            .filter(|(name, volume)| {
+                volume.state.started
+                    && self.observer.layout.member(name).is_dir()
+                    && leaving != Some(name)
+                    && !self.learners.contains(*name)
+            })
+            .map(|(_, volume)| arguments::client_url(&self.observer.desired, &volume.ports));
+        let external = plan
+            .status
+            .members
+            .iter()
+            .filter(|m| m.id.is_some() && leaving != Some(&m.name) && !self.learners.contains(&m.name));
+        let endpoints: Vec<String> = own
+            .chain(external.filter_map(|member| member.external_url.clone()))
+            .collect();
+        if endpoints.is_empty() {
+            return Ok(());
+        }
+        let mut text = format!("export ETCDCTL_ENDPOINTS={}\n", endpoints.join(","));
+        let external = self
+            .observer
+            .desired
+            .external_source()
+            .filter(|_| self.observer.desired.is_external());
+        if self.observer.desired.tls.client.is_some() || external.is_some_and(|external| external.secret.is_some()) {
+            let tls = self.observer.layout.file("tls");
+            let has_certificate = self.observer.desired.tls.client.is_some() || tls.join("client.crt").exists();
+            let files = [("CACERT", "ca.crt"), ("CERT", "client.crt"), ("KEY", "client.key")];
+            for (variable, file) in files.into_iter().take(if has_certificate { 3 } else { 1 }) {
+                text.push_str(&format!("export ETCDCTL_{variable}={}\n", quoted(&tls.join(file))));
+            }
+        }
+        if self.observer.desired.passwords.is_some() || external.is_some_and(|external| external.login.is_some()) {
+            let directory = self.observer.layout.file(passwords::LOGIN);
+            for (variable, file) in [("USER", login::USERNAME), ("PASSWORD", login::PASSWORD)] {
+                text.push_str(&format!(
+                    "export ETCDCTL_{variable}=\"$(cat {})\"\n",
+                    quoted(&directory.join(file))
+                ));
+            }
+        }
+        files::write(&self.observer.layout.file("client.env"), text.as_bytes()).map(drop)
+    }
+
+    fn client_endpoints(&self) -> Vec<String> {
+        let serving = self
+            .observer
+            .endpoints
+            .iter()
+            .filter(|(name, _)| !self.learners.contains(*name));
+        serving.map(|(_, url)| url.clone()).collect()
+    }
+
+    fn write_status(&self, plan: &Plan) -> Result<(), files::Error> {
+        let mut status = crate::api::status::EtcdClusterStatus::from(plan);
+        status.endpoints = self.client_endpoints();
+        let path = self.observer.layout.file("status.yaml");
+        let text = serde_yaml::to_string(&status).map_err(|error| files::Error::Damaged {
+            path: path.clone(),
+            why: error.to_string(),
+        })?;
+        files::write_unsynced(&path, text.as_bytes())
+    }
+}
+
+/// Appends an event to the log of a cluster, and prints it.
+fn log_event(layout: &Layout, event: &Event, print: bool) {
+    let time = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let name = layout
+        .root()
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned();
+    let line = format!("{time} {name} {event}");
+    if print {
+        crate::system::stdout::print_line(&line);
+    }
+    let path = layout.file("events.log");
+    let opened = std::fs::OpenOptions::new().create(true).append(true).open(&path);
+    if let Err(error) = opened.and_then(|mut file| writeln!(file, "{line}")) {
+        tracing::warn!("cannot write {}: {error}", path.display());
+    }
+}
+
+/// Stops all members of all clusters in a directory that no operator manages. Returns their names.
+pub async fn stop_directory(directory: &Path, programs: &Programs) -> Result<Vec<String>, lock::Error> {
+    let _lock = lock::Lock::take(directory)?;
+    let mut stopped = Vec::new();
+    let entries = std::fs::read_dir(directory).map_err(files::failed("list", directory))?;
+    for entry in entries
+        .flatten()
+        .filter(|entry| entry.path().join("cluster.json").is_file())
+    {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let mut cluster = LocalRuntime::open(directory, &name, programs.clone(), Arc::default(), false)?;
+        stopped.extend(cluster.stop_all().await);
+    }
+    Ok(stopped)
+}
+
+/// Quotes a path for a POSIX shell.
+fn quoted(path: &Path) -> String {
+    format!("'{}'", path.display().to_string().replace('\'', "'\\''"))
+}
+
+fn now() -> Timestamp {
+    SystemTime::now().into()
+}
+
+fn random_uid() -> String {
+    format!("{:016x}", rand::random::<u64>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use crate::operator::reconciler::{Memory, reconcile};
+
+    #[tokio::test]
+    async fn reconciles_when_the_status_cannot_be_written() {
+        let directory = tempfile::tempdir().unwrap();
+        let programs = Programs::bundled(Path::new("unused"));
+        let mut runtime = LocalRuntime::open(directory.path(), "db", programs, Arc::default(), false).unwrap();
+        let text = "{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {name: db}, spec: {tls: {insecure: true}}}";
+        runtime
+            .observer
+            .update(&serde_yaml::from_str(text).unwrap(), Arc::default())
+            .unwrap();
+        std::fs::create_dir(runtime.layout().file("status.yaml")).unwrap();
+        let outcome = reconcile(&mut runtime, &mut Memory::default()).await.unwrap();
+        assert_eq!(
+            outcome.step.map(|step| (step.kind, step.succeeded)),
+            Some(("Record", true))
+        );
+        assert!(journal::load(runtime.layout()).unwrap().bootstrap.is_some());
+        let events = std::fs::read_to_string(runtime.layout().file("events.log")).unwrap();
+        assert!(events.contains("cannot publish the status"), "{events}");
+    }
+}

@@ -1,0 +1,100 @@
+//! Credentials of the clients in the spec: `clients/<secret>/` has the files that the Secret would have on Kubernetes.
+
+use super::LocalRuntime;
+use super::secure::{Error, pair};
+use crate::certificates::{CertificateAuthority, Identity, Signer};
+use crate::etcd_client::login::Password;
+use crate::operator::reconciler::certificates::{CLIENT, policy};
+use crate::operator::reconciler::client_secret::{self, Credentials};
+use crate::operator::reconciler::runtime;
+use crate::planner::access::Client;
+use crate::system::files;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::SystemTime;
+
+impl LocalRuntime {
+    /// Writes the credentials of `clients`, and deletes those of others. One client never delays another.
+    pub(super) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), runtime::Error> {
+        let (mut kept, mut problems) = (BTreeSet::new(), Vec::new());
+        for client in clients {
+            let password = self.passwords.of(&mut self.observer, client).await;
+            match password.and_then(|password| {
+                self.publish_client(client, password.as_ref())
+                    .map_err(|error| error.to_string())
+            }) {
+                Ok(written) => {
+                    self.passwords.note_published(client);
+                    kept.extend(written);
+                }
+                Err(problem) => problems.push(format!("spec.clients {}: {problem}", client.name)),
+            }
+        }
+        // The credentials of a client with a problem may still be in use.
+        match problems.is_empty() {
+            true => Ok(delete_others(&self.observer.layout.file("clients"), &kept)?),
+            false => Err(runtime::Error::runtime(problems.join("; "))),
+        }
+    }
+
+    /// Returns the directories of the client.
+    fn publish_client(&self, client: &Client, password: Option<&Password>) -> Result<Vec<String>, Error> {
+        let (layout, desired) = (&self.observer.layout, &self.observer.desired);
+        let directory = layout.file("clients");
+        let mut credentials = Credentials {
+            identity: Identity::default(),
+            ca_bundle: self
+                .observer
+                .connections
+                .access()
+                .map(|own| own.ca_bundle)
+                .unwrap_or_default(),
+            ca_key: None,
+            endpoints: self.client_endpoints(),
+            external_endpoints: Vec::new(),
+        };
+        if let Some(side) = desired
+            .tls
+            .client
+            .as_ref()
+            .filter(|_| desired.issues_client_certificates())
+        {
+            let Some(ca) = files::read_json::<CertificateAuthority>(&super::secure::ca_file(layout, CLIENT))? else {
+                return Ok(Vec::new());
+            };
+            let signer = Signer {
+                ca,
+                policy: policy(side),
+                now: SystemTime::now(),
+            };
+            let (name, certificate, key) = client_secret::identity_keys(client.secret.format, &client.secret.name);
+            let own = directory.join(name);
+            let old = pair(&own.join(certificate), &own.join(key))?;
+            credentials.identity = client_secret::identity(&signer, client, old)?;
+            credentials.ca_bundle = signer.ca.bundle();
+            credentials.ca_key = Some(signer.ca.signing().key.clone());
+        }
+        let mut written = Vec::new();
+        for content in client_secret::of_client(client, &credentials, password) {
+            let own = directory.join(&content.name);
+            for (file, text) in &content.data {
+                files::write(&own.join(file), text.as_bytes())?;
+            }
+            delete_others(&own, &content.data.into_keys().collect())?;
+            written.push(content.name);
+        }
+        Ok(written)
+    }
+}
+
+fn delete_others(directory: &Path, kept: &BTreeSet<String>) -> Result<(), files::Error> {
+    let Ok(entries) = std::fs::read_dir(directory) else {
+        return Ok(());
+    };
+    for entry in entries.flatten() {
+        if !kept.contains(&*entry.file_name().to_string_lossy()) {
+            files::remove(&entry.path())?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,258 @@
+//! Observes a cluster on this machine: its directories, its processes, and what the members report.
+
+use super::presence::{self, Presence};
+use super::records::ProcessRecord;
+use super::{LocalObserver, arguments, journal, now, secure};
+use crate::api::convert;
+use crate::operator::reconciler::member_names::suffix;
+use crate::operator::reconciler::runtime::Error;
+use crate::operator::reconciler::{etcd, exit_log};
+use crate::planner::state::{
+    ClusterState, Data, Health, HealthStatus, Member, Node, Process as Seen, RetiredVolume, Volume,
+};
+use crate::planner::{MemberId, Timestamp};
+use crate::system::files;
+use crate::system::process::{self, Exit, Process, RunningProcess};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A process that exits sooner than this after its start counts as one that did not come up.
+const EARLY_EXIT: Duration = Duration::from_secs(30);
+/// The log line of either engine once it serves clients.
+const READY: &str = "ready to serve client requests";
+/// Restart-count cap for a process that became ready but exited within [`EARLY_EXIT`].
+const READY_RESTARTS_MAX: u32 = 3;
+
+impl LocalObserver {
+    pub(super) async fn observe_cluster(&mut self) -> Result<ClusterState, Error> {
+        self.record.adopt_volumes(&self.layout)?;
+        let desired = Arc::clone(&self.desired);
+        let mut observed = ClusterState {
+            journal: journal::load(&self.layout)?,
+            ..ClusterState::default()
+        };
+        match secure::access(&self.layout, &desired.tls) {
+            Ok(access) => self.connections.trust(access),
+            Err(error) => observed.problems.push(error.to_string()),
+        }
+
+        observed.problems.extend(self.load_login().await);
+        observed.problems.extend(self.server_program().await.err());
+
+        let names: Vec<String> = self.record.volumes.keys().cloned().collect();
+        self.endpoints.clear();
+        let mut queries = Vec::new();
+        for name in names {
+            let (member, running) = self.observe_member(&name)?;
+            let endpoint = running.then(|| arguments::client_url(&desired, &self.record.volumes[&name].ports));
+            self.endpoints.extend(endpoint.clone().map(|endpoint| (name, endpoint)));
+            queries.push((member, endpoint));
+        }
+        observed.members = etcd::observe_all(&self.connections, queries, now()).await;
+        for member in &mut observed.members {
+            self.update_volume(member);
+        }
+        match self.observe_external(&observed.members, &observed.journal).await {
+            Ok(external) => observed.members.extend(external),
+            Err(error) => observed.problems.push(error.to_string()),
+        }
+
+        observed.retired = self
+            .record
+            .retired
+            .iter()
+            .map(|(name, retired)| RetiredVolume {
+                name: name.clone(),
+                volume: retired.uid.clone(),
+                member_id: retired
+                    .member_id
+                    .as_deref()
+                    .and_then(|id| u64::from_str_radix(id, 16).ok())
+                    .map(MemberId),
+                at: Timestamp(retired.at),
+            })
+            .collect();
+        observed.backups = super::backups::objects(&self.layout)?
+            .iter()
+            .filter_map(convert::run)
+            .collect();
+        observed.defrag_tick = self.defrag_tick;
+        observed.fresh_names = self.fresh_names(&desired.name, desired.replicas as usize + 1);
+        Ok(observed)
+    }
+
+    /// A member as its directory and process show it, and whether the process is running.
+    fn observe_member(&mut self, name: &str) -> Result<(Member, bool), files::Error> {
+        let at = now();
+        let mut volume = self.record.volumes[name].clone();
+        // Refused data that has changed since is tried again.
+        if volume.state.refused.is_some() && volume.refused_print != presence::fingerprint(&self.layout, name) {
+            (volume.state.refused, volume.state.salvage, volume.refused_print) = (None, None, None);
+            self.record.note_volume(name, volume.clone());
+        }
+        let directory = self.layout.member(name).is_dir();
+        let found = self.find_process(name);
+        let mut record = self.process_record(name)?;
+        let seen = match &found {
+            Some(_) => Seen::Running {
+                since: Timestamp(record.since),
+            },
+            None if !record.desired => Seen::Absent,
+            None => self.exited(name, &mut record, at),
+        };
+        let presence = presence::of_log(&self.layout, name, volume.own_disk);
+        let state = &volume.state;
+        let data = match (&state.refused, &presence) {
+            (Some(refusal), Presence::Present) => refusal.into(),
+            (_, Presence::Present) => Data::Present,
+            (_, Presence::Absent) if state.wrote => Data::Lost,
+            (_, Presence::Absent) => Data::Fresh,
+            (_, Presence::Inaccessible(_)) => Data::Unknown,
+        };
+        let why = match (&seen, &presence) {
+            (_, Presence::Inaccessible(why)) => why.clone(),
+            (Seen::Running { .. }, _) => String::new(),
+            (Seen::Absent, _) if !state.started => "never started".to_owned(),
+            (Seen::Absent | Seen::Exited { .. } | Seen::Pending { .. } | Seen::Unknown { .. }, _) => {
+                "its process is not running".to_owned()
+            }
+        };
+        let member = Member {
+            name: name.to_owned(),
+            peer_url: arguments::peer_url(&self.desired, &volume.ports),
+            in_service: matches!(seen, Seen::Running { .. }),
+            process: seen,
+            node: Node::default(),
+            data,
+            disk_full: false,
+            health: Health::unhealthy(why, at),
+            report: None,
+            log: state.log.map(Into::into),
+            copied: state.copied.map(Timestamp),
+            salvage: state.salvage.as_ref().map(Into::into),
+            last_crash: None,
+            template: found.is_some().then(|| record.template.clone()),
+            certificate: secure::certificate_of(&self.layout, name),
+            external_url: None,
+            peer_problem: None,
+            tokens: None,
+            access_denied: None,
+            volume: Volume {
+                deleted: !directory && presence == Presence::Absent,
+                ..state.observed(&volume.uid, Timestamp(volume.created))
+            },
+        };
+        Ok((member, found.is_some()))
+    }
+
+    /// Notes the identity that a member reported with its volume, and since when its health is what it is.
+    fn update_volume(&mut self, member: &mut Member) {
+        let mut volume = self.record.volumes[&member.name].clone();
+        if let Some(report) = &member.report {
+            volume.state.identify(report.member_id, report.cluster_id);
+            volume.state.recovering = None;
+            member.volume.member_id = volume.state.member_id();
+            member.volume.cluster_id = volume.state.cluster_id();
+        }
+        // A member that responds has written, so missing data is a loss from now on.
+        volume.state.wrote |= member.data == Data::Present || member.report.is_some();
+        if member.data == Data::Present {
+            volume.own_disk = presence::own_disk(&self.layout, &member.name);
+        }
+        self.record.note_volume(&member.name, volume);
+        if let Some(before) = self.health.get(&member.name) {
+            member.health.continue_from(before);
+        }
+        self.health.insert(member.name.clone(), member.health.clone());
+    }
+
+    pub(super) fn find_process(&mut self, name: &str) -> Option<Process> {
+        if let Some(known) = self.processes.get(name)
+            && known.process.alive()
+        {
+            return Some(known.process.clone());
+        }
+        let process = arguments::member_process(&self.layout, name)?;
+        self.processes.insert(
+            name.to_owned(),
+            RunningProcess {
+                process: process.clone(),
+                exit: Exit::default(),
+            },
+        );
+        Some(process)
+    }
+
+    /// When each running process was started: it read its certificates then.
+    pub(super) fn start_times(&mut self) -> Vec<Timestamp> {
+        let names: Vec<String> = self.record.volumes.keys().cloned().collect();
+        let mut times = Vec::new();
+        for name in names {
+            if self.find_process(&name).is_some()
+                && let Ok(record) = self.process_record(&name)
+            {
+                times.push(Timestamp(record.since));
+            }
+        }
+        times
+    }
+
+    pub(super) fn process_record(&self, name: &str) -> Result<ProcessRecord, files::Error> {
+        Ok(files::read_json(&self.layout.of(name, "process.json"))?.unwrap_or_default())
+    }
+
+    /// How a process ended that should be running. Recorded by the first observation that notices.
+    fn exited(&mut self, name: &str, record: &mut ProcessRecord, at: Timestamp) -> Seen {
+        if record.ended.is_none() {
+            let how = self.processes.remove(name).and_then(|known| known.exit.describe());
+            let lines = process::last_lines(&self.layout.of(name, "log"), exit_log::LINES_READ);
+            let lines = exit_log::relevant(&lines);
+            record.message = exit_message(how, lines);
+            record.ended = Some(at.0);
+            // A member that served is restarted at once; one that did not come up, with a growing back-off.
+            let served = self
+                .health
+                .get(name)
+                .is_some_and(|health| health.status == HealthStatus::Healthy);
+            let settled = served || at.since(Timestamp(record.since)) >= EARLY_EXIT;
+            // It may have served between two observations.
+            let came_up = settled || process::log_contains(&self.layout.of(name, "log"), record.log_from, READY);
+            let more = record.restarts.saturating_add(1);
+            record.restarts = match (settled, came_up) {
+                (true, _) => 1,
+                (false, true) => more.min(READY_RESTARTS_MAX),
+                (false, false) => more,
+            };
+            self.exits.insert(name.to_owned(), record.clone());
+            if !came_up && let Some(refusal) = exit_log::refusal(lines.iter().map(String::as_str)) {
+                let mut volume = self.record.volumes[name].clone();
+                volume.state.refused = Some(refusal);
+                volume.refused_print = presence::fingerprint(&self.layout, name);
+                self.record.note_volume(name, volume);
+            }
+        }
+        Seen::Exited {
+            at: Timestamp(record.ended.unwrap_or(at.0)),
+            restarts: record.restarts,
+            message: record.message.clone(),
+            restarts_automatically: false,
+        }
+    }
+
+    fn fresh_names(&mut self, cluster: &str, count: usize) -> Vec<String> {
+        let (record, layout) = (&self.record, &self.layout);
+        let is_used = |name: &str| {
+            record.volumes.contains_key(name) || record.retired.contains_key(name) || layout.member(name).exists()
+        };
+        self.fresh_names
+            .list(count, is_used, || format!("{cluster}-{}", suffix(rand::random())))
+    }
+}
+
+/// How a process ended. Its last log lines explain an exit, not a kill.
+fn exit_message(how: Option<String>, lines: &[String]) -> String {
+    // An earlier operator started it, or it has only just ended.
+    let how = how.unwrap_or_else(|| "exit status unknown".to_owned());
+    let lines = if how.starts_with("was killed") { &[] } else { lines };
+    exit_log::describe(&how, lines.iter().map(String::as_str))
+}

@@ -1,0 +1,96 @@
+//! Passwords and the token key on disk: `login/` and `root/` have the files that the Secrets would have on Kubernetes.
+
+use super::{LocalObserver, LocalRuntime};
+use crate::backup::location::Secrets;
+use crate::backup::pod::MountedSecrets;
+use crate::etcd_client::login::{Login, PASSWORD};
+use crate::operator::reconciler::access::Users;
+use crate::operator::reconciler::passwords::{self, Entries, Place, SecretReader};
+use crate::operator::reconciler::runtime::Error;
+use crate::planner::ClusterId;
+use crate::planner::access::{Client, Passwords};
+use crate::system::files;
+use std::path::Path;
+use std::sync::Arc;
+
+/// The directory with the operator's login.
+pub const LOGIN: &str = "login";
+/// The directory with a generated root password.
+const ROOT: &str = "root";
+
+impl SecretReader for LocalObserver {
+    async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, String> {
+        let directories = |parent: &Path| MountedSecrets(parent.to_owned());
+        let data = match place {
+            Place::User(name) => self.manifests.secret(name),
+            Place::Login => directories(self.layout.root()).secret(LOGIN),
+            Place::Root => directories(self.layout.root()).secret(ROOT),
+            Place::Client(client) => directories(&self.layout.file("clients")).secret(&client.secret.name),
+        };
+        // Files are written one at a time, so a published directory may not have its password yet.
+        Ok(data
+            .filter(|data| data.contains_key(PASSWORD) || matches!(place, Place::User(_) | Place::Login))
+            .map(passwords::text_entries))
+    }
+}
+
+impl LocalObserver {
+    /// Uses the current login for connections to members. Returns why a part of it could not be read.
+    pub(super) async fn load_login(&mut self) -> Option<String> {
+        let desired = Arc::clone(&self.desired);
+        let (login, problem) = passwords::observe(self, &desired).await;
+        self.connections.log_in(login);
+        problem
+    }
+}
+
+impl LocalRuntime {
+    pub(super) async fn ensure_login(&mut self, settings: &Passwords) -> Result<(), Error> {
+        let login = passwords::desired_login(&mut self.observer, settings)
+            .await
+            .map_err(Error::runtime)?;
+        if let Some(entries) = passwords::root_entries(settings, &login) {
+            write(&self.observer.layout.file(ROOT), &entries)?;
+        }
+        Ok(self.store_login(login)?)
+    }
+
+    pub(super) async fn ensure_access(
+        &mut self,
+        enabled: bool,
+        clients: &[Client],
+        cluster: ClusterId,
+    ) -> Result<(), Error> {
+        let desired = Arc::clone(&self.observer.desired);
+        let passwords = self
+            .passwords
+            .all(&mut self.observer, &desired)
+            .await
+            .map_err(Error::runtime)?;
+        let users = Users::new(&desired, enabled, clients, passwords, cluster);
+        self.access
+            .ensure(&self.observer.connections, self.observer.endpoints.values(), users)
+            .await?;
+        if enabled
+            && let Some(settings) = &desired.passwords
+            && let Some(login) = passwords::without_previous(&mut self.observer, settings)
+                .await
+                .map_err(Error::runtime)?
+        {
+            self.store_login(login)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn store_login(&self, login: Login) -> Result<(), files::Error> {
+        write(&self.observer.layout.file(LOGIN), &login.entries())?;
+        self.observer.connections.log_in(Some(login));
+        Ok(())
+    }
+}
+
+/// Writes in reverse order of the names, so that a crash cannot lose a password: `previous-passwords` comes before `password`.
+fn write(directory: &Path, entries: &Entries) -> Result<(), files::Error> {
+    let mut entries = entries.iter().rev();
+    entries.try_for_each(|(name, text)| files::write(&directory.join(name), text.as_bytes()).map(drop))
+}

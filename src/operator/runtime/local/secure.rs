@@ -1,0 +1,268 @@
+//! Certificates of a cluster on disk: CAs, and those of members, of the operator and of users.
+//!
+//! Invariants:
+//! 1. Only the owner can read keys. Every file is replaced atomically, because servers read them at any handshake. A server that
+//!    finds a new certificate with an old key keeps its current ones and reads again, as etcd does.
+//! 2. The keys of the CAs are in `pki/` only.
+
+use super::records::Layout;
+use crate::certificates::{self, CertificateAuthority, Identity, RotationStage, Signer, Usage};
+use crate::etcd_client::Access;
+use crate::operator::reconciler::certificates::{CLIENT, PEER, Side, policy, summary};
+use crate::planner::spec::{Engine, Issuer, Tls, TlsSide};
+use crate::planner::state::Certificate;
+use crate::planner::{ClusterSpec, Timestamp};
+use crate::system::files;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+/// Our server has read a changed bundle after this long: it checks its files at every handshake and every few seconds.
+const RELOAD_TIME: Duration = Duration::from_secs(30);
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Certificate(#[from] certificates::Error),
+    #[error(transparent)]
+    File(#[from] files::Error),
+    #[error("spec.tls.{side}.certManager needs Kubernetes: use selfSigned, or secretRef with the path of a directory")]
+    CertManager { side: &'static str },
+    #[error("spec.tls.{side}.secretRef: {} is missing: the directory needs ca.crt, tls.crt and tls.key", path.display())]
+    Missing { side: &'static str, path: PathBuf },
+}
+
+/// Subject alternative names of members. Clients outside come through a tunnel or proxy.
+pub(super) fn server_names(desired: &ClusterSpec, side: Side) -> Vec<String> {
+    let external = desired
+        .client_service
+        .external_addresses
+        .iter()
+        .filter(|_| side == CLIENT);
+    let mut names = ["127.0.0.1", "::1", "localhost"].map(str::to_owned).to_vec();
+    for address in external {
+        if !names.contains(&address.host) {
+            names.push(address.host.clone());
+        }
+    }
+    names
+}
+
+/// The CA of one side, with its key.
+pub fn ca_file(layout: &Layout, side: Side) -> PathBuf {
+    layout.file("pki").join(format!("{}s.json", side.name))
+}
+
+/// Issues and renews all certificates. `running` are the start times of all members. Returns a message for every renewal.
+pub fn ensure(
+    layout: &Layout,
+    desired: &ClusterSpec,
+    tls: &Tls,
+    members: &[String],
+    running: &[Timestamp],
+) -> Result<Vec<String>, Error> {
+    let mut rotated = Vec::new();
+    for (side, tls) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
+        if let Some(tls) = tls {
+            ensure_side(layout, desired, side, tls, members, running, &mut rotated)?;
+        }
+    }
+    Ok(rotated)
+}
+
+fn ensure_side(
+    layout: &Layout,
+    desired: &ClusterSpec,
+    side: Side,
+    tls: &TlsSide,
+    members: &[String],
+    running: &[Timestamp],
+    rotated: &mut Vec<String>,
+) -> Result<(), Error> {
+    match &tls.issuer {
+        Issuer::CertManager { .. } => return Err(Error::CertManager { side: side.name }),
+        Issuer::Secret { name, clients } => {
+            let clients = clients.as_ref().unwrap_or(name);
+            return copy_from(layout, side, Path::new(name), Path::new(clients), members);
+        }
+        Issuer::SelfSigned => {}
+    }
+    let (policy, now) = (policy(tls), SystemTime::now());
+    let title = format!("{} {}s", desired.name, side.name);
+    let file = ca_file(layout, side);
+    let mut ca = match files::read_json::<CertificateAuthority>(&file)? {
+        Some(ca) => ca,
+        None => CertificateAuthority::create(&title, &policy, now)?,
+    };
+    let changed = std::fs::metadata(&file).and_then(|meta| meta.modified()).ok();
+    let all_read = changed.is_some_and(|changed| match desired.engine {
+        Engine::Quorate => now.duration_since(changed).is_ok_and(|age| age > RELOAD_TIME),
+        // Upstream reads its bundle of CAs once, at its start (etcd client/pkg/transport/listener.go).
+        Engine::Etcd => running.iter().all(|started| *started > changed.into()),
+    });
+    // All certificates were replaced in the reconciliation in which the current CA started to sign.
+    if ca.advance(&title, &policy, now, all_read)? {
+        rotated.push(format!("{} CA: {}", side.name, describe(ca.stage())));
+    }
+    files::write_json(&file, &ca)?;
+
+    let bundle = ca.bundle();
+    let signer = Signer { ca, policy, now };
+    let names = server_names(desired, side);
+    for member in members {
+        let tls = layout.of(member, "tls");
+        let why = leaf(&signer, &tls, side.leaf, member, &names, Usage::Member)?;
+        rotated.extend(why.map(|why| format!("issued a new {} certificate for {member}: {why}", side.name)));
+        files::write(&tls.join(side.bundle), bundle.as_bytes())?;
+    }
+    if side == CLIENT {
+        // With etcd's auth the common name is the user (etcd server/auth/store.go, AuthInfoFromTLS): the operator is
+        // root, so that it can maintain a cluster that has auth enabled.
+        let why = leaf(&signer, &layout.file("pki"), "operator", "root", &[], Usage::Client)?;
+        rotated.extend(why.map(|why| format!("issued a new operator certificate: {why}")));
+        let why = leaf(&signer, &layout.file("tls"), "client", "client", &[], Usage::Client)?;
+        rotated.extend(why.map(|why| format!("issued a new client certificate, tls/client.crt: {why}")));
+        files::write(&layout.file("pki").join("ca.crt"), bundle.as_bytes())?;
+        files::write(&layout.file("tls").join("ca.crt"), bundle.as_bytes())?;
+    }
+    Ok(())
+}
+
+fn describe(stage: RotationStage) -> &'static str {
+    match stage {
+        RotationStage::Distributing => "a new CA is trusted too, and signs once all members have read it (1 of 3)",
+        RotationStage::Replacing => {
+            "the new CA signs; the old one stays trusted until its certificates are replaced (2 of 3)"
+        }
+        RotationStage::Stable => "the old CA is no longer trusted (3 of 3)",
+    }
+}
+
+/// Issues `<stem>.crt` and `<stem>.key` in `directory` unless they are valid. Returns the reason if it replaced existing ones.
+fn leaf(
+    signer: &Signer,
+    directory: &Path,
+    stem: &str,
+    subject: &str,
+    names: &[String],
+    usage: Usage,
+) -> Result<Option<String>, Error> {
+    let (certificate, key) = (
+        directory.join(format!("{stem}.crt")),
+        directory.join(format!("{stem}.key")),
+    );
+    let (pair, replaced) = signer.renew(pair(&certificate, &key)?, subject, names, usage)?;
+    write_pair(directory, stem, pair.certificate.as_bytes(), pair.key.as_bytes())?;
+    Ok(replaced)
+}
+
+/// Writes `<stem>.crt` and `<stem>.key`, unless they are unchanged.
+pub fn write_pair(directory: &Path, stem: &str, certificate: &[u8], key: &[u8]) -> Result<bool, files::Error> {
+    let path = |extension: &str| directory.join(format!("{stem}.{extension}"));
+    files::write_together(&[(&path("key"), key), (&path("crt"), certificate)])
+}
+
+/// Copies the user's certificates: `from` for the members, `clients` for their clients. The files are named as in a Secret of type
+/// kubernetes.io/tls.
+fn copy_from(layout: &Layout, side: Side, from: &Path, clients: &Path, members: &[String]) -> Result<(), Error> {
+    let read = |from: &Path, name: &str| {
+        let path = from.join(name);
+        files::read(&path)?.ok_or(Error::Missing { side: side.name, path })
+    };
+    let all = |from: &Path| Ok::<_, Error>((read(from, "ca.crt")?, read(from, "tls.crt")?, read(from, "tls.key")?));
+    let (mut ca_bundle, certificate, key) = all(from)?;
+    let (others, client_certificate, client_key) = all(clients)?;
+    if others != ca_bundle {
+        ca_bundle.extend(others);
+    }
+    for member in members {
+        let tls = layout.of(member, "tls");
+        write_pair(&tls, side.leaf, &certificate, &key)?;
+        files::write(&tls.join(side.bundle), &ca_bundle)?;
+    }
+    if side == CLIENT {
+        for (directory, stem) in [("pki", "operator"), ("tls", "client")] {
+            let directory = layout.file(directory);
+            write_pair(&directory, stem, &client_certificate, &client_key)?;
+            files::write(&directory.join("ca.crt"), &ca_bundle)?;
+        }
+    }
+    Ok(())
+}
+
+/// The operator's TLS material; `None` without TLS, or before it was issued.
+pub fn access(layout: &Layout, tls: &Tls) -> Result<Option<Access>, Error> {
+    if tls.client.is_none() {
+        return Ok(None);
+    }
+    let pki = layout.file("pki");
+    let (Some(ca_bundle), Some(identity)) = (
+        files::read(&pki.join("ca.crt"))?,
+        pair(&pki.join("operator.crt"), &pki.join("operator.key"))?,
+    ) else {
+        return Ok(None);
+    };
+    Ok(Some(Access {
+        ca_bundle: String::from_utf8_lossy(&ca_bundle).into_owned(),
+        identity,
+    }))
+}
+
+pub fn certificate_of(layout: &Layout, member: &str) -> Option<Certificate> {
+    let tls = layout.of(member, "tls");
+    summary(|name| Some(text(files::read(&tls.join(name)).ok()??)))
+}
+
+pub(super) fn pair(certificate: &Path, key: &Path) -> Result<Option<Identity>, files::Error> {
+    let (certificate, key) = (files::read(certificate)?.map(text), files::read(key)?.map(text));
+    Ok(certificate
+        .zip(key)
+        .map(|(certificate, key)| Identity { certificate, key }))
+}
+
+fn text(bytes: Vec<u8>) -> String {
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reissues_only_damaged_certificates() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path(), "demo");
+        let desired = ClusterSpec::new("demo", "u", 3);
+        let members = vec!["demo-a".to_owned()];
+        ensure(&layout, &desired, &desired.tls, &members, &[]).unwrap();
+        let before = certificate_of(&layout, "demo-a").unwrap();
+        let key = layout.of("demo-a", "tls").join("peer.key");
+        let first = std::fs::read(&key).unwrap();
+        ensure(&layout, &desired, &desired.tls, &members, &[]).unwrap();
+        assert_eq!(std::fs::read(&key).unwrap(), first, "valid certificates are kept");
+        assert!(access(&layout, &desired.tls).unwrap().is_some());
+
+        std::fs::write(layout.of("demo-a", "tls").join("peer.crt"), "garbage").unwrap();
+        ensure(&layout, &desired, &desired.tls, &members, &[]).unwrap();
+        assert_ne!(std::fs::read(&key).unwrap(), first);
+        let after = certificate_of(&layout, "demo-a").unwrap();
+        assert_eq!(before.bundle, after.bundle, "the authorities did not change");
+    }
+
+    #[test]
+    fn reports_a_missing_user_certificate() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path(), "demo");
+        let mut desired = ClusterSpec::new("demo", "u", 1);
+        let own = dir.path().join("own");
+        if let Some(side) = &mut desired.tls.client {
+            side.issuer = Issuer::Secret {
+                name: own.display().to_string(),
+                clients: None,
+            };
+        }
+        let error = ensure(&layout, &desired, &desired.tls, &[], &[])
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("ca.crt") && error.contains("spec.tls.client"), "{error}");
+    }
+}

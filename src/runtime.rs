@@ -1,4 +1,0 @@
-//! The places where members run. Each implements [`crate::reconciler::runtime::Runtime`] and knows nothing of the other.
-
-pub mod kubernetes;
-pub mod local;

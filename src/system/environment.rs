@@ -1,0 +1,106 @@
+//! What the operator takes from the machine it runs on: the time of day, random numbers, connections to members, and a thread for
+//! work that must not wait. The simulator replaces all of it, so that one seed reproduces a run.
+//!
+//! Invariant: durations are measured by `crate::system::clock`, which the simulator controls. Only dates come from here.
+
+use crate::etcd_client::api::{Dialer, TcpDialer};
+use crate::planner::Timestamp;
+use crate::system::proxy::Proxies;
+use std::convert::Infallible;
+use std::fmt::Debug;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::SystemTime;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+pub trait Environment: Debug + Send + Sync {
+    /// The time of day.
+    fn now(&self) -> SystemTime;
+
+    fn random(&self) -> u64;
+
+    fn dialer(&self) -> Arc<dyn Dialer>;
+
+    /// A runtime for work that must not wait behind other tasks of this process. Fails if the system cannot create a thread.
+    fn dedicated_runtime(&self) -> std::io::Result<DedicatedRuntime>;
+
+    fn proxies(&self) -> Proxies {
+        Proxies::default()
+    }
+
+    fn timestamp(&self) -> Timestamp {
+        self.now().into()
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SystemEnvironment;
+
+impl Environment for SystemEnvironment {
+    fn now(&self) -> SystemTime {
+        SystemTime::now()
+    }
+
+    fn random(&self) -> u64 {
+        rand::random()
+    }
+
+    fn dialer(&self) -> Arc<dyn Dialer> {
+        Arc::new(TcpDialer)
+    }
+
+    fn proxies(&self) -> Proxies {
+        Proxies::from_env()
+    }
+
+    fn dedicated_runtime(&self) -> std::io::Result<DedicatedRuntime> {
+        DedicatedRuntime::spawn("lease")
+    }
+}
+
+/// A handle to the runtime of a thread of its own, or to the current one.
+#[derive(Debug)]
+pub struct DedicatedRuntime {
+    handle: Handle,
+    /// Ends the thread when it is dropped.
+    _shutdown: Option<oneshot::Sender<Infallible>>,
+}
+
+impl DedicatedRuntime {
+    /// Uses the current runtime; for the single-threaded simulator.
+    pub fn current() -> DedicatedRuntime {
+        DedicatedRuntime {
+            handle: Handle::current(),
+            _shutdown: None,
+        }
+    }
+
+    /// Starts a thread that lives until the handle is dropped.
+    pub fn spawn(name: &str) -> std::io::Result<DedicatedRuntime> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let (shutdown, ended) = oneshot::channel::<Infallible>();
+        std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+            // Nothing is ever sent: this returns when the sender is dropped.
+            let _ = runtime.block_on(ended);
+        })?;
+        Ok(DedicatedRuntime {
+            handle,
+            _shutdown: Some(shutdown),
+        })
+    }
+
+    pub fn spawn_task<F>(&self, task: F) -> tokio::task::JoinHandle<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        self.handle.spawn(task)
+    }
+
+    /// Runs `create` in the context of this runtime: tasks that it spawns, such as a client's, run there.
+    pub fn enter<T>(&self, create: impl FnOnce() -> T) -> T {
+        let _guard = self.handle.enter();
+        create()
+    }
+}
