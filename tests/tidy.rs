@@ -59,7 +59,6 @@ const PURE: &[&str] = &[
     "crates/state-machine/src",
     "crates/replica/src",
     "src/backup/catalog",
-    "crates/planner/src",
 ];
 const IMPURE: &[&str] = &[
     "tokio::",

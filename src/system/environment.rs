@@ -30,8 +30,12 @@ pub trait Environment: Debug + Send + Sync {
     }
 
     fn timestamp(&self) -> Timestamp {
-        self.now().into()
+        timestamp_of(self.now())
     }
+}
+
+pub fn timestamp_of(time: SystemTime) -> Timestamp {
+    Timestamp(0).plus(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
 }
 
 #[derive(Debug, Clone, Copy, Default)]

@@ -6,9 +6,10 @@
 //! - A password is set only if etcd has another one: the change ends the user's sessions.
 //! - Permissions are granted before others are revoked, so that a client never loses a key that it keeps.
 
-use std::collections::BTreeMap;
-use std::fmt;
-use std::time::Duration;
+use crate::prelude::*;
+use alloc::collections::BTreeMap;
+use core::fmt;
+use core::time::Duration;
 
 /// The role that may do everything, and the user that must have it.
 pub const ROOT: &str = "root";

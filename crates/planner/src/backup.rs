@@ -7,7 +7,8 @@
 //! - Retention never deletes the last verified backup, the last one with keys, or a backup of an earlier cluster.
 
 use super::continuous::Continuous;
-use std::time::Duration;
+use crate::prelude::*;
+use core::time::Duration;
 
 use super::spec::{ClusterSpec, DeletionPolicy};
 use super::state::ClusterState;
@@ -109,8 +110,8 @@ impl Fingerprint {
     }
 }
 
-impl std::fmt::Display for Fingerprint {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl core::fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let id = self
             .cluster_id
             .map_or_else(|| "unknown".to_owned(), |id| id.to_string());
@@ -432,10 +433,7 @@ pub(super) fn newest_verified(runs: &[Run], lineage: Lineage) -> Option<&Run> {
 
 /// `<policy>-<YYYYMMDDHHMM in UTC>`.
 pub fn child_name(policy: &str, tick: Timestamp) -> String {
-    let minutes = tick.0 / 60_000;
-    let (year, month, day) = civil_date(minutes / 1440);
-    let (hour, minute) = (minutes / 60 % 24, minutes % 60);
-    format!("{policy}-{year:04}{month:02}{day:02}{hour:02}{minute:02}")
+    format!("{policy}-{}", tick.calendar().strftime("%Y%m%d%H%M"))
 }
 
 /// Whether a backup has the name of a policy's backup, see [`child_name`]. Anything may follow the time.
@@ -443,20 +441,6 @@ pub fn is_created_by(backup: &str, policy: &str) -> bool {
     let rest = backup.strip_prefix(policy).and_then(|rest| rest.strip_prefix('-'));
     let tick = rest.and_then(|rest| rest.get(..12));
     tick.is_some_and(|tick| tick.bytes().all(|byte| byte.is_ascii_digit()))
-}
-
-/// The civil date of a day number since 1970-01-01. Eras have 400 years or 146097 days; years start in March, so that
-/// the leap day comes last.
-pub(super) fn civil_date(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468;
-    let era = days / 146_097;
-    let day_of_era = days % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    (year_of_era + era * 400 + u64::from(month <= 2), month, day)
 }
 
 #[cfg(test)]

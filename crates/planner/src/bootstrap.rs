@@ -12,7 +12,8 @@
 //!   it: a late initial member joins instead. If the id is lost with the journal, `new` is still harmless: it only
 //!   starts volumes that were never written to, and those belong to a minority if there ever was a quorum.
 
-use std::time::Duration;
+use crate::prelude::*;
+use core::time::Duration;
 
 use super::journal::{BootstrapDecision, Journal};
 use super::processes;

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a message without a known cause keeps its own words.
 
+use crate::prelude::*;
+
 /// The longest text without a known cause.
 const LENGTH_MAX: usize = 160;
 

@@ -8,6 +8,7 @@ use super::status::{Condition, DATA_VERIFIED, UPDATE_HALTED, VOLUMES_LEFT};
 use super::verification::{self, Summary};
 use super::view::ClusterView;
 use super::{Journal, Next, backup, migration, placement, resources, rollout};
+use crate::prelude::*;
 use mutant::Bug;
 
 /// `StorageReady` turns `False` at this share of the quota, in percent.

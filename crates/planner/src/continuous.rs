@@ -4,8 +4,9 @@
 
 use super::backup::{Policy, Request, Run, child_name};
 use super::{ClusterId, Timestamp};
-use std::fmt;
-use std::time::Duration;
+use crate::prelude::*;
+use core::fmt;
+use core::time::Duration;
 
 /// One snapshot is kept in each of this many parts of the window, so that its start can advance.
 const SLOTS: u64 = 4;

@@ -7,6 +7,7 @@ use super::reason::Reason;
 use super::state::Rejected;
 use super::view::ClusterView;
 use super::{Next, bootstrap, cause, processes, recovery, rollout};
+use crate::prelude::*;
 
 /// Starts members that should run, and otherwise reports the rejection. `None` if access is not denied.
 pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {

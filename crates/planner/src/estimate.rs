@@ -4,7 +4,8 @@
 //! size.
 
 use super::spec::ClusterSpec;
-use std::time::Duration;
+use crate::prelude::*;
+use core::time::Duration;
 
 use super::forecast::ExpectedStep;
 use super::state::ClusterState;

@@ -2,7 +2,8 @@
 //!
 //! Invariant: no step needs a process or a volume, whatever the spec says.
 
-use std::time::Duration;
+use crate::prelude::*;
+use core::time::Duration;
 
 use super::journal::Journal;
 use super::reason::Reason;

@@ -5,6 +5,8 @@
 //! - No cluster starts while another one reports a failure.
 //! - Earlier stages come first. Within a stage, clusters that tolerate a failure come before those that do not.
 
+use crate::prelude::*;
+
 /// How many clusters restart members at the same time. More would overload nodes and registries.
 const RESTARTING_MAX: usize = 10;
 

@@ -4,7 +4,8 @@
 //! planned again. Members that do not respond now are not expected to recover by themselves.
 
 use super::spec::Mode;
-use std::time::Duration;
+use crate::prelude::*;
+use core::time::Duration;
 
 use super::backup::{Phase, Request, Run};
 use super::migration::MigrationStatus;

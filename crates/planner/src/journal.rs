@@ -13,6 +13,7 @@ use super::spec::{MinorVersion, Program};
 use super::step::Step;
 use super::verification::Verification;
 use super::{ClusterId, MemberId, Next, Timestamp};
+use crate::prelude::*;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Journal {

@@ -1,4 +1,4 @@
-//! Plans the next action for one etcd cluster. Pure: no clock, randomness or I/O, standard library only.
+//! Plans the next action for one etcd cluster. The crate is `no_std`, so it has no clock, thread, file or socket.
 //!
 //! [`plan`] compares the [spec](ClusterSpec) with the observed [state](ClusterState) and returns a [`Plan`]. The first
 //! decider with a result wins:
@@ -14,6 +14,22 @@
 //! - A voter is removed or stopped only if the healthy voters that remain are a quorum of the remaining voters.
 //! - `initial-cluster-state=new` is used only for the members of the recorded bootstrap decision, and only while no
 //!   cluster id is recorded.
+
+#![no_std]
+
+#[cfg_attr(not(test), macro_use)]
+extern crate alloc;
+#[cfg(test)]
+#[macro_use]
+extern crate std;
+
+/// The part of the standard prelude that `no_std` omits.
+mod prelude {
+    pub use alloc::borrow::ToOwned;
+    pub use alloc::boxed::Box;
+    pub use alloc::string::{String, ToString};
+    pub use alloc::vec::Vec;
+}
 
 pub mod access;
 pub mod backup;
@@ -50,6 +66,7 @@ mod view;
 #[cfg(test)]
 mod model;
 
+use crate::prelude::*;
 use journal::Failure;
 pub use journal::Journal;
 pub use reason::Reason;
@@ -60,10 +77,10 @@ pub use state::ClusterState;
 pub use status::Status;
 pub use step::{MemberRef, Step};
 
-use std::borrow::Cow;
-use std::fmt;
-use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use alloc::borrow::Cow;
+use alloc::sync::Arc;
+use core::fmt;
+use core::time::Duration;
 
 /// Milliseconds since the Unix epoch, by the runtime's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -72,6 +89,12 @@ pub struct Timestamp(pub u64);
 impl Timestamp {
     pub const fn from_seconds(seconds: u64) -> Self {
         Timestamp(seconds.saturating_mul(1000))
+    }
+
+    /// Times after the year 9999 are clamped.
+    fn calendar(self) -> jiff::Timestamp {
+        let milliseconds = i64::try_from(self.0).unwrap_or(i64::MAX);
+        jiff::Timestamp::from_millisecond(milliseconds).unwrap_or(jiff::Timestamp::MAX)
     }
 
     /// RFC 3339 in UTC, to the millisecond.
@@ -98,21 +121,7 @@ impl Timestamp {
 /// In UTC, to the minute. Unlike an age, it stays true in a status that is not updated.
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let minutes = self.0 / 60_000;
-        let (year, month, day) = backup::civil_date(minutes / 1440);
-        write!(
-            f,
-            "{year:04}-{month:02}-{day:02} {:02}:{:02} UTC",
-            minutes / 60 % 24,
-            minutes % 60
-        )
-    }
-}
-
-impl From<SystemTime> for Timestamp {
-    fn from(time: SystemTime) -> Timestamp {
-        let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        write!(f, "{}", self.calendar().strftime("%Y-%m-%d %H:%M UTC"))
     }
 }
 

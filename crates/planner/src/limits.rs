@@ -1,6 +1,7 @@
 //! Limits of single clients, and how much of them is used.
 
-use std::fmt;
+use crate::prelude::*;
+use core::fmt;
 
 /// From this share of a limit, in percent, the condition `ClientsWithinLimits` is false.
 pub const NEARLY_USED_PERCENT: u32 = 80;

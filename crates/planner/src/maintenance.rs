@@ -7,7 +7,8 @@
 //! - An alarm is disarmed only when its cause is gone: every member is below the threshold, or the corrupt member was
 //!   removed.
 
-use std::time::Duration;
+use crate::prelude::*;
+use core::time::Duration;
 
 use super::journal::Journal;
 use super::reason::Reason;

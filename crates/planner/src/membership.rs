@@ -15,7 +15,8 @@
 //! - A voter is moved to another node or to another volume only if none has to be replaced for another reason.
 //! - A learner without progress is removed, with a longer timeout each time.
 
-use std::time::Duration;
+use crate::prelude::*;
+use core::time::Duration;
 
 use mutant::Bug;
 
@@ -402,8 +403,8 @@ pub(super) fn move_leader(view: &ClusterView<'_>, from: &ListedMember, goal: Rea
             (
                 current,
                 applied,
-                std::cmp::Reverse(m.volume.created),
-                std::cmp::Reverse(m.name.clone()),
+                core::cmp::Reverse(m.volume.created),
+                core::cmp::Reverse(m.name.clone()),
             )
         });
     match best {

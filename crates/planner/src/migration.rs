@@ -16,8 +16,9 @@ mod alarms;
 mod checks;
 mod setbacks;
 
-use std::borrow::Cow;
-use std::time::Duration;
+use crate::prelude::*;
+use alloc::borrow::Cow;
+use core::time::Duration;
 
 use super::journal::{Journal, Setbacks};
 use super::reason::Reason;

@@ -19,6 +19,7 @@ mod versions;
 
 use super::state::AdoptedService;
 use super::state::Salvage;
+use crate::prelude::*;
 use std::time::Duration;
 
 use super::journal::Journal;

@@ -5,8 +5,9 @@
 //! - A move starts only while all members are healthy and caught up, and it is carried out like any replacement.
 //! - A move that finds no node is abandoned. While a node seems to have room, it is retried after [`RETRY_INTERVAL`] at the earliest.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use crate::prelude::*;
+use alloc::collections::BTreeMap;
+use core::time::Duration;
 
 use super::reason::Cause;
 use super::state::ListedMember;
@@ -68,13 +69,13 @@ pub(super) fn voter_to_move<'a>(view: &'a ClusterView<'_>) -> Option<(&'a Listed
     let nodes = voters_by_node(view);
     let (node, here) = nodes
         .iter()
-        .max_by_key(|(node, here)| (here.len(), std::cmp::Reverse(*node)))?;
+        .max_by_key(|(node, here)| (here.len(), core::cmp::Reverse(*node)))?;
     let (listed, member) = here
         .iter()
         .filter_map(|listed| Some((*listed, view.member_for(listed)?)))
         .min_by_key(|(listed, member)| {
             let leads = view.leader == Some(listed.id);
-            (leads, std::cmp::Reverse(member.volume.created), &member.name)
+            (leads, core::cmp::Reverse(member.volume.created), &member.name)
         })?;
     let since_start = view.state.journal.move_started.map(|started| view.now.since(started));
     let joining = view

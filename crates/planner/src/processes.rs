@@ -4,7 +4,8 @@
 //! - A process that exits with its data intact is restarted; its membership never changes because of that.
 //! - No process is started on foreign, corrupt or lost data, or for a member that was removed from the cluster.
 
-use std::time::Duration;
+use crate::prelude::*;
+use core::time::Duration;
 
 use super::journal::Journal;
 use super::reason::{Cause, Reason};

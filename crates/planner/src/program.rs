@@ -9,7 +9,8 @@
 //! - Members that adopt an older cluster join with its minor version, and are upgraded only after its members are gone.
 //! - If a policy takes verified backups, the data is converted only after one that is newer than the request.
 
-use std::time::Duration;
+use crate::prelude::*;
+use core::time::Duration;
 
 use super::backup::{self, Policy, Request};
 use super::journal::{Downgrade, Journal};

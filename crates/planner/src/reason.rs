@@ -2,8 +2,9 @@
 //!
 //! Invariant: a reason that requires manual action names the remedy.
 
-use std::fmt;
-use std::time::Duration;
+use crate::prelude::*;
+use core::fmt;
+use core::time::Duration;
 
 use super::cause::{damage, short};
 use super::spec::MinorVersion;

@@ -30,8 +30,9 @@ use super::journal::RecoveryDecision;
 use super::resources::short_hash;
 use super::spec::RecoveryPreference;
 use super::step::Step;
+use crate::prelude::*;
+use core::time::Duration;
 use mutant::Bug;
-use std::time::Duration;
 
 use super::journal::{Journal, RecoverySource};
 use super::reason::Reason;

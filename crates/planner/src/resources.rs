@@ -1,8 +1,9 @@
 //! Resources that a cluster needs besides its members, and the settings of the members. Idempotent and safe to apply at
 //! any time.
 
+use crate::prelude::*;
+use core::time::Duration;
 use mutant::Bug;
-use std::time::Duration;
 
 use super::ClusterId;
 use super::access::{Client, Passwords};

@@ -10,7 +10,7 @@
 //!   would not fit.
 //! - A member gets no quota that its database exceeds already.
 
-use std::time::Duration;
+use core::time::Duration;
 
 use super::journal::Journal;
 use super::reason::{Cause, Reason};

@@ -2,8 +2,8 @@
 //!
 //! Invariant: every removal, stop, promotion, restart and defragmentation passes these checks.
 
+use core::time::Duration;
 use mutant::Bug;
-use std::time::Duration;
 
 use super::reason::Reason;
 use super::state::{AlarmKind, ListedMember, Member};

@@ -4,9 +4,10 @@
 
 use super::access::{Passwords, SecretKey, SignedTokens};
 use super::continuous::Target;
-use std::collections::BTreeMap;
-use std::fmt;
-use std::time::Duration;
+use crate::prelude::*;
+use alloc::collections::BTreeMap;
+use core::fmt;
+use core::time::Duration;
 
 use super::Timestamp;
 use super::access::Client;

@@ -5,7 +5,8 @@
 //! - `members` contains every volume that carries the cluster's uid and is not retired, whatever its process does.
 //! - `fresh_names` were never used by any volume of the cluster, retired or not.
 
-use std::time::Duration;
+use crate::prelude::*;
+use core::time::Duration;
 
 use super::backup;
 use super::journal::Journal;

@@ -3,7 +3,8 @@
 //! Invariant: it is derived from one observation, so no field is older than another.
 
 use super::spec::Engine;
-use std::fmt;
+use crate::prelude::*;
+use core::fmt;
 
 use super::conditions::conditions;
 use super::maintenance::quota;

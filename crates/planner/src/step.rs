@@ -1,7 +1,8 @@
 //! The disruptive steps of a plan. Each carries its preconditions: the runtime checks them again before it acts and
 //! refuses the step if they no longer hold, so a stale operator is harmless.
 
-use std::fmt;
+use crate::prelude::*;
+use core::fmt;
 
 use super::spec::MinorVersion;
 use super::state::{AlarmKind, Origin};

@@ -10,8 +10,9 @@
 
 mod probation;
 
-use std::fmt;
-use std::time::Duration;
+use crate::prelude::*;
+use core::fmt;
+use core::time::Duration;
 
 use super::fleet::{Part, Standing, Turn};
 use super::reason::Reason;

@@ -9,9 +9,10 @@
 
 mod verdict;
 
-use std::collections::BTreeMap;
-use std::fmt;
-use std::time::Duration;
+use crate::prelude::*;
+use alloc::collections::BTreeMap;
+use core::fmt;
+use core::time::Duration;
 
 use super::backup::Run;
 use super::reason::Reason;
@@ -57,7 +58,7 @@ impl DifferentKeys {
     pub fn add(&mut self, key: &[u8]) {
         self.count += 1;
         if self.first.len() < Self::SHOWN_MAX {
-            let text = match std::str::from_utf8(key) {
+            let text = match core::str::from_utf8(key) {
                 Ok(text) => format!("{text:?}"),
                 Err(_) => format!("\"{}\"", key.escape_ascii()),
             };

@@ -11,6 +11,7 @@ use super::spec::ClusterSpec;
 use super::state::{Alarm, ClusterState, Data, ListedMember, Member, MemberReport, NodeState, Origin, Process};
 use super::verification::{self, Verification};
 use super::{ClusterId, MemberId, MemberRef, Timestamp, migration, update};
+use crate::prelude::*;
 
 pub(super) struct ClusterView<'a> {
     pub spec: &'a ClusterSpec,

@@ -12,6 +12,7 @@ use crate::cli::backend::Processes;
 use crate::cli::describe::conditions::{problem, problems};
 use crate::cli::describe::{age, windows};
 use crate::planner::Timestamp;
+use crate::system::environment::timestamp_of;
 use crate::system::environment::{Environment, SystemEnvironment};
 use kube::ResourceExt;
 use serde::Serialize;
@@ -221,7 +222,7 @@ fn backups_text(backups: &[EtcdBackup], output: Format, colors: bool) -> String 
         )));
     }
     for policy in backups.iter().filter(|policy| policy.spec.continuous.is_some()) {
-        let lines = windows::lines(policy, SystemTime::now().into());
+        let lines = windows::lines(policy, timestamp_of(SystemTime::now()));
         let _ = writeln!(text, "  {} (continuous): {}", policy.name_any(), lines.join("\n    "));
     }
     let mut printed = BTreeSet::new();

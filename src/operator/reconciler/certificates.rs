@@ -4,6 +4,7 @@ use crate::certificates::{FirstCa, Policy, expiry};
 use crate::planner::resources::short_hash;
 use crate::planner::spec::TlsSide;
 use crate::planner::state::Certificate;
+use crate::system::environment::timestamp_of;
 
 /// Who connects to a port of the members. Each side has a CA of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +58,7 @@ pub fn summary(file: impl Fn(&str) -> Option<String>) -> Option<Certificate> {
         let name = format!("{}.crt", side.leaf);
         expiry(&file(&name)?, &name).ok()
     });
-    let not_after = ends.min()?.into();
+    let not_after = timestamp_of(ends.min()?);
     let bundles: String = [CLIENT.bundle, PEER.bundle].into_iter().filter_map(file).collect();
     Some(Certificate {
         not_after,

@@ -14,6 +14,7 @@ use crate::operator::reconciler::runtime::MemberVolume;
 use crate::operator::reconciler::volume::{OriginRecord, VolumeState};
 use crate::planner::state::{Certificate, Data, Health, HealthStatus, Member, Origin, PeerProblem, Process, Tokens};
 use crate::planner::{ClusterId, MemberId, Timestamp};
+use crate::system::environment::timestamp_of;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -374,7 +375,7 @@ fn template(name: &str, url: &str, source: &ExternalCluster<'_>, at: Timestamp) 
     };
     member.certificate = identity.and_then(|identity| {
         Some(Certificate {
-            not_after: expiry(&identity.certificate, "client certificate").ok()?.into(),
+            not_after: timestamp_of(expiry(&identity.certificate, "client certificate").ok()?),
             bundle: String::new(),
         })
     });

@@ -46,6 +46,7 @@ use crate::planner::resources::template;
 use crate::planner::spec::Engine;
 use crate::planner::step::{CreateMode, StartMode};
 use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan, Step, Timestamp};
+use crate::system::environment::timestamp_of;
 use crate::system::files;
 use crate::system::process::Programs;
 pub use observer::LocalObserver;
@@ -474,7 +475,7 @@ fn quoted(path: &Path) -> String {
 }
 
 fn now() -> Timestamp {
-    SystemTime::now().into()
+    timestamp_of(SystemTime::now())
 }
 
 fn random_uid() -> String {

@@ -7,6 +7,7 @@ use super::super::spec::{Engine, MinorVersion};
 use super::super::state::{Member, PeerProblem, Route, Tokens};
 use super::super::view::ClusterView;
 use super::super::{denied, program};
+use crate::prelude::*;
 
 /// A database above this share of the new quota would raise NOSPACE soon, and for all members.
 const QUOTA_PERCENT_MAX: u64 = 90;

@@ -9,6 +9,7 @@ use super::super::spec::Goal;
 use super::super::step::Step;
 use super::super::view::ClusterView;
 use super::super::{MemberId, Next, Reason, safety};
+use crate::prelude::*;
 
 /// Learners in a row that may fail. Each leaves a volume behind.
 const FAILED_LEARNERS_MAX: usize = 3;
@@ -21,7 +22,7 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
     if setbacks.attempt != attempt {
         *setbacks = Setbacks {
             attempt,
-            removed: std::mem::take(&mut setbacks.removed),
+            removed: core::mem::take(&mut setbacks.removed),
             ..Setbacks::default()
         };
     }

@@ -1,6 +1,7 @@
 //! Checks the invariants of a plan independently of the deciders: from the observed state, without their helpers.
 
 use crate::journal::RecoverySource;
+use crate::prelude::*;
 use crate::spec::ClusterSpec;
 use crate::state::{ClusterState, Data, ListedMember, Member, MemberReport, Origin, Process};
 use crate::step::{CreateMode, MemberRef, StartMode, Step};

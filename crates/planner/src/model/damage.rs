@@ -1,5 +1,6 @@
 //! Damage that a member does not notice, as with upstream etcd. A new member inherits that of the leader.
 
+use crate::prelude::*;
 use std::collections::BTreeMap;
 
 use super::{Faults, World};

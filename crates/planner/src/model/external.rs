@@ -3,6 +3,7 @@
 use super::{Database, Disk, Faults, World};
 use crate::MemberId;
 use crate::journal::Journal;
+use crate::prelude::*;
 use crate::spec::Mode;
 use crate::spec::Program;
 use crate::spec::{AutoCompaction, Bootstrap, Engine, External, Goal, Migration, MinorVersion};

@@ -1,6 +1,7 @@
 //! Faults of the model, and the convergence check after they stop.
 
 use crate::Next;
+use crate::prelude::*;
 use crate::reason::Reason;
 use crate::state::ListedMember;
 

@@ -3,6 +3,7 @@
 use super::{Faults, World};
 use crate::Next;
 use crate::forecast::{End, forecast};
+use crate::prelude::*;
 
 /// A healthy cluster.
 fn cluster(replicas: u32) -> World {

@@ -1,5 +1,6 @@
 //! The model's state as the runtime observes it.
 
+use crate::prelude::*;
 use crate::state::{ClusterState, Data, Health, LogEnd, Member, MemberReport, Origin, Process};
 
 use super::{Disk, START, SimMember, World};

@@ -40,6 +40,7 @@
 
 use crate::ClusterId;
 use crate::migration::Outcome;
+use crate::prelude::*;
 use crate::spec::Mode;
 use crate::spec::RestoreRequest;
 use crate::state::{AdoptedService, Rejected, Route};

@@ -1,5 +1,6 @@
 //! Random runs of the model: every plan is checked, no acknowledged write is lost, and the cluster converges.
 
+use crate::prelude::*;
 use std::time::Duration;
 
 use super::{Faults, SimMember, World};

@@ -1,6 +1,7 @@
 //! Carries out steps on the model, with the refusals of a real runtime.
 
 use crate::backup::Fingerprint;
+use crate::prelude::*;
 use crate::spec::BackupSource;
 use crate::state::Route;
 use crate::state::Salvage;

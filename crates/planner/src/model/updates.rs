@@ -6,6 +6,7 @@
 //! - `window open|closed`: an open one lasts for 20 seconds
 //! - `standing` prints what the cluster reports to the others, and the image that its members are started with
 
+use crate::prelude::*;
 use std::fmt::Write as _;
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! Versions of servers and data, and downgrades, as in etcd (server/etcdserver/version/monitor.go).
 
 use super::{SimMember, World};
+use crate::prelude::*;
 use crate::spec::MinorVersion;
 
 impl World {

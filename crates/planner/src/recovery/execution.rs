@@ -4,6 +4,7 @@ use super::proposal::completeness;
 use super::{QuorumLoss, REQUEUE, basis, wait_for_members, withdraw};
 use crate::journal::Replacement;
 use crate::journal::{Journal, RecoveryDecision, RecoverySource};
+use crate::prelude::*;
 use crate::reason::Reason;
 use crate::spec::Engine;
 use crate::state::NodeState;
@@ -90,7 +91,7 @@ fn resume_with_survivor(
         let member = view.member_ref(member);
         return Some(take(Step::CopyVolume { member }, decision));
     }
-    survivors.sort_by_key(|(listed, m)| std::cmp::Reverse((changed(m), completeness(journal, listed, m))));
+    survivors.sort_by_key(|(listed, m)| core::cmp::Reverse((changed(m), completeness(journal, listed, m))));
     let (_, survivor) = survivors.first()?;
     if let Some(updated) = dropped_tail(view, survivor, decision) {
         // This decision is read back before it is carried out, too.

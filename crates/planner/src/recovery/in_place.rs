@@ -10,6 +10,7 @@ use crate::Next;
 use crate::backup::{Fingerprint, Phase, Policy, Request, Run};
 use crate::continuous::Target;
 use crate::journal::Journal;
+use crate::prelude::*;
 use crate::reason::Reason;
 use crate::resources::short_hash;
 use crate::spec::BackupSource;

@@ -3,6 +3,7 @@
 use super::{QuorumLoss, basis, lost_for, replacement, stuck};
 use crate::Next;
 use crate::journal::{Journal, LastLeader, RecoveryDecision, RecoverySource};
+use crate::prelude::*;
 use crate::reason::{Reason, rounded};
 use crate::resources::short_hash;
 use crate::spec::Engine;
@@ -107,7 +108,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
         |listed: &ListedMember| view.verification.is_undecided() || view.verification.is_damaged(listed.id);
     let has_intact = candidates.iter().any(|(listed, _)| !is_suspect(listed));
     candidates.retain(|(listed, _)| !has_intact || !is_suspect(listed));
-    candidates.sort_by_key(|(listed, member)| std::cmp::Reverse(completeness(journal, listed, member)));
+    candidates.sort_by_key(|(listed, member)| core::cmp::Reverse(completeness(journal, listed, member)));
     let names: Vec<String> = candidates.iter().map(|(_, m)| m.name.clone()).collect();
     let best = candidates.first().map(|(listed, member)| (*listed, *member));
     let (name, revision) = best.map_or((String::new(), 0), |(l, m)| (m.name.clone(), revision(journal, l, m)));
@@ -222,8 +223,8 @@ pub(super) fn completeness(
     journal: &Journal,
     listed: &ListedMember,
     member: &Member,
-) -> (u64, u64, u64, i64, std::cmp::Reverse<String>) {
-    let name = std::cmp::Reverse(member.name.clone());
+) -> (u64, u64, u64, i64, core::cmp::Reverse<String>) {
+    let name = core::cmp::Reverse(member.name.clone());
     if let Some(log) = member.log {
         return (log.term, log.index, log.commit, log.revision, name);
     }

@@ -10,14 +10,15 @@ use crate::backup::{Fingerprint, Phase, Run, Search};
 use crate::continuous::Target;
 use crate::journal::Rejection;
 use crate::journal::{Journal, RecoverySource, Replacement};
+use crate::prelude::*;
 use crate::reason::Reason;
 use crate::spec::{BackupSource, RecoveryPreference};
 use crate::state::{Data, Member, Process, Salvage};
 use crate::step::Step;
 use crate::view::ClusterView;
 use crate::{Next, cause};
-use std::cmp::Reverse;
-use std::time::Duration;
+use core::cmp::Reverse;
+use core::time::Duration;
 
 /// Data that could not be restored, and that no check covers, is offered again after this long: its key may be back.
 const REJECTION_TIME: Duration = Duration::from_secs(3600);

@@ -4,7 +4,8 @@
 //! - Only a member with the new settings can fail the change. A lost node only delays the result.
 //! - A failure ends when the operator no longer has that change, or when the cluster has been healthy with it for twice the soak time.
 
-use std::time::Duration;
+use crate::prelude::*;
+use core::time::Duration;
 
 use super::{Updates, is_complete, voters};
 use crate::fleet::Part;

@@ -5,7 +5,8 @@
 //!   inherited damage from its source.
 //! - A difference is forgotten only if its members agree again or have left the cluster. One that does not respond changes nothing.
 
-use std::cmp::Reverse;
+use crate::prelude::*;
+use core::cmp::Reverse;
 
 use super::{Comparison, Difference, LastComparison, Verification};
 use crate::MemberId;

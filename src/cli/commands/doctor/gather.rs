@@ -20,6 +20,7 @@ use crate::cli::describe::windows;
 use crate::etcd_client::Member;
 use crate::etcd_client::range::RangeReader;
 use crate::planner::status::DATA_VERIFIED;
+use crate::system::environment::timestamp_of;
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
 use kube::ResourceExt;
@@ -131,7 +132,7 @@ fn backups(objects: &[EtcdBackup]) -> Backups {
             let at = parse_rfc3339(&object.status.as_ref()?.verified.as_ref()?.time)?;
             Some((object.name_any(), i64::try_from(at.0 / 1000).ok()?))
         });
-    let now = std::time::SystemTime::now().into();
+    let now = timestamp_of(std::time::SystemTime::now());
     let archives = objects
         .iter()
         .filter(|object| object.spec.continuous.is_some())

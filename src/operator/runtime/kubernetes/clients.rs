@@ -23,6 +23,7 @@ use crate::operator::reconciler::runtime::Event;
 use crate::planner::Timestamp;
 use crate::planner::access::Client;
 use crate::system::clock::{self, Instant};
+use crate::system::environment::timestamp_of;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, ListParams};
@@ -254,7 +255,7 @@ impl KubernetesRuntime {
         }
         let outgoing = ca.previous.as_ref().unwrap_or(&ca.current.certificate);
         let deadline = copies::rotation_deadline(outgoing, Some(&signer.policy));
-        deadline.is_ok_and(|deadline| Timestamp::from(signer.now) < deadline)
+        deadline.is_ok_and(|deadline| timestamp_of(signer.now) < deadline)
     }
 
     fn is_published(&self, secret: &Secret) -> bool {
@@ -443,7 +444,7 @@ impl CertificateOrigin {
             .copied
             .then(|| copies::track(previous, certificate, bundle, policy, now));
         Ok(PublishedCertificate {
-            expiry: crate::certificates::expiry(certificate, &client.name)?.into(),
+            expiry: timestamp_of(crate::certificates::expiry(certificate, &client.name)?),
             bundle: bundle.clone(),
             copies: copies.transpose()?,
         })

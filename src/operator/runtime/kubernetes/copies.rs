@@ -12,6 +12,7 @@ use crate::api::schedule::{parse_rfc3339, rfc3339};
 use crate::certificates::{self, Error, Policy, has_issued};
 use crate::planner::Timestamp;
 use crate::planner::resources::short_hash;
+use crate::system::environment::timestamp_of;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ pub struct Previous<'a> {
 pub fn rotation_deadline(ca: &str, policy: Option<&Policy>) -> Result<Timestamp, Error> {
     let end = certificates::expiry(ca, "the client CA")?;
     let reserve = policy.map_or(Duration::ZERO, |policy| policy.ca_renew_before / 4);
-    Ok(end.checked_sub(reserve).map(Timestamp::from).unwrap_or_default())
+    Ok(end.checked_sub(reserve).map(timestamp_of).unwrap_or_default())
 }
 
 /// The copies of a Secret that is published with `certificate` and the CAs in `bundle`.
@@ -58,7 +59,7 @@ pub fn track(
     let hashes: Vec<String> = ca_bundle.iter().map(|ca| short_hash(ca.trim_end())).collect();
     // `None` if no certificate of the chain was issued by a trusted CA.
     let usable_until = |chain: &str| -> Result<Option<Timestamp>, Error> {
-        let end = Timestamp::from(certificates::expiry(chain, "a client")?);
+        let end = timestamp_of(certificates::expiry(chain, "a client")?);
         let is_issuer = |ca: &&&str| pem_blocks(chain).iter().any(|link| has_issued(ca, link));
         let deadline = ca_bundle.iter().find(is_issuer).map(|ca| rotation_deadline(ca, policy));
         Ok(deadline.transpose()?.map(|deadline| deadline.min(end)))
@@ -76,7 +77,7 @@ pub fn track(
     });
     let current = match usable_until(certificate)? {
         Some(end) => end,
-        None => certificates::expiry(certificate, "a client")?.into(),
+        None => timestamp_of(certificates::expiry(certificate, "a client")?),
     };
     let mut annotations = BTreeMap::from([(CAS.to_owned(), hashes.join(","))]);
     annotations.extend(outdated_until.map(|end| (OUTDATED_UNTIL.to_owned(), rfc3339(end))));
@@ -111,7 +112,14 @@ mod tests {
             certificate,
             annotations: &copies.annotations,
         });
-        track(previous, certificate, bundle, Some(&Policy::default()), day(at).into()).unwrap()
+        track(
+            previous,
+            certificate,
+            bundle,
+            Some(&Policy::default()),
+            timestamp_of(day(at)),
+        )
+        .unwrap()
     }
 
     #[test]
@@ -119,17 +127,17 @@ mod tests {
         let ca = ca(0);
         let ([first, second, third], bundle) = ([0, 275, 550].map(|at| issue(&ca, at)), ca.bundle());
         let new = publish(None, &first, &bundle, 0);
-        assert_eq!((new.expiry, new.outdated), (day(365).into(), false));
+        assert_eq!((new.expiry, new.outdated), (timestamp_of(day(365)), false));
         assert_eq!(publish(Some((&first, &new)), &first, &bundle, 1), new);
 
         let renewed = publish(Some((&first, &new)), &second, &bundle, 275);
-        assert_eq!((renewed.expiry, renewed.outdated), (day(365).into(), true));
+        assert_eq!((renewed.expiry, renewed.outdated), (timestamp_of(day(365)), true));
         let mut again = publish(Some((&second, &renewed)), &third, &bundle, 550);
         assert_eq!(again, renewed);
 
         again.annotations.remove(OUTDATED_UNTIL);
         let confirmed = publish(Some((&third, &again)), &third, &bundle, 551);
-        assert_eq!((confirmed.expiry, confirmed.outdated), (day(915).into(), false));
+        assert_eq!((confirmed.expiry, confirmed.outdated), (timestamp_of(day(915)), false));
     }
 
     #[test]
@@ -137,7 +145,7 @@ mod tests {
         let (old, new) = (ca(0), ca(1460));
         let (certificate, both) = (issue(&old, 1450), old.bundle() + &new.bundle());
         let stable = publish(None, &certificate, &old.bundle(), 1450);
-        let deadline = Timestamp::from(day(1825) - Policy::default().ca_renew_before / 4);
+        let deadline = timestamp_of(day(1825) - Policy::default().ca_renew_before / 4);
         let distributing = publish(Some((&certificate, &stable)), &certificate, &both, 1460);
         assert_eq!((distributing.expiry, distributing.outdated), (deadline, true));
 
@@ -152,6 +160,6 @@ mod tests {
         let certificate = issue(&old, 0);
         let before = publish(None, &certificate, &old.bundle(), 0);
         let after = publish(Some((&certificate, &before)), &issue(&new, 10), &new.bundle(), 10);
-        assert_eq!(after.expiry, day(10).into());
+        assert_eq!(after.expiry, timestamp_of(day(10)));
     }
 }

@@ -12,6 +12,7 @@ use crate::operator::reconciler::certificates::{CLIENT, PEER, Side, policy, summ
 use crate::planner::spec::{Engine, Issuer, Tls, TlsSide};
 use crate::planner::state::Certificate;
 use crate::planner::{ClusterSpec, Timestamp};
+use crate::system::environment::timestamp_of;
 use crate::system::files;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -97,7 +98,7 @@ fn ensure_side(
     let all_read = changed.is_some_and(|changed| match desired.engine {
         Engine::Quorate => now.duration_since(changed).is_ok_and(|age| age > RELOAD_TIME),
         // Upstream reads its bundle of CAs once, at its start (etcd client/pkg/transport/listener.go).
-        Engine::Etcd => running.iter().all(|started| *started > changed.into()),
+        Engine::Etcd => running.iter().all(|started| *started > timestamp_of(changed)),
     });
     // All certificates were replaced in the reconciliation in which the current CA started to sign.
     if ca.advance(&title, &policy, now, all_read)? {

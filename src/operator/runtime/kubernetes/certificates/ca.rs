@@ -9,6 +9,7 @@ use crate::operator::reconciler::certificates::{CLIENT, Side, policy};
 use crate::operator::reconciler::runtime::{Event, Runtime};
 use crate::planner::Timestamp;
 use crate::planner::spec::TlsSide;
+use crate::system::environment::timestamp_of;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
@@ -115,7 +116,7 @@ impl KubernetesRuntime {
     ) -> Secret {
         let mut metadata = self.observer.render.meta(name);
         metadata.resource_version = resource_version;
-        let changed = Timestamp::from(now).0.to_string();
+        let changed = timestamp_of(now).0.to_string();
         metadata.annotations = Some(BTreeMap::from([(CHANGED.to_owned(), changed)]));
         let text = serde_json::to_vec(ca).unwrap_or_default();
         Secret {
@@ -173,7 +174,7 @@ impl KubernetesRuntime {
 fn is_due(signer: &Signer, secret: &Secret) -> bool {
     let changed = secret.annotations().get(CHANGED).and_then(|text| text.parse().ok());
     let age = changed.map_or(Duration::ZERO, |changed| {
-        Timestamp::from(signer.now).since(Timestamp(changed))
+        timestamp_of(signer.now).since(Timestamp(changed))
     });
     match signer.ca.stage() {
         RotationStage::Stable => false,
