@@ -39,6 +39,7 @@ mod unpack;
 mod when;
 mod witnesses;
 mod worker;
+mod xml;
 
 use jiff::Timestamp;
 use std::path::{Path, PathBuf};

@@ -24,10 +24,11 @@ use crate::system::clock;
 use api::{CallError, Connection, Dialer, ResponseFuture, TcpDialer};
 use etcd_client::{AuthClient, Client, SnapshotStreaming};
 use login::Login;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use token::{Authenticator, Session};
 
@@ -236,7 +237,7 @@ impl Connections {
 
     /// Changes the TLS material (`None`: plain text), and drops connections that use another one.
     pub fn trust(&self, access: Option<Access>) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.access != access {
             state.access = access;
             state.open.clear();
@@ -245,19 +246,19 @@ impl Connections {
 
     /// The TLS material; `None` for plain text, and before it is known.
     pub fn access(&self) -> Option<Access> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         state.access.clone()
     }
 
     /// The TLS material for one member.
     pub fn access_at(&self, endpoint: &str) -> Option<Access> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         state.access_for(endpoint)
     }
 
     /// Changes the login (`None`: there is none), and drops connections that use another one.
     pub fn log_in(&self, login: Option<Login>) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.login() != login.as_ref() {
             state.session = login.map(Session::new);
             state.open.clear();
@@ -265,13 +266,13 @@ impl Connections {
     }
 
     pub fn login(&self) -> Option<Login> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         state.login().cloned()
     }
 
     /// As [`Connections::trust`], for an external member. It has other certificates than the rest, and gets no signed tokens.
     pub fn trust_at(&self, endpoint: &str, access: Option<Access>) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.access_at.get(endpoint) != Some(&access) {
             state.access_at.insert(endpoint.to_owned(), access);
             state.open.remove(endpoint);
@@ -281,7 +282,7 @@ impl Connections {
     /// Expects a certificate for `name` at `endpoint`, which is an address: members are dialed without DNS. An address that moves
     /// to another member gets a new connection.
     pub fn set_server_name(&self, endpoint: &str, name: &str) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.names.get(endpoint).is_none_or(|known| known != name) {
             state.names.insert(endpoint.to_owned(), name.to_owned());
             state.open.remove(endpoint);
@@ -290,17 +291,13 @@ impl Connections {
 
     /// Drops the connection to one member, so that the next call dials again instead of waiting out a back-off.
     pub fn forget(&self, endpoint: &str) {
-        self.state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .open
-            .remove(endpoint);
+        self.state.lock().open.remove(endpoint);
     }
 
     /// The member with the client URL `endpoint`.
     pub async fn member(&self, endpoint: &str) -> Result<Member, Error> {
         let (access, name, authenticator, login) = {
-            let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let state = self.state.lock();
             if let Some(member) = state.open.get(endpoint) {
                 return Ok(member.clone());
             }
@@ -320,7 +317,7 @@ impl Connections {
             logs_in: authenticator.is_some(),
             db_bytes: Arc::default(),
         };
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.access_for(endpoint) == access
             && state.names.get(endpoint) == name.as_ref()
             && state.login() == login.as_ref()

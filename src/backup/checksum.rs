@@ -48,7 +48,7 @@ impl<W> Hashing<W> {
         let whole = self.hash.chain_update(&self.tail).finalize();
         Checksum {
             bytes: self.bytes,
-            sha256: whole.iter().map(|byte| format!("{byte:02x}")).collect(),
+            sha256: hex::encode(whole),
             has_trailer,
         }
     }

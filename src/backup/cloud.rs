@@ -199,7 +199,7 @@ fn root_cause(error: &object_store::Error) -> String {
 
 /// Replaces the XML document at the end of an error by its code and the first line of its message.
 fn summarize_response(text: &str) -> Option<String> {
-    let element = |name: &str| text.split_once(&format!("<{name}>"))?.1.split(['<', '\n']).next();
+    let element = |name: &str| Some(super::xml::element(text, name)?.lines().next()?.to_owned());
     let (status, _) = text.split_once('<')?;
     let status = status.trim_end_matches('\u{feff}');
     let message = element("Message").map_or(String::new(), |message| format!(" ({})", message.trim_end_matches('.')));

@@ -14,9 +14,9 @@ use aws_smithy_runtime_api::client::http::{HttpConnector, HttpConnectorFuture, H
 use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 use aws_smithy_runtime_api::client::result::ConnectorError;
 use http::Uri;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -86,12 +86,7 @@ impl HttpConnector for StoreConnector {
             .parse()
             .ok()
             .and_then(|target| self.proxies.select(&target));
-        match self
-            .pools
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(proxy.cloned())
-        {
+        match self.pools.lock().entry(proxy.cloned()) {
             Entry::Occupied(entry) => entry.get().call(request),
             Entry::Vacant(entry) => match self.pool(proxy) {
                 Ok(pool) => entry.insert(pool).call(request),

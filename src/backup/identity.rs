@@ -153,7 +153,7 @@ impl CloudIdentity {
             let response = http
                 .call(request)
                 .await
-                .map_err(|error| unavailable(format!("{error:?}")))?;
+                .map_err(|error| unavailable(super::store::root_cause(&error).to_string()))?;
             let status = response.status().as_u16();
             let body = ByteStream::new(response.into_body()).collect().await;
             let body = body.map_err(|error| unavailable(error.to_string()))?.to_vec();
@@ -192,13 +192,12 @@ fn refused(reason: String) -> CredentialsError {
     CredentialsError::invalid_configuration(reason)
 }
 
-/// Extracts a JSON field or an XML element. The requested values contain no escaped characters.
+/// Extracts a JSON field or an XML element.
 fn value(text: &str, name: &str) -> Option<String> {
     if let Ok(json) = serde_json::from_str::<serde_json::Value>(text) {
         return json[name].as_str().map(str::to_owned);
     }
-    let (_, rest) = text.split_once(&format!("<{name}>"))?;
-    Some(rest.split('<').next()?.trim().to_owned())
+    super::xml::element(text, name)
 }
 
 impl ProvideCredentials for CloudIdentity {

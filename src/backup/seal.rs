@@ -76,10 +76,7 @@ impl Key {
         let mut hash = digest::Context::new(&digest::SHA256);
         hash.update(b"quorate backup key id");
         hash.update(&bytes);
-        let id = hash.finish().as_ref()[..8]
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
+        let id = hex::encode(&hash.finish().as_ref()[..8]);
         Key { bytes, id }
     }
 

@@ -14,10 +14,11 @@ use futures_util::{StreamExt, stream};
 use http::HeaderValue;
 use http::request::Parts;
 use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
+use parking_lot::Mutex;
 use proto::etcdserverpb::AuthStatusRequest;
 use proto::etcdserverpb::auth_client::AuthClient;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use tonic::Status;
 use tonic::body::Body;
@@ -93,7 +94,9 @@ impl Session {
     }
 
     fn transports(&self) -> Vec<Channel> {
-        let open = lock(&self.channels)
+        let open = self
+            .channels
+            .lock()
             .iter()
             .filter_map(Weak::upgrade)
             .collect::<Vec<_>>();
@@ -111,7 +114,7 @@ impl Authenticator {
             authenticator: self.clone(),
             accepted: Mutex::default(),
         });
-        let mut channels = lock(&self.session.channels);
+        let mut channels = self.session.channels.lock();
         channels.retain(|known| known.strong_count() > 0);
         channels.push(Arc::downgrade(&channel));
         let service = tower::service_fn(move |request| Arc::clone(&channel).call(request));
@@ -155,7 +158,7 @@ impl TokenChannel {
             Err(status) if !status.message().contains(FORBIDDEN) => return Err(status.into()),
             Ok(_) | Err(_) => {}
         }
-        let accepted = lock(&self.accepted).clone();
+        let accepted = self.accepted.lock().clone();
         self.send(request, &accepted.unwrap_or(Credential::None)).await
     }
 
@@ -163,7 +166,7 @@ impl TokenChannel {
     async fn unary(&self, request: Request) -> Result<Response, BoxError> {
         let (parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        let accepted = lock(&self.accepted).clone();
+        let accepted = self.accepted.lock().clone();
         if let Some(credential) = accepted
             && let Ok(response) = self.attempt(&parts, &body, credential).await?
         {
@@ -220,10 +223,10 @@ impl TokenChannel {
                 || (has(FORBIDDEN) && matches!(credential, Credential::None))
         };
         if let Some(status) = status.filter(is_rejection) {
-            *lock(&self.accepted) = None;
+            *self.accepted.lock() = None;
             return Ok(Err(status));
         }
-        *lock(&self.accepted) = Some(credential);
+        *self.accepted.lock() = Some(credential);
         Ok(Ok(response))
     }
 
@@ -297,8 +300,4 @@ fn status_of(error: etcd_client::Error) -> Status {
         etcd_client::Error::GRpcStatus(status) => status,
         other => Status::unavailable(other.to_string()),
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

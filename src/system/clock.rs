@@ -4,11 +4,12 @@
 //! 1. The operator uses no other clock, so that hours pass in milliseconds in a simulation, and reproducibly.
 //! 2. A thread without a [`Manual`] clock uses the system clock.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 pub use tokio::time::Instant;
@@ -124,7 +125,7 @@ impl Manual {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn now(&self) -> Instant {
@@ -180,7 +181,7 @@ mod tests {
                 let heard = Arc::clone(&heard);
                 tokio::spawn(async move {
                     sleep(Duration::from_secs(hours * 3600)).await;
-                    heard.lock().expect("not poisoned").push(hours);
+                    heard.lock().push(hours);
                 });
             }
             let late = timeout(Duration::from_secs(60), std::future::pending::<()>());
@@ -192,7 +193,7 @@ mod tests {
             assert_eq!(late.await.expect("no panic"), Err(Elapsed));
             Arc::into_inner(heard).expect("all are done").into_inner()
         });
-        assert_eq!(order.expect("not poisoned"), [1, 2, 3]);
+        assert_eq!(order, [1, 2, 3]);
         assert!(start.elapsed() < Duration::from_secs(60), "no real time passes");
     }
 }

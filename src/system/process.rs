@@ -9,6 +9,7 @@
 use crate::system::files::{self, failed};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
 use std::fs;
@@ -17,7 +18,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -104,7 +105,7 @@ pub struct Exit(Arc<Mutex<Option<ExitStatus>>>);
 impl Exit {
     /// How it ended. `None` while it runs, or if it was not our child.
     pub fn describe(&self) -> Option<String> {
-        let status = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let status = (*self.0.lock())?;
         Some(match (status.code(), status.signal()) {
             (Some(code), _) => format!("exited with code {code}"),
             (None, Some(signal)) => match Signal::try_from(signal) {
@@ -170,7 +171,7 @@ pub fn start(
     // Without a wait, an exited child stays in the process table as a zombie.
     tokio::spawn(async move {
         if let Ok(status) = child.wait().await {
-            *report.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
+            *report.0.lock() = Some(status);
         }
         ended.notify_one();
     });

@@ -13,17 +13,18 @@ use crate::backup::location::StoreLocation;
 use crate::backup::run::SourceCluster;
 use crate::backup::{Error, store};
 use crate::etcd_client::key_space::KeySpace;
+use crate::system::backoff::Backoff;
 use archive::recorder::{Break, Probe, Recorder};
 use archive::timeline::SUFFIX;
 use archive::{Segment, TimelineId, segment};
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use history::activity::Activity;
 use history::filter::Range;
+use parking_lot::{Mutex, MutexGuard};
 use proto::etcdserverpb::WatchResponse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -34,8 +35,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const AUTH_PROBES: u32 = 5;
 /// A watch that is behind and sends nothing for this long is replaced.
 const STALL: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_millis(500);
-const RETRY_MAX: Duration = Duration::from_secs(8);
+const RETRY: Backoff = Backoff {
+    min: Duration::from_millis(500),
+    max: Duration::from_secs(8),
+};
 const LEASES_MAX: usize = 100_000;
 const LEASE_QUERIES: usize = 32;
 /// Time for the last uploads after a request to stop.
@@ -84,7 +87,7 @@ impl Recording {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn policy(&self) -> &str {
@@ -141,7 +144,7 @@ impl Recording {
 
     /// Returns when the backlog is empty.
     async fn upload_backlog(&self) {
-        let mut pause = RETRY;
+        let mut retries = 0;
         loop {
             let Some(waiting) = self.state().backlog.oldest().cloned() else {
                 return;
@@ -151,7 +154,7 @@ impl Recording {
             if let Some((location, directory)) = target {
                 match self.upload_segment(&location, &directory, &waiting).await {
                     Ok(()) => {
-                        pause = RETRY;
+                        retries = 0;
                         continue;
                     }
                     Err(error) => self.state().note_upload_failure(&error),
@@ -159,8 +162,8 @@ impl Recording {
             }
             // The listing opens the store again, with new credentials.
             self.wake.notify_one();
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            tokio::time::sleep(RETRY.pause(retries)).await;
+            retries += 1;
         }
     }
 
@@ -231,7 +234,7 @@ impl Watcher<'_> {
                 continue;
             }
             self.recording.state().note_watch_failure(text);
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY.min).await;
         }
     }
 

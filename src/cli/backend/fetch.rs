@@ -4,10 +4,10 @@
 
 use crate::certificates::Identity;
 use crate::etcd_client::tls::client_config;
+use crate::system::http_client;
 use anyhow::{Context, anyhow, bail};
-use http_body_util::{BodyExt, Empty, Limited};
+use bytes::Bytes;
 use hyper::Request;
-use hyper_util::rt::TokioIo;
 use rustls::pki_types::{CertificateDer, ServerName};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,8 +53,7 @@ async fn request(url: &str, path: &str, tls: RequestTls<'_>) -> anyhow::Result<H
     let tcp = TcpStream::connect((host, port)).await?;
     let request = Request::get(path)
         .header("host", authority.as_str())
-        .header("connection", "close")
-        .body(Empty::<bytes::Bytes>::new())?;
+        .body(Bytes::new())?;
     match scheme {
         "http" => exchange(tcp, request, None).await,
         "https" => {
@@ -78,28 +77,16 @@ fn config(tls: RequestTls<'_>) -> anyhow::Result<rustls::ClientConfig> {
 
 async fn exchange<S>(
     stream: S,
-    request: Request<Empty<bytes::Bytes>>,
+    request: Request<Bytes>,
     presented: Option<CertificateDer<'static>>,
 ) -> anyhow::Result<HttpResponse>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let driver = tokio::spawn(connection);
-    let responded = async {
-        let response = sender.send_request(request).await?;
-        let status = response.status().as_u16();
-        let body = Limited::new(response.into_body(), BODY_BYTES_MAX)
-            .collect()
-            .await
-            .map_err(|error| anyhow!("{error}"))?;
-        Ok(HttpResponse {
-            status,
-            body: body.to_bytes().to_vec(),
-            presented,
-        })
-    };
-    let responded = responded.await;
-    driver.abort();
-    responded
+    let response = http_client::send(stream, request, BODY_BYTES_MAX).await?;
+    Ok(HttpResponse {
+        status: response.status().as_u16(),
+        body: response.into_body().into(),
+        presented,
+    })
 }

@@ -10,9 +10,10 @@ use crate::etcd_client::connect;
 use crate::operator::runtime::local::records::Layout;
 use anyhow::{Context, bail, ensure};
 use etcd_client::{Client, GetOptions};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
@@ -65,8 +66,8 @@ impl Writer {
         }
     }
 
-    fn history(&self) -> std::sync::MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    fn history(&self) -> parking_lot::MutexGuard<'_, History> {
+        self.history.lock()
     }
 
     pub fn acknowledged(&self) -> usize {
@@ -194,7 +195,7 @@ async fn write(layout: Layout, history: Arc<Mutex<History>>, paused: Arc<AtomicB
             continue;
         };
         let number = {
-            let mut history = history.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut history = history.lock();
             history.attempted += 1;
             history.attempted
         };
@@ -204,11 +205,7 @@ async fn write(layout: Layout, history: Arc<Mutex<History>>, paused: Arc<AtomicB
             _ => None,
         };
         match revision {
-            Some(revision) => acknowledge(
-                &mut history.lock().unwrap_or_else(PoisonError::into_inner),
-                number,
-                revision,
-            ),
+            Some(revision) => acknowledge(&mut history.lock(), number, revision),
             None => {
                 connected = None;
                 tokio::time::sleep(Duration::from_millis(20)).await;

@@ -42,16 +42,18 @@ use crate::operator::runtime::kubernetes::reader::{ReadApi, Reader, is_object_na
 use crate::operator::runtime::kubernetes::{self, Failure};
 use crate::planner::backup::{Provenance, Request};
 use crate::planner::{ClusterId, Timestamp};
+use crate::system::backoff::Backoff;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, Resource, ResourceExt};
+use parking_lot::Mutex;
 use pod::Origin;
 use queue::{Queue, Slot};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -64,7 +66,10 @@ const REJECTED_PAUSE: Duration = Duration::from_secs(5);
 /// Conflicts are common and end with a retry, so only this many failures in a row are reported in the object.
 const REPORTED_FAILURES: u32 = 3;
 /// The first pause after a failure, and the longest.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const RETRY_BACKOFF: Backoff = Backoff {
+    min: Duration::from_secs(1),
+    max: Duration::from_secs(60),
+};
 
 /// The policy that a backup belongs to.
 pub fn policy_of(object: &EtcdBackup) -> Option<String> {
@@ -154,7 +159,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
             }
             Ok(None) => return,
             Err(error) => {
-                let pause = (RETRY_BACKOFF.0 * 2u32.saturating_pow(failures.min(6))).min(RETRY_BACKOFF.1);
+                let pause = RETRY_BACKOFF.pause(failures);
                 failures += 1;
                 tracing::warn!(backup = %key, %error, "reconcile failed, retrying in {pause:?}");
                 if failures >= REPORTED_FAILURES
@@ -524,13 +529,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
             return Ok(String::new());
         };
         let key = (self.namespace.to_owned(), secret.name.clone());
-        let versions = || {
-            self.context
-                .backup_workers
-                .key_versions
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
+        let versions = || self.context.backup_workers.key_versions.lock();
         versions().retain(|_, (_, read)| clock::since(*read) < KEY_INTERVAL);
         if let Some((version, _)) = versions().get(&key) {
             return Ok(version.clone());

@@ -19,6 +19,7 @@ use crate::operator::reconciler::{Memory, Outcome, reconcile};
 use crate::operator::runtime::kubernetes::cache::Key;
 use crate::operator::runtime::kubernetes::{KubernetesRuntime, status};
 use crate::planner::fleet::Standing;
+use crate::system::backoff::Backoff;
 use crate::system::clock;
 use kube::ResourceExt;
 use std::sync::Arc;
@@ -29,7 +30,10 @@ const RECONCILE_TIMEOUT: Duration = Duration::from_secs(900);
 /// A reconciliation that does not even yield to its timeout by then has blocked its thread.
 const RECONCILE_STUCK: Duration = Duration::from_secs(960);
 /// The first pause after a failure, and the longest.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const RETRY_BACKOFF: Backoff = Backoff {
+    min: Duration::from_secs(1),
+    max: Duration::from_secs(60),
+};
 
 /// The worker of a cluster, if the cluster exists.
 pub fn work(context: Arc<Context>, key: Key, requeue: Requeue) -> Option<Work> {
@@ -119,12 +123,12 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
                 )
             }
             Err(message) => {
-                let pause = (RETRY_BACKOFF.0 * 2u32.saturating_pow(failures.min(6))).min(RETRY_BACKOFF.1);
+                let pause = RETRY_BACKOFF.pause(failures);
                 failures += 1;
                 tracing::warn!(cluster = %key, error = message, "reconcile failed, retrying in {pause:?}");
                 Box::pin(current.report(message)).await;
                 // What a failed reconciliation writes may wake this worker: it must not spin.
-                (pause, RETRY_BACKOFF.0)
+                (pause, RETRY_BACKOFF.min)
             }
         };
         match requeue.wait(pause, min_pause).await {

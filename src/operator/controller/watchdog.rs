@@ -6,8 +6,9 @@
 //! 2. Dropping a [`WatchdogHandle`] ends the watchdog, except in a panic: then it fails until the task is started again.
 
 use crate::system::clock::{self, Instant};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Debug, Clone, Default)]
@@ -57,8 +58,8 @@ impl Watchdog {
         ))
     }
 
-    fn deadlines(&self) -> std::sync::MutexGuard<'_, Deadlines> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn deadlines(&self) -> parking_lot::MutexGuard<'_, Deadlines> {
+        self.0.lock()
     }
 }
 

@@ -15,6 +15,7 @@ use crate::api::decode::Decoded;
 use crate::operator::runtime::kubernetes::cache::{Cache, Key};
 use crate::operator::runtime::kubernetes::watched::{trim, trim_node};
 use crate::planner::resources::short_hash;
+use crate::system::backoff::Backoff;
 use crate::system::clock;
 use health::{Health, WatchHealth};
 use k8s_openapi::NamespaceResourceScope;
@@ -43,7 +44,10 @@ const RETRY_MAX: Duration = Duration::from_secs(180);
 /// for connecting is shorter.
 const RECOVERED_AFTER: Duration = Duration::from_secs(35);
 /// The first pause after a failure, and the longest.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(800), Duration::from_secs(30));
+const RETRY_BACKOFF: Backoff = Backoff {
+    min: Duration::from_millis(800),
+    max: Duration::from_secs(30),
+};
 
 /// The previous object, if it was cached, and the current one, if it exists.
 pub struct Change<'a, V> {
@@ -230,7 +234,7 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
                     }
                     Some(Err(error)) => {
                         let next = self.record_failure(&error, failure.as_ref());
-                        clock::sleep(failure.insert(next).pause).await;
+                        clock::sleep(RETRY_BACKOFF.pause(failure.insert(next).retries)).await;
                     }
                     None => break,
                 }
@@ -255,7 +259,7 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
         Failure {
             message,
             needs_list: matches!(error, watcher::Error::InitialListFailed(_)) || status_code(error) == Some(410),
-            pause: previous.map_or(RETRY_BACKOFF.0, |previous| (previous.pause * 2).min(RETRY_BACKOFF.1)),
+            retries: previous.map_or(0, |previous| previous.retries.saturating_add(1)),
         }
     }
 
@@ -304,8 +308,7 @@ struct Failure {
     message: String,
     /// A list has failed, or the resource version has expired.
     needs_list: bool,
-    /// The pause before the next attempt.
-    pause: Duration,
+    retries: u32,
 }
 
 impl Failure {

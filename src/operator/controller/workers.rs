@@ -8,11 +8,12 @@
 
 use crate::operator::runtime::kubernetes::cache::Key;
 use crate::system::clock;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -118,7 +119,7 @@ impl Workers {
 
     /// Wakes the worker of an object, and starts one if there is none.
     pub fn wake(&self, key: &Key) {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         match running.get(key) {
             // A worker that is not waiting gets the notification when it does.
             Some(worker) if !worker.task.is_finished() => worker.wake.notify_one(),
@@ -146,7 +147,7 @@ impl Workers {
     pub fn sweep(&self, keys: impl Iterator<Item = Key>) {
         self.has_swept.store(true, Ordering::Release);
         let idle: Vec<Key> = {
-            let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut running = self.running.lock();
             let idle = keys
                 .filter(|key| running.get(key).is_none_or(|worker| worker.task.is_finished()))
                 .collect();
@@ -165,13 +166,13 @@ impl Workers {
     }
 
     pub fn count(&self) -> usize {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.running.lock().len()
     }
 
     /// Waits for all workers, and aborts those that take longer than `grace`. Signal the shutdown first.
     pub async fn finish(&self, grace: Duration) {
         let workers: Vec<(Key, Worker)> = {
-            let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut running = self.running.lock();
             running.drain().collect()
         };
         let end = clock::now() + grace;
@@ -185,7 +186,7 @@ impl Workers {
 
     /// Aborts all workers in the middle of their work.
     pub fn abort(&self) {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         for (_, worker) in running.drain() {
             worker.task.abort();
         }

@@ -6,18 +6,18 @@ use crate::etcd_client::api::{Dialer, Stream};
 use crate::etcd_client::{Access, Connections, tls};
 use crate::planner::state::Member;
 use crate::planner::{MemberId, Timestamp};
-use crate::system::clock;
+use crate::system::{clock, http_client};
+use bytes::Bytes;
 use rustls::pki_types::ServerName;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 const METRIC: &str = "etcd_server_quota_backend_bytes ";
 /// A quota changes only with a restart, so it is read again after this long, or when the member has been away.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(3);
-const RESPONSE_BYTES_MAX: u64 = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// The quotas that were read, and when.
 #[derive(Debug, Default)]
@@ -58,23 +58,26 @@ async fn read(dialer: &dyn Dialer, url: &str, access: Option<&Access>) -> Option
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
         stream = Box::new(connector.connect(name, stream).await.ok()?);
     }
-    // A response to HTTP/1.0 has no chunks that could split a line.
-    let request = format!("GET /metrics HTTP/1.0\r\nHost: {host}:{port}\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.ok()?;
-    let mut lines = BufReader::new(stream.take(RESPONSE_BYTES_MAX)).lines();
-    loop {
-        if let Some(value) = lines.next_line().await.ok()??.strip_prefix(METRIC) {
-            // A negative value disables the quota.
-            let bytes: f64 = value.trim().parse().ok()?;
-            return Some(if bytes < 0.0 { u64::MAX } else { bytes as u64 });
-        }
-    }
+    let request = http::Request::get("/metrics").header("host", format!("{host}:{port}"));
+    let response = http_client::send(stream, request.body(Bytes::new()).ok()?, RESPONSE_BYTES_MAX)
+        .await
+        .ok()?;
+    let metrics = String::from_utf8_lossy(response.body());
+    let bytes: f64 = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(METRIC))?
+        .trim()
+        .parse()
+        .ok()?;
+    // A negative value disables the quota.
+    Some(if bytes < 0.0 { u64::MAX } else { bytes as u64 })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::etcd_client::api::TcpDialer;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[tokio::test]
     async fn reads_the_quota_from_the_metrics() {

@@ -164,7 +164,7 @@ impl Runtime for LocalRuntime {
                 .collect(),
             connections: Arc::clone(&self.observer.connections),
         };
-        backups::lock(&self.sources).insert(
+        self.sources.lock().insert(
             source.cluster.clone(),
             (source, self.observer.desired.created, provenance),
         );
@@ -203,7 +203,7 @@ impl Runtime for LocalRuntime {
     }
 
     async fn release(&mut self, delete_data: bool) -> Result<(), Error> {
-        backups::lock(&self.sources).remove(&self.observer.desired.name);
+        self.sources.lock().remove(&self.observer.desired.name);
         self.stop_all().await;
         if delete_data {
             files::remove(self.observer.layout.root())?;

@@ -10,8 +10,9 @@ use crate::system::environment::{DedicatedRuntime, Environment, SystemEnvironmen
 use anyhow::{Context, anyhow};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
+use parking_lot::Mutex;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -118,10 +119,7 @@ impl ForwardDialer {
         };
         let forward = open(backend.pods, backend.pod, backend.port).await?;
         let address = forward.address;
-        self.forwards
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(forward);
+        self.forwards.lock().push(forward);
         Ok(Some(address))
     }
 

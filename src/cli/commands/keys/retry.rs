@@ -1,6 +1,7 @@
 //! Retries calls that a member rejects for now: at a rate limit, or while the cluster has no leader.
 
 use crate::etcd_client::Error;
+use backon::{ExponentialBuilder, Retryable};
 use std::time::{Duration, Instant};
 
 /// A client that has exceeded a limit is rejected for up to a minute.
@@ -27,20 +28,7 @@ pub(super) fn is_temporary(error: &Error) -> bool {
 
 /// The call must be safe to send twice.
 pub(super) async fn retry<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -> Result<T, Error> {
-    let (start, mut pause, mut is_reported) = (Instant::now(), PAUSE_MIN, false);
-    loop {
-        match call().await {
-            Err(error) if is_temporary(&error) && start.elapsed() < PATIENCE => {
-                if !is_reported && start.elapsed() > 5 * PAUSE_MAX {
-                    is_reported = true;
-                    eprintln!("retrying: {error}");
-                }
-            }
-            result => return result,
-        }
-        tokio::time::sleep(pause).await;
-        pause = (2 * pause).min(PAUSE_MAX);
-    }
+    retry_if(is_temporary, call).await
 }
 
 /// Retries only at a rate limit, so that a command can turn to the backups at once if the members are down.
@@ -50,11 +38,25 @@ pub(super) async fn throttled<T, F: Future<Output = Result<T, Error>>>(call: imp
             .server_message()
             .is_some_and(|text| text.contains("too many requests"))
     };
-    let attempt = || async {
-        match call().await {
-            Err(error) if is_limit(&error) => Err(error),
-            result => Ok(result),
-        }
-    };
-    retry(attempt).await?
+    retry_if(is_limit, call).await
+}
+
+async fn retry_if<T, F: Future<Output = Result<T, Error>>>(
+    is_retryable: fn(&Error) -> bool,
+    call: impl Fn() -> F,
+) -> Result<T, Error> {
+    let start = Instant::now();
+    let mut is_reported = false;
+    let backoff = ExponentialBuilder::new()
+        .with_min_delay(PAUSE_MIN)
+        .with_max_delay(PAUSE_MAX);
+    call.retry(backoff.without_max_times())
+        .when(|error| is_retryable(error) && start.elapsed() < PATIENCE)
+        .notify(|error, _| {
+            if !is_reported && start.elapsed() > 5 * PAUSE_MAX {
+                is_reported = true;
+                eprintln!("retrying: {error}");
+            }
+        })
+        .await
 }

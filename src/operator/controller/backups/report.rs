@@ -3,18 +3,14 @@
 use crate::backup::continuous::report::{Known, Report};
 use crate::backup::pod::REPORT_PORT;
 use crate::etcd_client::api::Dialer;
-use crate::system::clock;
+use crate::system::{clock, http_client};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const BYTES_MAX: usize = 1 << 20;
-
-type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// `uid` is that of the policy. The recorder responds only to those who can read it.
 pub(super) async fn query(dialer: &dyn Dialer, pod: &Pod, uid: &str, known: &Known) -> Result<Report, String> {
@@ -32,20 +28,12 @@ pub(super) async fn query(dialer: &dyn Dialer, pod: &Pod, uid: &str, known: &Kno
     })
 }
 
-async fn exchange(dialer: &dyn Dialer, address: &str, uid: &str, known: &Known) -> Result<Report, Error> {
+async fn exchange(dialer: &dyn Dialer, address: &str, uid: &str, known: &Known) -> anyhow::Result<Report> {
     let stream = dialer.open(address, REPORT_PORT.into()).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let request = http::Request::post(format!("/report/{uid}"))
         .header("host", format!("{address}:{REPORT_PORT}"))
-        .header("connection", "close")
-        .body(Full::new(Bytes::from(serde_json::to_vec(known)?)))?;
-    let response = async move {
-        let response = sender.send_request(request).await?;
-        if !response.status().is_success() {
-            return Err(response.status().to_string().into());
-        }
-        let body = Limited::new(response.into_body(), BYTES_MAX).collect().await?;
-        Ok(serde_json::from_slice(&body.to_bytes())?)
-    };
-    futures_util::future::join(response, connection).await.0
+        .body(Bytes::from(serde_json::to_vec(known)?))?;
+    let response = http_client::send(stream, request, BYTES_MAX).await?;
+    anyhow::ensure!(response.status().is_success(), "{}", response.status());
+    Ok(serde_json::from_slice(response.body())?)
 }

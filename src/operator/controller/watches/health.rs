@@ -1,9 +1,10 @@
 //! Tracks which watches have not listed their objects yet, and which keep failing.
 
 use crate::system::clock::{self, Instant};
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::gauge::Gauge;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Failures for a shorter time, as during a restart of the API server, are not reported.
@@ -50,7 +51,7 @@ impl Health {
     }
 
     fn problems(&self) -> MutexGuard<'_, Problems> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

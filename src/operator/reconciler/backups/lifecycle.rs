@@ -14,6 +14,7 @@ use crate::api::status::Condition;
 use crate::backup::run::Outcome;
 use crate::operator::reconciler::runtime::Event;
 use crate::planner::Timestamp;
+use crate::system::backoff::Backoff;
 use std::time::Duration;
 
 /// Keeps a backup with `deletionPolicy: Delete` until its artifact is deleted.
@@ -21,8 +22,10 @@ pub const FINALIZER: &str = "quorate.dev/stored-object";
 /// Attempts before a backup has failed.
 const ATTEMPTS_MAX: i32 = 6;
 /// The pause after the first failed attempt. It doubles with each.
-const BACKOFF: Duration = Duration::from_secs(10);
-const BACKOFF_MAX: Duration = Duration::from_secs(300);
+const BACKOFF: Backoff = Backoff {
+    min: Duration::from_secs(10),
+    max: Duration::from_secs(300),
+};
 /// The reason of the condition `Ready` after a failed attempt.
 pub(super) const RETRYING: &str = "Retrying";
 /// A stored backup is checked this often, ...
@@ -195,8 +198,7 @@ fn follow(object: &EtcdBackup, job: &Job) -> Next {
 }
 
 fn backoff(failures: i32) -> Duration {
-    let doublings = u32::try_from(failures.max(1) - 1).unwrap_or(0).min(10);
-    (BACKOFF * 2u32.pow(doublings)).min(BACKOFF_MAX)
+    BACKOFF.pause(failures.max(1).unsigned_abs() - 1)
 }
 
 /// The end of the pause after a failed attempt.
@@ -397,8 +399,8 @@ mod tests {
     fn an_interrupted_attempt_is_retried_after_a_pause() {
         let mut object = backup("", "{phase: Running}");
         assert_eq!(finish(&mut object, None, NOW), "BackupRetried");
-        assert_eq!(decide(&object, None, NOW), Next::Wait(BACKOFF));
-        let later = NOW.plus(BACKOFF);
+        assert_eq!(decide(&object, None, NOW), Next::Wait(BACKOFF.min));
+        let later = NOW.plus(BACKOFF.min);
         assert_eq!(decide(&object, None, later), Next::Start(attempt(Purpose::Take, 2)));
         // The previous job is deleted first.
         let mut old = job(Purpose::Take, 1, JobState::Running);

@@ -14,8 +14,9 @@ use k8s_openapi::api::events::v1::{Event as Written, EventSeries};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const UPDATE_INTERVAL: Duration = Duration::from_secs(60);
@@ -235,8 +236,8 @@ impl Recorder {
         Api::namespaced(self.client.clone(), about.namespace.as_deref().unwrap_or("default"))
     }
 
-    fn correlator(&self) -> std::sync::MutexGuard<'_, Correlator> {
-        self.correlator.lock().unwrap_or_else(PoisonError::into_inner)
+    fn correlator(&self) -> parking_lot::MutexGuard<'_, Correlator> {
+        self.correlator.lock()
     }
 }
 

@@ -8,8 +8,9 @@ use super::cache::{Cache, Key};
 use crate::api::EtcdCluster;
 use crate::planner::fleet::{Standing, Turn, turn};
 use crate::system::clock::{self, Instant};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A cluster whose reconciliation fails for this long is broken, and no longer delays the others.
@@ -54,7 +55,7 @@ impl Fleet {
 
     /// Returns the cluster's turn if it is waiting for one.
     pub fn report(&self, cluster: &EtcdCluster, mut standing: Standing) -> Option<Turn> {
-        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reports = self.reports.lock();
         let turn = standing.is_waiting().then(|| {
             let all = self.clusters.all();
             let others = all.iter().filter(|other| uid(other) != uid(cluster));
@@ -71,7 +72,7 @@ impl Fleet {
 
     /// Call it after a reconciliation that has failed. A failed update is not forgotten because of that.
     pub fn report_error(&self, cluster: &EtcdCluster) {
-        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reports = self.reports.lock();
         let report = reports
             .entry(uid(cluster).to_owned())
             .or_insert_with(|| Report::new(cluster, None));
@@ -82,9 +83,6 @@ impl Fleet {
     }
 
     pub fn forget(&self, cluster: &EtcdCluster) {
-        self.reports
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(uid(cluster));
+        self.reports.lock().remove(uid(cluster));
     }
 }

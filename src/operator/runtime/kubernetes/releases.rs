@@ -15,8 +15,9 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Annotation of a cluster: the name of a Lease in its namespace. It reserves the cluster for the release with that Lease.
@@ -30,7 +31,7 @@ pub struct ManagedElsewhere(Arc<Mutex<BTreeSet<(String, String)>>>);
 
 impl ManagedElsewhere {
     fn clusters(&self) -> MutexGuard<'_, BTreeSet<(String, String)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn contains(&self, namespace: &str, cluster: &str) -> bool {

@@ -30,10 +30,11 @@ use crate::system::process::Programs;
 use futures_util::FutureExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -45,10 +46,6 @@ const STANDALONE: &str = ".standalone";
 
 /// How to reach the healthy voters of each cluster, as of its last observation, when it was created, and what it was restored from.
 pub(super) type Sources = Arc<Mutex<BTreeMap<String, (SourceCluster, Option<Timestamp>, Option<Provenance>)>>>;
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// All objects of a cluster, sorted by name.
 pub fn objects(layout: &Layout) -> Result<Vec<EtcdBackup>, files::Error> {
@@ -170,7 +167,7 @@ impl LocalBackups {
         let manifests = self.manifests();
         let stored = manifests.backups.iter().map(|written| self.store(written));
         let mut errors: Vec<String> = stored.filter_map(Result::err).map(|error| error.to_string()).collect();
-        let clusters: Vec<String> = lock(&self.sources).keys().cloned().collect();
+        let clusters: Vec<String> = self.sources.lock().keys().cloned().collect();
         for name in clusters.iter().map(String::as_str).chain([STANDALONE]) {
             let layout = Layout::new(&self.directory, name);
             let objects = objects(&layout).map_err(|error| errors.push(error.to_string()));
@@ -182,7 +179,7 @@ impl LocalBackups {
                     .any(|written| written.metadata.name == object.metadata.name);
                 let is_active = is_written || object.spec.schedule.is_none();
                 if !is_active {
-                    lock(&self.tasks).remove(&file(&layout, &object.name_any()));
+                    self.tasks.lock().remove(&file(&layout, &object.name_any()));
                 }
                 if is_active
                     && self.home(&object).root() == layout.root()
@@ -271,7 +268,7 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
             connections,
         });
     };
-    match lock(sources).get(cluster) {
+    match sources.lock().get(cluster) {
         Some((source, ..)) if !source.endpoints.is_empty() => Ok(source.clone()),
         None if !manifests.clusters.contains_key(cluster) => Err(Obstacle::NoCluster(format!(
             "spec.clusterRef: the manifest has no EtcdCluster {cluster:?}: correct the name, or add the cluster"
@@ -298,11 +295,11 @@ impl BackupRuntime for LocalBackups {
     }
 
     fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp> {
-        lock(&self.sources).get(&policy.spec.cluster_ref.as_ref()?.name)?.1
+        self.sources.lock().get(&policy.spec.cluster_ref.as_ref()?.name)?.1
     }
 
     fn provenance(&self, policy: &EtcdBackup) -> Option<(ClusterId, Provenance)> {
-        let sources = lock(&self.sources);
+        let sources = self.sources.lock();
         let (source, _, provenance) = sources.get(&policy.spec.cluster_ref.as_ref()?.name)?;
         Some((ClusterId(source.cluster_id?), provenance.clone()?))
     }
@@ -349,7 +346,7 @@ impl BackupRuntime for LocalBackups {
     }
 
     async fn release(&self, object: &EtcdBackup) -> Result<(), Error> {
-        lock(&self.tasks).remove(&self.file(object));
+        self.tasks.lock().remove(&self.file(object));
         Ok(files::remove(&self.file(object))?)
     }
 
@@ -371,9 +368,11 @@ impl BackupRuntime for LocalBackups {
     fn count(&self, _: &'static str) {}
 
     async fn job(&self, object: &EtcdBackup) -> Result<Option<Job>, Error> {
-        Ok(lock(&self.tasks)
+        Ok(self
+            .tasks
+            .lock()
             .get(&self.file(object))
-            .map(|task| lock(&task.job).clone()))
+            .map(|task| task.job.lock().clone()))
     }
 
     async fn obstacle(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Obstacle>, Error> {
@@ -410,7 +409,7 @@ impl BackupRuntime for LocalBackups {
         let recording = (purpose == Purpose::Record).then(|| Arc::new(self.recording(&object)));
         let recorder = recording.clone();
         let handle = AbortOnDropHandle::new(tokio::spawn(async move {
-            let on_verify = || lock(&shared).state = JobState::Verifying;
+            let on_verify = || shared.lock().state = JobState::Verifying;
             let work = async {
                 if let Some(recorder) = recorder {
                     return recorder
@@ -429,9 +428,9 @@ impl BackupRuntime for LocalBackups {
             };
             let outcome = AssertUnwindSafe(work).catch_unwind().await;
             let outcome = outcome.unwrap_or_else(|_| Outcome::failure("its task panicked", true));
-            lock(&shared).state = JobState::Ended(Box::new(outcome));
+            shared.lock().state = JobState::Ended(Box::new(outcome));
         }));
-        lock(&self.tasks).insert(file, Task { job, handle, recording });
+        self.tasks.lock().insert(file, Task { job, handle, recording });
         Ok(Admission::Accepted)
     }
 
@@ -440,14 +439,16 @@ impl BackupRuntime for LocalBackups {
     }
 
     async fn report(&self, policy: &EtcdBackup, known: Known) -> Result<Report, String> {
-        let recording = lock(&self.tasks)
+        let recording = self
+            .tasks
+            .lock()
             .get(&self.file(policy))
             .and_then(|task| task.recording.clone());
         Ok(recording.ok_or("the recorder is not running")?.report(known))
     }
 
     async fn delete_job(&self, object: &EtcdBackup, _: &Job) -> Result<(), Error> {
-        let task = lock(&self.tasks).remove(&self.file(object));
+        let task = self.tasks.lock().remove(&self.file(object));
         if let Some(task) = task {
             task.handle.abort();
             task.handle.await.ok();
