@@ -22,7 +22,7 @@ pub(super) fn must_read_all(object: &EtcdBackup, now: Timestamp) -> bool {
     let completed = time(status.completed_at.as_ref()).unwrap_or_default();
     let week = |at: Timestamp| at.since(completed).as_secs() / WEEK_SECONDS;
     artifact.size_bytes.unsigned_abs() <= ALWAYS_READ_BYTES
-        || object.condition(RESTORABLE).is_some_and(|last| last.status != "True")
+        || object.condition(RESTORABLE).is_some_and(|last| !last.is_true())
         || week(now) > time(artifact.store.get(CHECKED_AT)).map_or(0, week)
 }
 

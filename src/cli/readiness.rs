@@ -52,7 +52,7 @@ impl Probe {
         let mut conditions = status.iter().flat_map(|status| &status.conditions);
         let ready = conditions.find(|condition| condition.kind == "Ready");
         let ready = ready.context("the operator has not observed the current spec yet")?;
-        ensure!(ready.status == "True", "the cluster is not ready: {}", ready.message);
+        ensure!(ready.is_true(), "the cluster is not ready: {}", ready.message);
         Ok(())
     }
 

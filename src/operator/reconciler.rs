@@ -39,6 +39,7 @@ pub mod runtime;
 pub mod steps;
 pub mod volume;
 
+use crate::api::status::ConditionStatus;
 use crate::etcd_client::usage::{self, Usage};
 use crate::planner::Timestamp;
 use crate::planner::state::AlarmKind;
@@ -169,7 +170,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
             .status
             .conditions
             .iter()
-            .find(|c| c.kind == DATA_VERIFIED && c.status == "False")
+            .find(|c| c.kind == DATA_VERIFIED && c.status == ConditionStatus::False)
     {
         runtime
             .emit(&Event::warning("DataDiffers", found.message.clone()))

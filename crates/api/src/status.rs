@@ -2,6 +2,11 @@
 //!
 //! Invariant: made from one plan; only the journal is carried over from an older status.
 
+mod accessors;
+
+pub use accessors::Activity;
+pub use planner::status::values::*;
+
 use kube::KubeSchema;
 use planner::migration::Outcome;
 use schemars::JsonSchema;
@@ -10,8 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::journal::JournalRecord;
 use super::schedule::rfc3339;
 use planner::Plan;
-use planner::state::HealthStatus;
-use planner::status::UPDATE_HALTED;
 
 /// Observed state of an etcd cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
@@ -106,14 +109,6 @@ pub struct EtcdClusterStatus {
     /// The operator's internal state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal: Option<JournalRecord>,
-}
-
-impl EtcdClusterStatus {
-    /// Whether a change of the operator has failed in this cluster, so that no other cluster gets it.
-    pub fn halts_updates(&self) -> bool {
-        let is_own_halt = |condition: &Condition| condition.kind == UPDATE_HALTED && condition.reason == "UpdateFailed";
-        self.conditions.iter().any(is_own_halt)
-    }
 }
 
 /// The certificate of a client.
@@ -235,13 +230,6 @@ pub struct PlanStatus {
     pub update_held: bool,
 }
 
-impl PlanStatus {
-    /// Whether all repairs, requests and maintenance are done.
-    pub fn is_at_rest(&self) -> bool {
-        self.update_held || self.next_action == "Settled"
-    }
-}
-
 /// The progress of an adoption or handover.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -327,7 +315,7 @@ impl From<&Plan> for EtcdClusterStatus {
         let generation = Some(status.observed_generation);
         EtcdClusterStatus {
             observed_generation: generation,
-            phase: Some(status.phase.clone()),
+            phase: Some(status.phase.to_string()),
             replicas: i32::try_from(status.replicas).unwrap_or(i32::MAX),
             ready_replicas: i32::try_from(status.ready_replicas).unwrap_or(i32::MAX),
             selector: None,
@@ -360,8 +348,8 @@ impl From<&Plan> for EtcdClusterStatus {
                 acting: r.acting,
             }),
             migration: status.migration.as_ref().map(|m| MigrationStatus {
-                kind: m.kind.clone(),
-                stage: m.stage.clone(),
+                kind: m.kind.to_string(),
+                stage: m.stage.to_string(),
                 message: m.message.clone(),
                 checks: m
                     .checks
@@ -387,7 +375,7 @@ impl From<&Plan> for EtcdClusterStatus {
                 .iter()
                 .map(|c| Condition {
                     kind: c.kind.clone(),
-                    status: c.status.clone(),
+                    status: c.status.to_string(),
                     reason: c.reason.clone(),
                     message: c.message.clone(),
                     last_transition_time: rfc3339(c.since),
@@ -405,14 +393,9 @@ impl From<&planner::status::MemberStatus> for MemberStatus {
         MemberStatus {
             name: m.name.clone(),
             id: m.id.map(|id| id.to_string()),
-            role: m.role.clone(),
+            role: m.role.to_string(),
             leader: m.leader,
-            health: match m.health {
-                HealthStatus::Healthy => "Healthy",
-                HealthStatus::Unhealthy => "Unhealthy",
-                HealthStatus::Unknown => "Unknown",
-            }
-            .into(),
+            health: m.health.to_string(),
             message: text(&m.message),
             health_since: rfc3339(m.health_since),
             observed_at: rfc3339(m.observed_at),

@@ -4,6 +4,7 @@
 //! member.
 
 use super::reason::{Reason, UseVolumes};
+use super::status::values::ConditionStatus;
 use super::status::{Condition, DATA_VERIFIED, UPDATE_HALTED, VOLUMES_LEFT};
 use super::verification::{self, Summary};
 use super::view::ClusterView;
@@ -137,16 +138,16 @@ pub(super) fn conditions(
                 None => draft,
             };
             let status = match draft.on {
-                Some(true) => "True",
-                Some(false) => "False",
-                None => "Unknown",
+                Some(true) => ConditionStatus::True,
+                Some(false) => ConditionStatus::False,
+                None => ConditionStatus::Unknown,
             };
             Condition {
                 kind: draft.kind.into(),
-                status: status.into(),
+                status,
                 reason: draft.reason,
                 message: draft.message,
-                since: journal.note_condition(draft.kind, status, view.now),
+                since: journal.note_condition(draft.kind, &status.to_string(), view.now),
             }
         })
         .collect()

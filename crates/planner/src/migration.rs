@@ -16,6 +16,7 @@ mod alarms;
 mod checks;
 mod setbacks;
 
+use super::status::values::{MigrationKind, MigrationStage};
 use crate::prelude::*;
 use alloc::borrow::Cow;
 use core::time::Duration;
@@ -35,10 +36,8 @@ const CONTACT_TIME: Duration = Duration::from_secs(30);
 /// The progress of a migration.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MigrationStatus {
-    /// `Adoption` or `Handover`.
-    pub kind: String,
-    /// `Checking`, `Joining`, `Joined`, `Replacing`, `Leaving` or `Left`.
-    pub stage: String,
+    pub kind: MigrationKind,
+    pub stage: MigrationStage,
     /// What the stage means for users.
     pub message: String,
     pub checks: Vec<Check>,
@@ -398,33 +397,42 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<Migrat
     };
     let (stage, message) = match goal {
         Goal::Leave if own.is_empty() => (
-            "Left",
+            MigrationStage::Left,
             "the cluster belongs to the other members: delete this EtcdCluster".to_owned(),
         ),
         Goal::Leave => (
-            "Leaving",
+            MigrationStage::Leaving,
             format!("{} of the operator's members are still voters", own.len()),
         ),
-        Goal::Join | Goal::Replace if !has_members && adopts => ("Checking", "nothing has been changed yet".to_owned()),
+        Goal::Join | Goal::Replace if !has_members && adopts => {
+            (MigrationStage::Checking, "nothing has been changed yet".to_owned())
+        }
         Goal::Join | Goal::Replace if own.len() < replicas => (
-            "Joining",
+            MigrationStage::Joining,
             format!("{} of {replicas} new members are voters; {leave}", own.len()),
         ),
-        Goal::Replace => ("Replacing", format!("{} old members are left; {leave}", external.len())),
+        Goal::Replace => (
+            MigrationStage::Replacing,
+            format!("{} old members are left; {leave}", external.len()),
+        ),
         Goal::Join if keeps_learner(view) && !has_learner => {
-            ("Joining", format!("a new member is catching up; {leave}"))
+            (MigrationStage::Joining, format!("a new member is catching up; {leave}"))
         }
-        Goal::Join if adopts => ("Joined", format!("{}; {leave}", joined_message(view))),
+        Goal::Join if adopts => (MigrationStage::Joined, format!("{}; {leave}", joined_message(view))),
         Goal::Join => (
-            "Joined",
+            MigrationStage::Joined,
             format!("{} external members are voters; {leave}", external.len()),
         ),
     };
     Some(MigrationStatus {
-        kind: if adopts { "Adoption" } else { "Handover" }.into(),
-        stage: stage.into(),
+        kind: if adopts {
+            MigrationKind::Adoption
+        } else {
+            MigrationKind::Handover
+        },
+        stage,
         message,
-        checks: if stage == "Checking" {
+        checks: if stage == MigrationStage::Checking {
             checks::all(view)
         } else {
             Vec::new()

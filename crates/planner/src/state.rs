@@ -293,7 +293,7 @@ impl Health {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
 pub enum HealthStatus {
     /// The member responded and follows a leader: it returned a linearizable member list, or as a learner names a
     /// leader in its status. Key reads are not used, because alarms and authentication may refuse them.

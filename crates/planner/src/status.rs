@@ -2,9 +2,12 @@
 //!
 //! Invariant: it is derived from one observation, so no field is older than another.
 
+pub mod values;
+
 use super::spec::Engine;
 use crate::prelude::*;
 use core::fmt;
+use values::{ClusterPhase, ConditionStatus, MemberRole};
 
 use super::conditions::conditions;
 use super::maintenance::quota;
@@ -20,13 +23,16 @@ pub const VOLUMES_LEFT: &str = "VolumesLeft";
 pub const DATA_VERIFIED: &str = "DataVerified";
 /// The condition of clusters in which a change of the operator has failed, or that it does not reach because of that.
 pub const UPDATE_HALTED: &str = "UpdateHalted";
+/// The published next action if there is none.
+pub const SETTLED: &str = "Settled";
+/// Starts the published next action if that is a wait.
+pub const WAIT_PREFIX: &str = "wait: ";
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
     /// Generation of the spec that was planned for.
     pub observed_generation: i64,
-    /// `Bootstrapping`, `Running`, `Degraded`, `QuorumLost`, ...
-    pub phase: String,
+    pub phase: ClusterPhase,
     /// Voters in the member list.
     pub replicas: u32,
     /// Healthy voters.
@@ -71,8 +77,7 @@ pub struct Status {
 pub struct MemberStatus {
     pub name: String,
     pub id: Option<MemberId>,
-    /// `Voter`, `Learner` or `None` (not in the member list).
-    pub role: String,
+    pub role: MemberRole,
     pub leader: bool,
     pub health: HealthStatus,
     /// Why the member is not healthy.
@@ -100,7 +105,7 @@ pub struct MemberStatus {
 
 impl fmt::Display for MemberStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.name, self.role.to_lowercase())?;
+        write!(f, "{} {}", self.name, self.role.to_string().to_lowercase())?;
         if self.leader {
             f.write_str(", leader")?;
         }
@@ -127,8 +132,7 @@ pub struct RecoveryStatus {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Condition {
     pub kind: String,
-    /// `True` or `False`.
-    pub status: String,
+    pub status: ConditionStatus,
     pub reason: String,
     pub message: String,
     pub since: Timestamp,
@@ -171,42 +175,42 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
         ..Status::default()
     };
     match next {
-        Next::Settled => status.next_action = "Settled".into(),
+        Next::Settled => status.next_action = SETTLED.into(),
         Next::Take { step, .. } => status.next_action = step.to_string(),
-        Next::Wait { reason, .. } => status.next_action = format!("wait: {reason}"),
+        Next::Wait { reason, .. } => status.next_action = format!("{WAIT_PREFIX}{reason}"),
         Next::Blocked { reason } => {
             status.next_action = "nothing".into();
             status.blocked_by = Some(reason.to_string());
         }
     }
-    status.phase = phase(view, next).into();
+    status.phase = phase(view, next);
     status.conditions = conditions(view, journal, next, percent);
     status
 }
 
-fn phase(view: &ClusterView<'_>, next: &Next) -> &'static str {
+fn phase(view: &ClusterView<'_>, next: &Next) -> ClusterPhase {
     if view.spec.deleting.is_some() {
-        "Deleting"
+        ClusterPhase::Deleting
     } else if view.spec.paused {
-        "Paused"
+        ClusterPhase::Paused
     } else if view.spec.replicas == 0 {
-        "Hibernating"
+        ClusterPhase::Hibernating
     } else if view.quorate {
         match next {
-            _ if view.spec.rejected.is_some() => "Refused",
-            Next::Settled => "Running",
-            Next::Take { .. } | Next::Wait { .. } => "Progressing",
-            Next::Blocked { .. } => "Degraded",
+            _ if view.spec.rejected.is_some() => ClusterPhase::Refused,
+            Next::Settled => ClusterPhase::Running,
+            Next::Take { .. } | Next::Wait { .. } => ClusterPhase::Progressing,
+            Next::Blocked { .. } => ClusterPhase::Degraded,
         }
     } else if view.denying_members().next().is_some() {
-        "AccessDenied"
+        ClusterPhase::AccessDenied
     } else if view.state.journal.cluster_id.is_none() {
         match view.spec.external_source() {
-            Some(_) => "Connecting",
-            None => "Bootstrapping",
+            Some(_) => ClusterPhase::Connecting,
+            None => ClusterPhase::Bootstrapping,
         }
     } else {
-        "QuorumLost"
+        ClusterPhase::QuorumLost
     }
 }
 
@@ -250,11 +254,10 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
                 name: m.name.clone(),
                 id,
                 role: match listed {
-                    Some(listed) if listed.learner => "Learner",
-                    Some(_) => "Voter",
-                    None => "None",
-                }
-                .into(),
+                    Some(listed) if listed.learner => MemberRole::Learner,
+                    Some(_) => MemberRole::Voter,
+                    None => MemberRole::None,
+                },
                 leader: id.is_some() && id == view.leader,
                 health,
                 message,
@@ -278,7 +281,11 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
         all.push(MemberStatus {
             name: view.name_of(listed.id),
             id: Some(listed.id),
-            role: if listed.learner { "Learner" } else { "Voter" }.into(),
+            role: if listed.learner {
+                MemberRole::Learner
+            } else {
+                MemberRole::Voter
+            },
             leader: Some(listed.id) == view.leader,
             health: HealthStatus::Unknown,
             message: match view.spec.is_external() {

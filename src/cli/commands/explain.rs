@@ -4,7 +4,9 @@ use super::cause::{brief, line};
 use super::table::{self, Paint};
 use super::{Format, Selection};
 use crate::api::schedule::parse_rfc3339;
-use crate::api::status::{Condition, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus};
+use crate::api::status::{
+    Activity, ClusterPhase, Condition, ConditionStatus, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus,
+};
 use crate::cli::describe::age;
 use crate::cli::describe::conditions::{problem, problems};
 use crate::planner::Timestamp;
@@ -56,7 +58,7 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
             .status
             .members
             .iter()
-            .filter(|member| member.health != "Healthy")
+            .filter(|member| !member.is_healthy())
             .map(|member| {
                 let why = member.message.as_deref().unwrap_or("unknown reason");
                 format!(
@@ -81,7 +83,12 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
 /// pending recovery.
 pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Format) -> String {
     if let Some(recovery) = &status.recovery {
-        let mut text = recovery_lines(recovery, approve, status.phase.as_deref() == Some("QuorumLost"), output);
+        let mut text = recovery_lines(
+            recovery,
+            approve,
+            status.phase() == Some(ClusterPhase::QuorumLost),
+            output,
+        );
         // A step of the recovery may be failing.
         if let Some(plan) = status.plan.as_ref().filter(|_| recovery.acting) {
             let _ = writeln!(text, "  now: {}", plan.next_action);
@@ -93,11 +100,11 @@ pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Fo
     };
     let since = plan.since.as_deref().and_then(parse_rfc3339);
     let time = since.map_or(String::new(), |since| format!(" (for {})", age(since)));
-    match (&plan.blocked_by, plan.next_action.strip_prefix("wait: ")) {
-        (Some(blocked), _) => format!("  blocked: {blocked}{time}\n"),
-        (None, Some(reason)) => format!("  waiting: {reason}{time}\n"),
-        (None, None) if plan.next_action == "Settled" => "  next: up to date\n".to_owned(),
-        (None, None) => format!("  next: {}{time}\n", plan.next_action),
+    match plan.activity() {
+        Activity::Blocked(reason) => format!("  blocked: {reason}{time}\n"),
+        Activity::Waiting(reason) => format!("  waiting: {reason}{time}\n"),
+        Activity::Settled => "  next: up to date\n".to_owned(),
+        Activity::Step(step) => format!("  next: {step}{time}\n"),
     }
 }
 
@@ -124,12 +131,12 @@ fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, is_lost: boo
 fn is_abnormal(condition: &Condition) -> bool {
     let normal = match condition.kind.as_str() {
         "Progressing" | "Degraded" | "Upgrading" | "Paused" | "RecoveryRequired" | "VolumeGone" | "VolumesLeft"
-        | "BackupsLeft" | "DiskFull" | "UpdateHalted" | "MembersCrashed" => "False",
+        | "BackupsLeft" | "DiskFull" | "UpdateHalted" | "MembersCrashed" => ConditionStatus::False,
         // For other tools: they repeat the others.
         "Ready" | "Reconciling" | "Stalled" => return false,
-        _ => "True",
+        _ => ConditionStatus::True,
     };
-    condition.status != normal
+    condition.status() != normal
 }
 
 fn text(
@@ -156,7 +163,7 @@ fn text(
     if let Some(migration) = &explained.migration {
         write_migration(&mut text, migration);
     }
-    for member in status.members.iter().filter(|member| member.health != "Healthy") {
+    for member in status.members.iter().filter(|member| !member.is_healthy()) {
         let time = parse_rfc3339(&member.health_since).map_or(String::new(), |since| format!(" for {}", age(since)));
         let why = member.message.as_deref().unwrap_or("unknown reason");
         let _ = writeln!(

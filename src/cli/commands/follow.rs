@@ -2,6 +2,7 @@
 //!
 //! Invariant: a timeout does not cancel the request.
 
+use crate::api::status::Activity;
 use crate::cli::backend::{Backend, KnownCluster};
 use anyhow::bail;
 use clap::Args;
@@ -59,7 +60,7 @@ pub(super) async fn follow(
         let line = match &known.status.plan {
             Some(plan) => match &plan.blocked_by {
                 Some(why) => format!("blocked: {why}"),
-                None if plan.next_action == "Settled" => "waiting for the operator".to_owned(),
+                None if plan.activity() == Activity::Settled => "waiting for the operator".to_owned(),
                 None => plan.next_action.clone(),
             },
             None => "no plan yet".to_owned(),

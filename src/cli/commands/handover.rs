@@ -7,7 +7,7 @@ use super::request;
 use super::table::{self, Paint};
 use super::{Format, Selection};
 use crate::api::convert::HANDOVER_ANNOTATION;
-use crate::api::status::MemberStatus;
+use crate::api::status::{MemberStatus, MigrationKind, MigrationStage};
 use crate::certificates::{Identity, Policy, Usage};
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::etcd_client::Listed;
@@ -79,7 +79,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         );
     }
     let migration = known.status.migration.as_ref();
-    if migration.is_some_and(|migration| migration.kind == "Adoption") {
+    if migration.is_some_and(|migration| migration.kind() == Some(MigrationKind::Adoption)) {
         bail!(
             "the adoption of {} is not finished: complete it, or set bootstrap.adopt.goal to Leave to undo it",
             known.name
@@ -103,11 +103,11 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
 /// Requests the next goal, and waits until it is reached.
 async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options) -> anyhow::Result<()> {
     let (value, stage) = match (options.join, options.leave) {
-        (true, _) => ("Join", "Joined"),
-        (_, true) => ("Leave", "Left"),
-        _ => ("Cancel", ""),
+        (true, _) => ("Join", Some(MigrationStage::Joined)),
+        (_, true) => ("Leave", Some(MigrationStage::Left)),
+        _ => ("Cancel", None),
     };
-    if options.leave && outside(known).all(|member| !is_healthy_voter(member)) {
+    if options.leave && outside(known).all(|member| !member.is_healthy_voter()) {
         bail!("no member would remain: {} has no healthy external voter", known.name);
     }
     backend.require_operator()?;
@@ -117,8 +117,8 @@ async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options) 
         return Ok(());
     }
     let is_done = |known: &KnownCluster| match &known.status.migration {
-        Some(migration) if !stage.is_empty() => migration.stage == stage && settled(known),
-        _ => stage.is_empty() && settled(known) && outside(known).next().is_none(),
+        Some(migration) if stage.is_some() => migration.stage() == stage && settled(known),
+        _ => stage.is_none() && settled(known) && outside(known).next().is_none(),
     };
     follow(backend, &known.name, wait, |_| None, is_done).await?;
     if options.cancel {
@@ -130,10 +130,6 @@ async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options) 
 
 fn outside(known: &KnownCluster) -> impl Iterator<Item = &MemberStatus> {
     known.status.members.iter().filter(|member| member.client_url.is_some())
-}
-
-fn is_healthy_voter(member: &MemberStatus) -> bool {
-    member.role == "Voter" && member.health == "Healthy"
 }
 
 /// The member list with peer URLs, from any member that responds.
@@ -259,20 +255,16 @@ fn steps(
 ) -> Vec<Step> {
     let name = &known.name;
     let all = &known.status.members;
-    let stage = known
-        .status
-        .migration
-        .as_ref()
-        .map_or("", |migration| migration.stage.as_str());
+    let stage = known.status.migration.as_ref().and_then(|migration| migration.stage());
     let unhealthy: Vec<&str> = all
         .iter()
-        .filter(|m| m.health != "Healthy")
+        .filter(|m| !m.is_healthy())
         .map(|m| m.name.as_str())
         .collect();
     let alarms: Vec<&String> = all.iter().flat_map(|m| &m.alarms).collect();
-    let healthy_outside: Vec<&MemberStatus> = outside(known).filter(|m| is_healthy_voter(m)).collect();
+    let healthy_outside: Vec<&MemberStatus> = outside(known).filter(|m| m.is_healthy_voter()).collect();
     let own = all.len() - outside(known).count();
-    let left = stage == "Left";
+    let left = stage == Some(MigrationStage::Left);
     // As many as will leave.
     let desired = own.max(1);
     let has_joined = new_member.is_none_or(|new| healthy_outside.iter().any(|member| member.name == new.name));
@@ -301,7 +293,7 @@ fn steps(
         ),
         step(
             "other members may join",
-            Some(!stage.is_empty()),
+            Some(stage.is_some()),
             format!(
                 "the operator no longer removes members that it does not run{}",
                 required_version(known)

@@ -10,6 +10,7 @@ use super::table;
 use super::{Format, Selection};
 use crate::api::convert::{DEFRAG_ANNOTATION, MOVE_LEADER_ANNOTATION, RECOVER_ANNOTATION, REPLACE_ANNOTATION};
 use crate::api::etcd_cluster::Engine;
+use crate::api::status::MemberRole;
 use crate::cli::backend::{Backend, KnownCluster};
 use anyhow::{Context, bail};
 use clap::Args;
@@ -129,7 +130,11 @@ impl FinishedMembers {
 
 pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, output: Format) -> anyhow::Result<()> {
     let (backend, known) = open(selection, &options.request).await?;
-    let voters = known.status.members.iter().filter(|member| member.role == "Voter");
+    let voters = known
+        .status
+        .members
+        .iter()
+        .filter(|member| member.role() == MemberRole::Voter);
     let to = match &options.to {
         Some(name) => {
             let names: Vec<&str> = voters.map(|member| member.name.as_str()).collect();
@@ -143,7 +148,7 @@ pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, out
             name.clone()
         }
         None => voters
-            .filter(|member| !member.leader && member.health == "Healthy")
+            .filter(|member| !member.leader && member.is_healthy())
             .min_by_key(|member| (member.raft_index_lag, member.name.clone()))
             .map(|member| member.name.clone())
             .context("there is no other healthy voter")?,

@@ -15,6 +15,7 @@ use super::status::now;
 use super::table::{self, bytes};
 use super::{Format, Selection};
 use crate::api::etcd_backup::{BackupPhase, CHECK, RESTORABLE};
+use crate::api::status::ConditionStatus;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::parse_when;
 use crate::cli::backend::{Backend, KnownCluster};
@@ -266,7 +267,7 @@ async fn check(
             let conditions = object.status.iter().flat_map(|status| &status.conditions);
             let unknown = conditions
                 .into_iter()
-                .find(|known| known.kind == RESTORABLE && known.status == "Unknown");
+                .find(|known| known.kind == RESTORABLE && known.status() == ConditionStatus::Unknown);
             let warning = unknown.map(|condition| format!("{name} {}", condition.message));
             (object, warning)
         }

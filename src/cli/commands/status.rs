@@ -7,7 +7,7 @@ use super::{Format, Selection};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::parse_rfc3339;
-use crate::api::status::{EtcdClusterStatus, MemberStatus};
+use crate::api::status::{ClusterPhase, EtcdClusterStatus, HealthStatus, MemberStatus};
 use crate::cli::backend::Processes;
 use crate::cli::describe::conditions::{problem, problems};
 use crate::cli::describe::{age, windows};
@@ -113,9 +113,9 @@ pub(super) fn days_until(moment: &str, now: i64) -> Option<i64> {
 
 fn phase(status: &EtcdClusterStatus) -> (&str, Paint) {
     let phase = status.phase.as_deref().unwrap_or("Unknown");
-    let style = match phase {
-        "Running" => Paint::Good,
-        "Degraded" | "QuorumLost" | "AccessDenied" => Paint::Bad,
+    let style = match status.phase() {
+        Some(ClusterPhase::Running) => Paint::Good,
+        Some(ClusterPhase::Degraded | ClusterPhase::QuorumLost | ClusterPhase::AccessDenied) => Paint::Bad,
         _ => Paint::Warning,
     };
     (phase, style)
@@ -241,10 +241,10 @@ fn backups_text(backups: &[EtcdBackup], output: Format, colors: bool) -> String 
 fn row(member: &MemberStatus, place: Option<String>, now: i64) -> [Cell; 11] {
     let dash = || plain("-");
     let text = |text: &Option<String>| text.clone().map_or_else(dash, plain);
-    let health = match member.health.as_str() {
-        "Healthy" => Paint::Good,
-        "Unhealthy" => Paint::Bad,
-        _ => Paint::Warning,
+    let health = match member.health() {
+        HealthStatus::Healthy => Paint::Good,
+        HealthStatus::Unhealthy => Paint::Bad,
+        HealthStatus::Unknown => Paint::Warning,
     };
     let days = member.cert_not_after.as_deref().and_then(|end| days_until(end, now));
     let certificate = days.map_or_else(dash, |days| {

@@ -4,7 +4,7 @@
 
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
-use crate::api::status::EtcdClusterStatus;
+use crate::api::status::{Activity, EtcdClusterStatus};
 use crate::cli::s3_server::{self, ObjectStore};
 use crate::etcd_client::{Access, Connections};
 use crate::operator::runtime::local::records::Layout;
@@ -55,7 +55,10 @@ pub fn ready(members: i32) -> impl Fn(&EtcdClusterStatus) -> bool {
         status.ready_replicas == members
             && status.replicas == members
             && status.members.len() == usize::try_from(members).unwrap_or(0)
-            && status.plan.as_ref().is_some_and(|plan| plan.next_action == "Settled")
+            && status
+                .plan
+                .as_ref()
+                .is_some_and(|plan| plan.activity() == Activity::Settled)
     }
 }
 

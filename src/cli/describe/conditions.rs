@@ -1,29 +1,29 @@
 //! Selects and describes the conditions that report a problem.
 
-use crate::api::status::{Condition, EtcdClusterStatus};
+use crate::api::status::{Condition, ConditionStatus, EtcdClusterStatus};
 
 /// Conditions that describe a problem of a cluster that works, by the status that they have then.
-const PROBLEMS: [(&str, &str); 13] = [
-    ("OldQuorumKept", "False"),
-    ("UpdateHalted", "True"),
-    ("DataVerified", "False"),
-    ("MembersCrashed", "True"),
-    ("StorageReady", "False"),
-    ("DiskFull", "True"),
-    ("CertificatesValid", "False"),
-    ("BackupReady", "False"),
-    ("PlatformReady", "False"),
-    ("Spread", "False"),
-    ("VolumesLeft", "True"),
-    ("BackupsLeft", "True"),
-    ("ClientsWithinLimits", "False"),
+const PROBLEMS: [(&str, ConditionStatus); 13] = [
+    ("OldQuorumKept", ConditionStatus::False),
+    ("UpdateHalted", ConditionStatus::True),
+    ("DataVerified", ConditionStatus::False),
+    ("MembersCrashed", ConditionStatus::True),
+    ("StorageReady", ConditionStatus::False),
+    ("DiskFull", ConditionStatus::True),
+    ("CertificatesValid", ConditionStatus::False),
+    ("BackupReady", ConditionStatus::False),
+    ("PlatformReady", ConditionStatus::False),
+    ("Spread", ConditionStatus::False),
+    ("VolumesLeft", ConditionStatus::True),
+    ("BackupsLeft", ConditionStatus::True),
+    ("ClientsWithinLimits", ConditionStatus::False),
 ];
 
 /// Conditions that report a problem.
 pub fn problems(status: &EtcdClusterStatus) -> impl Iterator<Item = &Condition> {
     status.conditions.iter().filter(|condition| {
         // A new cluster has no backup yet.
-        let is_listed = PROBLEMS.contains(&(condition.kind.as_str(), condition.status.as_str()));
+        let is_listed = PROBLEMS.contains(&(condition.kind.as_str(), condition.status()));
         (is_listed && condition.reason != "NoneVerified") || condition.reason == "ComparisonFailed"
     })
 }

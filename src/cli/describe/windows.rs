@@ -18,7 +18,7 @@ pub fn problem(policy: &EtcdBackup, now: Timestamp) -> Option<String> {
         .archive()
         .and_then(|archive| parse_rfc3339(archive.observed_at.as_ref()?));
     match (policy.condition(ARCHIVING), observed) {
-        (Some(condition), _) if condition.status != "True" => Some(condition.message.clone()),
+        (Some(condition), _) if !condition.is_true() => Some(condition.message.clone()),
         (Some(_), Some(observed)) if now.since(observed) <= STATUS_MAX_AGE => None,
         (_, Some(observed)) => Some(format!(
             "its state has been unknown since {}: check the operator",

@@ -6,13 +6,14 @@ use super::history::Sample;
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::{Schedule, parse_rfc3339};
-use crate::api::status::{Condition, EtcdClusterStatus, MemberStatus};
+use crate::api::status::{Activity, ClusterPhase, Condition, EtcdClusterStatus, MemberRole, MemberStatus};
 use crate::cli::backend::ClusterEvent;
 use crate::cli::describe::conditions::{problem, problems};
 use crate::etcd_client::usage::Usage;
 use crate::operator::reconciler::preview::{ClusterPlan, Ending};
 use crate::planner::Timestamp;
 use crate::planner::cause::{short, truncate};
+use crate::planner::status::WAIT_PREFIX;
 use kube::ResourceExt;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -203,7 +204,7 @@ fn condition<'a>(status: &'a EtcdClusterStatus, kind: &str) -> Option<&'a Condit
 
 /// Starts with a capital letter, and has no prefix of the planner's.
 fn sentence(text: &str) -> String {
-    let text = text.strip_prefix("wait: ").unwrap_or(text);
+    let text = text.strip_prefix(WAIT_PREFIX).unwrap_or(text);
     let mut letters = text.chars();
     // Names of members and fields keep their case.
     let is_name = text
@@ -218,8 +219,7 @@ fn sentence(text: &str) -> String {
 
 /// `others` are problems that the status does not have.
 pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
-    let phase = status.phase.as_deref().unwrap_or_default();
-    let is_true = |kind: &str| condition(status, kind).is_some_and(|condition| condition.status == "True");
+    let is_true = |kind: &str| condition(status, kind).is_some_and(|condition| condition.is_true());
     let has_alarm = |alarm: &str| {
         status
             .members
@@ -234,40 +234,42 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
     );
     let problems: Vec<String> = problems(status).map(problem).chain(others.iter().cloned()).collect();
     let problems: Vec<String> = problems.iter().map(|problem| sentence(problem)).collect();
-    let (level, headline, detail) = match phase {
-        "" => (
+    let (level, headline, detail) = match status.phase() {
+        _ if status.phase.is_none() => (
             Level::Working,
             "No status yet",
             "The operator has not seen this cluster".to_owned(),
         ),
-        "Deleting" => (Level::Working, "Being deleted", healthy),
-        "Refused" => (
+        Some(ClusterPhase::Deleting) => (Level::Working, "Being deleted", healthy),
+        Some(ClusterPhase::Refused) => (
             Level::Warning,
             "Invalid spec",
             "The last accepted spec remains in effect".to_owned(),
         ),
-        "QuorumLost" if is_recovering => (Level::Critical, "Recovering from a lost quorum", healthy),
-        "QuorumLost" => (Level::Critical, "Quorum lost: writes fail", healthy),
-        "AccessDenied" => (
+        Some(ClusterPhase::QuorumLost) if is_recovering => (Level::Critical, "Recovering from a lost quorum", healthy),
+        Some(ClusterPhase::QuorumLost) => (Level::Critical, "Quorum lost: writes fail", healthy),
+        Some(ClusterPhase::AccessDenied) => (
             Level::Warning,
             "Access denied: its state is unknown",
             "The members and the operator do not accept each other's credentials".to_owned(),
         ),
-        "Bootstrapping" if is_blocked => (Level::Warning, "Cannot start", "It was never running".to_owned()),
-        "Bootstrapping" => (Level::Working, "Starting", healthy),
-        "Hibernating" => (
+        Some(ClusterPhase::Bootstrapping) if is_blocked => {
+            (Level::Warning, "Cannot start", "It was never running".to_owned())
+        }
+        Some(ClusterPhase::Bootstrapping) => (Level::Working, "Starting", healthy),
+        Some(ClusterPhase::Hibernating) => (
             Level::Healthy,
             "Hibernating",
             "All members are stopped, and their data is kept".to_owned(),
         ),
         _ if has_alarm("NOSPACE") => (Level::Critical, "Database full: writes fail", healthy),
         _ if has_alarm("CORRUPT") => (Level::Critical, "Corrupt data", healthy),
-        "Paused" => (Level::Warning, "Paused: failures are not repaired", healthy),
-        "Degraded" => (Level::Warning, "Needs attention", healthy),
+        Some(ClusterPhase::Paused) => (Level::Warning, "Paused: failures are not repaired", healthy),
+        Some(ClusterPhase::Degraded) => (Level::Warning, "Needs attention", healthy),
         _ if is_true("Upgrading") => (Level::Working, "Updating", healthy),
         _ if status.ready_replicas < status.replicas => (Level::Warning, "Degraded, repair in progress", healthy),
         _ if !problems.is_empty() => (Level::Warning, "Available, with a problem", healthy),
-        "Running" => (Level::Healthy, "Healthy", healthy),
+        Some(ClusterPhase::Running) => (Level::Healthy, "Healthy", healthy),
         _ => (Level::Working, "Changing", healthy),
     };
     Verdict {
@@ -283,7 +285,7 @@ pub fn next(status: &EtcdClusterStatus, plan: Option<&ClusterPlan>) -> Next {
     let Some(current) = &status.plan else {
         return Next::unknown();
     };
-    if current.next_action == "Settled" {
+    if current.activity() == Activity::Settled {
         return Next {
             text: "Nothing: it is up to date".to_owned(),
             ..Next::default()
@@ -298,7 +300,7 @@ pub fn next(status: &EtcdClusterStatus, plan: Option<&ClusterPlan>) -> Next {
     let text = sentence(&current.next_action);
     let because = condition(status, "Progressing").map(|progressing| sentence(&progressing.message));
     // The plan starts with the current step, unless the operator waits.
-    let current_steps = usize::from(!current.next_action.starts_with("wait: "));
+    let current_steps = usize::from(matches!(current.activity(), Activity::Step(_)));
     let steps = plan.map(|plan| {
         let steps = plan.steps.iter().skip(current_steps);
         steps
@@ -353,7 +355,7 @@ pub fn failed_backup(backups: &[EtcdBackup]) -> Option<String> {
 }
 
 fn writes_fail(status: &EtcdClusterStatus) -> bool {
-    status.phase.as_deref() == Some("QuorumLost") || status.members.iter().any(|member| !member.alarms.is_empty())
+    status.phase() == Some(ClusterPhase::QuorumLost) || status.members.iter().any(|member| !member.alarms.is_empty())
 }
 
 /// `approve` is how the pending recovery is approved; `others` are problems that the status does not have.
@@ -362,10 +364,15 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
     let blocked = status.plan.as_ref().and_then(|plan| plan.blocked_by.as_deref());
     match (&status.recovery, blocked) {
         (Some(recovery), Some(_)) if !recovery.acting => {
- let first = match status.phase.as_deref() { Some("QuorumLost") => "Bring the missing members back. If that is impossible, approve the recovery", _ => "Approve or withdraw the restore" };
- tasks.push(Task { text: format!( "{first}: {}",
-                    recovery.plan.split("; evidence: ").next().unwrap_or_default()
-                ),
+            let first = match status.phase() {
+                Some(ClusterPhase::QuorumLost) => {
+                    "Bring the missing members back. If that is impossible, approve the recovery"
+                }
+                _ => "Approve or withdraw the restore",
+            };
+            let plan = recovery.plan.split("; evidence: ").next().unwrap_or_default();
+            tasks.push(Task {
+                text: format!("{first}: {plan}"),
                 command: None,
             });
             tasks.push(Task {
@@ -373,16 +380,19 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
                 command: approve,
             });
         }
-        (_, Some(_)) if status.phase.as_deref() == Some("Hibernating") => {}
+        (_, Some(_)) if status.phase() == Some(ClusterPhase::Hibernating) => {}
         (_, Some(why)) => tasks.push(Task {
             text: sentence(why),
             command: None,
         }),
         (_, None) if writes_fail(status) => tasks.push(Task {
- text: "Writes fail. The operator is working on it; if nothing changes within minutes, find out what it waits for".to_owned(),
- command: Some("kubectl quorate explain".to_owned()),
- }),
- (_, None) => {} }
+            text: "Writes fail. The operator is working on it; if nothing changes within minutes, \
+                   find out what it waits for"
+                .to_owned(),
+            command: Some("kubectl quorate explain".to_owned()),
+        }),
+        (_, None) => {}
+    }
     const ACTIONABLE: [&str; 7] = [
         "MembersCrashed",
         "BackupReady",
@@ -408,9 +418,9 @@ pub fn member(member: &MemberStatus, pid: Option<i32>, now: Timestamp) -> Member
     let expiry = member.cert_not_after.as_deref().and_then(parse_rfc3339);
     MemberData {
         name: member.name.clone(),
-        role: match member.role.as_str() {
-            "None" => "Not in the cluster".to_owned(),
-            role => role.to_owned(),
+        role: match member.role() {
+            MemberRole::None => "Not in the cluster".to_owned(),
+            role => role.to_string(),
         },
         leader: member.leader,
         health: member.health.clone(),

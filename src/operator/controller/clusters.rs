@@ -10,7 +10,7 @@ use super::Context;
 use super::watches::Change;
 use super::workers::{Queued, Requeue, WakeReason, Work};
 use crate::api::schedule::rfc3339;
-use crate::api::status::Condition;
+use crate::api::status::{ClusterPhase, Condition, ConditionStatus};
 use crate::api::status::{EtcdClusterStatus, PlanStatus};
 use crate::api::{EtcdBackup, EtcdCluster, decode};
 use crate::operator::reconciler::pace::Pace;
@@ -257,19 +257,19 @@ async fn refuse(context: &Context, object: &EtcdCluster, why: &str) -> Result<()
         ..object.status.clone().unwrap_or_default()
     };
     // The members are not observed meanwhile, so their last state must not be shown as the current one.
-    status.phase = Some("Refused".to_owned());
+    status.phase = Some(ClusterPhase::Refused.to_string());
     let now = rfc3339(context.runtime.environment.timestamp());
     for condition in &mut status.conditions {
-        (condition.status, condition.reason) = ("Unknown".to_owned(), "SpecRefused".to_owned());
+        (condition.status, condition.reason) = (ConditionStatus::Unknown.to_string(), "SpecRefused".to_owned());
         condition.last_transition_time.clone_from(&now);
     }
     status
         .conditions
         .retain(|condition| !["Ready", "Stalled"].contains(&condition.kind.as_str()));
     status.conditions.extend(
-        [("Ready", "False"), ("Stalled", "True")].map(|(kind, value)| Condition {
+        [("Ready", ConditionStatus::False), ("Stalled", ConditionStatus::True)].map(|(kind, value)| Condition {
             kind: kind.to_owned(),
-            status: value.to_owned(),
+            status: value.to_string(),
             reason: "SpecRefused".to_owned(),
             message: why.to_owned(),
             last_transition_time: now.clone(),

@@ -8,7 +8,7 @@ use super::backups::policy_of;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::etcd_backup::Verify;
 use crate::api::schedule::parse_rfc3339;
-use crate::api::status::Condition;
+use crate::api::status::{Condition, ConditionStatus};
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::operator::runtime::kubernetes::cache::Cache;
 use crate::planner::Timestamp;
@@ -186,10 +186,10 @@ fn purpose(backup: &EtcdBackup) -> (Option<String>, String) {
 }
 
 fn truth(condition: &Condition) -> f64 {
-    match condition.status.as_str() {
-        "True" => 1.0,
-        "False" => 0.0,
-        _ => -1.0,
+    match condition.status() {
+        ConditionStatus::True => 1.0,
+        ConditionStatus::False => 0.0,
+        ConditionStatus::Unknown => -1.0,
     }
 }
 

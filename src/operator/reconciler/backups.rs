@@ -17,6 +17,7 @@ mod recorder;
 use super::runtime::{Error, Event};
 use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, POD_BLOCKED, RESTORABLE};
 use crate::api::schedule::rfc3339;
+use crate::api::status::ConditionStatus;
 use crate::api::{EtcdBackup, convert, decode};
 use crate::backup::continuous::report::{Known, Report};
 use crate::backup::run::Outcome;
@@ -334,7 +335,7 @@ pub async fn report_queued(runtime: &impl BackupRuntime, object: &EtcdBackup, wh
         return Ok(());
     }
     (status.phase, status.message) = (Some(BackupPhase::Pending), Some(why.to_owned()));
-    lifecycle::set_condition(&mut status, "Ready", "False", QUEUED, why, runtime.now());
+    lifecycle::set_condition(&mut status, "Ready", ConditionStatus::False, QUEUED, why, runtime.now());
     publish(runtime, object, status, None).await
 }
 
@@ -349,7 +350,14 @@ pub async fn report_failure(runtime: &impl BackupRuntime, object: &EtcdBackup, e
         return Ok(());
     }
     let mut status = object.status.clone().unwrap_or_default();
-    lifecycle::set_condition(&mut status, "Ready", "False", RECONCILE_FAILED, &why, runtime.now());
+    lifecycle::set_condition(
+        &mut status,
+        "Ready",
+        ConditionStatus::False,
+        RECONCILE_FAILED,
+        &why,
+        runtime.now(),
+    );
     status.message = Some(why);
     publish(runtime, object, status, Some(event)).await
 }
@@ -363,8 +371,8 @@ async fn report_blocked(
 ) -> Result<(), Error> {
     let mut status = object.status.clone().unwrap_or_default();
     let (kind, value) = match purpose {
-        Purpose::Check => (RESTORABLE, "Unknown"),
-        Purpose::Take | Purpose::Remove | Purpose::Record => ("Ready", "False"),
+        Purpose::Check => (RESTORABLE, ConditionStatus::Unknown),
+        Purpose::Take | Purpose::Remove | Purpose::Record => ("Ready", ConditionStatus::False),
     };
     status
         .conditions
@@ -385,7 +393,7 @@ async fn report(
     let (reason, why) = obstacle.describe();
     let event = (status.message.as_deref() != Some(why)).then(|| Event::warning(reason, why));
     status.message = Some(why.to_owned());
-    lifecycle::set_condition(&mut status, "Ready", "False", reason, why, runtime.now());
+    lifecycle::set_condition(&mut status, "Ready", ConditionStatus::False, reason, why, runtime.now());
     publish(runtime, object, status, event).await
 }
 

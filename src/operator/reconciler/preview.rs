@@ -104,7 +104,7 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
     Ok(ClusterPlan {
         namespace: None,
         name: spec.name.clone(),
-        phase: current.status.phase,
+        phase: current.status.phase.to_string(),
         once_replacing: later.iter().map(planned).collect(),
         notes,
         steps: forecast.steps.iter().map(planned).collect(),

@@ -35,6 +35,7 @@ pub mod secure;
 pub mod up;
 mod upstream;
 
+use crate::api::status::MemberRole;
 use crate::backup::run::SourceCluster;
 use crate::etcd_client::login;
 use crate::operator::reconciler::access::AccessSync;
@@ -192,7 +193,11 @@ impl Runtime for LocalRuntime {
     }
 
     async fn publish(&mut self, plan: &Plan) -> Result<(), Error> {
-        let learners = plan.status.members.iter().filter(|member| member.role == "Learner");
+        let learners = plan
+            .status
+            .members
+            .iter()
+            .filter(|member| member.role == MemberRole::Learner);
         self.learners = learners.map(|member| member.name.clone()).collect();
         self.write_client_env(plan)?;
         Ok(self.write_status(plan)?)

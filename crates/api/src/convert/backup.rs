@@ -160,9 +160,7 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         .and_then(|t| t.parse().ok())
         .map(Timestamp);
     let is_blocked = object.artifact().is_none() && object.pod_problem().is_some();
-    let dispute = object
-        .condition("Verified")
-        .filter(|verified| verified.status == "False");
+    let dispute = object.condition("Verified").filter(|verified| verified.is_false());
     let dispute = dispute.map(|verified| format!("the members disagree on its data: {}", verified.message));
     Some(backup::Run {
         name: object.name_any(),

@@ -4,6 +4,7 @@ use crate::journal::RecoverySource;
 use crate::prelude::*;
 use crate::spec::ClusterSpec;
 use crate::state::{ClusterState, Data, ListedMember, Member, MemberReport, Origin, Process};
+use crate::status::values::ConditionStatus;
 use crate::step::{CreateMode, MemberRef, StartMode, Step};
 use crate::{BackgroundTask, Journal, MemberId, Next, Plan};
 
@@ -117,7 +118,7 @@ impl<'a> Facts<'a> {
             .status
             .conditions
             .iter()
-            .any(|c| c.kind == "Available" && c.status == "True");
+            .any(|c| c.kind == "Available" && c.status == ConditionStatus::True);
         if available && self.confirmed.is_none() {
             wrong.push("status is Available although no quorum confirmed a read".into());
         }

@@ -1,7 +1,7 @@
 //! Scripted scenarios: `testdata/*.txt` describe what happens to a cluster and what the operator does, step by step.
 //!
 //! A script consists of blocks separated by empty lines: commands, then `----`, then their output. `#` starts a
-//! comment. `UPDATE=1 cargo test -p quorate planner` writes the current output; review the difference before you commit
+//! comment. `UPDATE=1 cargo test -p quorate-planner` writes the current output; review the difference before you commit
 //! it.
 //!
 //! - `bootstrap N` creates a cluster of N members named a, b, c, ...; a leads
@@ -44,6 +44,7 @@ use crate::prelude::*;
 use crate::spec::Mode;
 use crate::spec::RestoreRequest;
 use crate::state::{AdoptedService, Rejected, Route};
+use crate::status::values::ConditionStatus;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
@@ -476,9 +477,9 @@ impl Script {
         for c in status
             .conditions
             .iter()
-            .filter(|c| c.kind != "DataVerified" || c.status == "False")
+            .filter(|c| c.kind != "DataVerified" || c.status == ConditionStatus::False)
         {
-            if (c.status == "True") != good.contains(&c.kind.as_str()) {
+            if (c.status == ConditionStatus::True) != good.contains(&c.kind.as_str()) {
                 let _ = writeln!(out, "{}={} {}: {}", c.kind, c.status, c.reason, c.message);
             }
         }

@@ -56,7 +56,7 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
             };
             facts.backups.problem = problem("BackupReady").or_else(|| problem("BackupsLeft"));
             facts.crashes = problem("MembersCrashed");
-            let is_different = |found: &&Condition| found.kind == DATA_VERIFIED && found.status == "False";
+            let is_different = |found: &&Condition| found.kind == DATA_VERIFIED && found.is_false();
             facts.difference = problems(&known.status)
                 .find(is_different)
                 .map(|found| found.message.clone());
@@ -110,7 +110,7 @@ fn managed(known: &KnownCluster) -> Managed {
                 .status
                 .conditions
                 .iter()
-                .find(|condition| condition.kind == "Spread" && condition.status == "False")
+                .find(|condition| condition.kind == "Spread" && condition.is_false())
                 .map(|condition| condition.message.clone()),
         },
     }

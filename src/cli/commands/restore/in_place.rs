@@ -4,6 +4,7 @@
 
 use super::{Options, Plan, summary};
 use crate::api::convert::{RECOVER_ANNOTATION, RESTORE_ANNOTATION};
+use crate::api::status::ClusterPhase;
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::commands::follow::{WaitOptions, follow, settled};
 use crate::cli::commands::request::{annotate, token};
@@ -38,15 +39,20 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     backend.require_operator()?;
     let name = &known.name;
-    match known.status.phase.as_deref() {
+    match known.status.phase() {
         _ if known.is_external() => {
             bail!("the members of {name} are external: restore it where it runs, or into a new cluster with --plan")
         }
-        Some("QuorumLost") => bail!(
+        Some(ClusterPhase::QuorumLost) => bail!(
             "{name} has no quorum: set spec.recovery.from to Backup and spec.recovery.backupRef.name to {}, then approve the plan",
             plan.backup
         ),
-        Some(phase @ ("Paused" | "Hibernating" | "Deleting" | "Bootstrapping")) => {
+        Some(
+            phase @ (ClusterPhase::Paused
+            | ClusterPhase::Hibernating
+            | ClusterPhase::Deleting
+            | ClusterPhase::Bootstrapping),
+        ) => {
             bail!("{name} is {phase}: only a running cluster can be restored in place")
         }
         _ if known.status.recovery.as_ref().is_some_and(|recovery| recovery.acting) => {
@@ -137,7 +143,7 @@ fn refusal<'a>(known: &'a KnownCluster, hash: Option<&str>) -> Option<&'a str> {
         .status
         .conditions
         .iter()
-        .filter(|known| known.kind == "Stalled" && known.status == "True");
+        .filter(|known| known.kind == "Stalled" && known.is_true());
     stalled
         .find(|known| ["RestoreRefused", "BackupBeforeRestore"].contains(&known.reason.as_str()))
         .map(|known| known.message.as_str())
@@ -172,7 +178,7 @@ async fn confirm(
     .await?;
     let offer = offer(&now).with_context(|| refusal(&now, None).unwrap_or_default().to_owned())?;
     // The operator offers an older backup in place of an unusable one, and has plans of its own if quorum is lost meanwhile.
-    if now.status.phase.as_deref() == Some("QuorumLost")
+    if now.status.phase() == Some(ClusterPhase::QuorumLost)
         || !offer.plan.contains(&format!("restore backup {} ", plan.backup))
     {
         bail!(

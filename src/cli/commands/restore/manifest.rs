@@ -3,6 +3,7 @@
 use super::Plan;
 use crate::api::EtcdBackup;
 use crate::api::etcd_cluster::{EtcdClusterSpec, RecoverySource};
+use crate::api::status::ClusterPhase;
 use crate::cli::backend::KnownCluster;
 use crate::planner::continuous::Target;
 use crate::planner::resources::short_hash;
@@ -17,7 +18,7 @@ pub(super) fn add(
     objects: &[EtcdBackup],
     into: &str,
 ) -> anyhow::Result<()> {
-    if known.status.phase.as_deref() == Some("Running")
+    if known.status.phase() == Some(ClusterPhase::Running)
         || known.status.plan.as_ref().is_some_and(|plan| plan.update_held)
     {
         plan.warnings.push(format!(

@@ -13,9 +13,7 @@ pub(super) fn find(objects: &[EtcdBackup], target: Target) -> anyhow::Result<(St
         .iter()
         .filter_map(|policy| Some((policy, convert::continuous(policy)?)))
     {
-        let is_recording = policy
-            .condition(ARCHIVING)
-            .is_some_and(|condition| condition.status == "True");
+        let is_recording = policy.condition(ARCHIVING).is_some_and(|condition| condition.is_true());
         open = archive.windows.last().filter(|_| is_recording).cloned().or(open);
         windows.extend(archive.windows);
     }

@@ -68,7 +68,7 @@ impl KubernetesBackups<'_> {
         let status = cluster.status.clone().unwrap_or_default();
         let serving = status.members.iter();
         let is_recorder = object.spec.continuous.is_some();
-        let serving = serving.filter(|member| member.role == "Voter" && member.health == "Healthy");
+        let serving = serving.filter(|member| member.is_healthy_voter());
         let (external, own): (Vec<_>, Vec<_>) = serving.partition(|member| member.client_url.is_some());
         let external = match is_recorder {
             true => status

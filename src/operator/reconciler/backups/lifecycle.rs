@@ -10,7 +10,7 @@ use super::{Attempt, Job, JobState, Purpose, REQUEUE_WAITING};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::{BackupPhase, CHECK, CHECKED_AT, DeletionPolicy, EtcdBackupStatus, PRUNE, RESTORABLE};
 use crate::api::schedule::{parse_rfc3339, rfc3339};
-use crate::api::status::Condition;
+use crate::api::status::{Condition, ConditionStatus};
 use crate::backup::run::Outcome;
 use crate::operator::reconciler::runtime::Event;
 use crate::planner::Timestamp;
@@ -138,7 +138,7 @@ fn next_check(object: &EtcdBackup, basis: &str) -> Option<Timestamp> {
     let is_unknown = status
         .conditions
         .iter()
-        .any(|known| known.kind == RESTORABLE && known.status == "Unknown");
+        .any(|known| known.kind == RESTORABLE && known.status() == ConditionStatus::Unknown);
     Some(
         last.unwrap_or_default()
             .plus(if is_unknown { RECHECK_INTERVAL } else { CHECK_INTERVAL }),
@@ -149,23 +149,31 @@ fn next_check(object: &EtcdBackup, basis: &str) -> Option<Timestamp> {
 fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp) -> Option<Event> {
     let before = status.message.take();
     let (value, reason, message) = match (outcome.error(), &outcome.defect) {
-        (None, _) => ("True", "Stored", "the backup is in its store".to_owned()),
-        (Some(why), Some(defect)) => ("False", defect.as_str(), format!("cannot be restored: {why}")),
-        (Some(why), None) => ("Unknown", "StoreUnreachable", format!("could not be checked: {why}")),
+        (None, _) => (ConditionStatus::True, "Stored", "the backup is in its store".to_owned()),
+        (Some(why), Some(defect)) => (
+            ConditionStatus::False,
+            defect.as_str(),
+            format!("cannot be restored: {why}"),
+        ),
+        (Some(why), None) => (
+            ConditionStatus::Unknown,
+            "StoreUnreachable",
+            format!("could not be checked: {why}"),
+        ),
     };
     set_condition(status, RESTORABLE, value, reason, &message, now);
-    if value != "Unknown" {
-        status.phase = Some(if value == "True" {
+    if value != ConditionStatus::Unknown {
+        status.phase = Some(if value == ConditionStatus::True {
             BackupPhase::Completed
         } else {
             BackupPhase::Unusable
         });
         set_condition(status, "Ready", value, reason, &message, now);
     }
-    status.message = Some(message).filter(|_| value != "True");
+    status.message = Some(message).filter(|_| value != ConditionStatus::True);
     let news = status.message.as_ref().filter(|_| status.message != before)?;
     Some(Event::warning(
-        if value == "False" {
+        if value == ConditionStatus::False {
             "BackupUnusable"
         } else {
             "BackupUnchecked"
@@ -285,11 +293,18 @@ pub fn record(
     };
     status.message = Some(event.message.clone());
     if status.phase == Some(BackupPhase::Failed) {
-        set_condition(&mut status, "Ready", "False", "Failed", why, now);
+        set_condition(&mut status, "Ready", ConditionStatus::False, "Failed", why, now);
         // Without it, tools that follow kstatus would wait for a success that never comes.
-        set_condition(&mut status, "Stalled", "True", "Failed", why, now);
+        set_condition(&mut status, "Stalled", ConditionStatus::True, "Failed", why, now);
     } else {
-        set_condition(&mut status, "Ready", "False", RETRYING, &event.message, now);
+        set_condition(
+            &mut status,
+            "Ready",
+            ConditionStatus::False,
+            RETRYING,
+            &event.message,
+            now,
+        );
     }
     (status, Some(event))
 }
@@ -298,14 +313,14 @@ pub fn record(
 pub(super) fn set_condition(
     status: &mut EtcdBackupStatus,
     kind: &str,
-    value: &str,
+    value: ConditionStatus,
     reason: &str,
     message: &str,
     now: Timestamp,
 ) {
     let mut condition = Condition {
         kind: kind.into(),
-        status: value.into(),
+        status: value.to_string(),
         reason: reason.into(),
         message: message.into(),
         last_transition_time: rfc3339(now),
@@ -314,7 +329,7 @@ pub(super) fn set_condition(
     let Some(known) = status.conditions.iter_mut().find(|known| known.kind == kind) else {
         return status.conditions.push(condition);
     };
-    if known.status == value && known.reason == reason {
+    if known.status() == value && known.reason == reason {
         condition.last_transition_time.clone_from(&known.last_transition_time);
     }
     *known = condition;
@@ -453,7 +468,7 @@ mod tests {
         set_condition(
             object.status.as_mut().unwrap(),
             "Ready",
-            "False",
+            ConditionStatus::False,
             "PodBlocked",
             "no image",
             NOW,

@@ -14,6 +14,7 @@ use super::{
 use crate::api::continuous::ARCHIVING;
 use crate::api::etcd_backup::{BackupPhase, POD_BLOCKED};
 use crate::api::schedule::rfc3339;
+use crate::api::status::ConditionStatus;
 use crate::api::{EtcdBackup, convert, decode};
 use crate::operator::reconciler::runtime::{Error, Event};
 use crate::planner::backup::{self, Phase, Run, ScheduleState};
@@ -129,10 +130,10 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         (problem, pause) = (Some((POD_BLOCKED, why)), pause.min(REQUEUE_REJECTED));
     }
     let (ready, reason, message) = match &problem {
-        Some((reason, why)) => ("False", *reason, why.as_str()),
-        None if policy.suspended => ("True", "Suspended", "suspend is true"),
-        None if is_untried => ("True", "Scheduled", UNTRIED),
-        None => ("True", "Scheduled", "backups are taken on schedule"),
+        Some((reason, why)) => (ConditionStatus::False, *reason, why.as_str()),
+        None if policy.suspended => (ConditionStatus::True, "Suspended", "suspend is true"),
+        None if is_untried => (ConditionStatus::True, "Scheduled", UNTRIED),
+        None => (ConditionStatus::True, "Scheduled", "backups are taken on schedule"),
     };
     set_condition(&mut status, "Ready", ready, reason, message, now);
     // A blocked check or removal does not stop new backups, so only the message reports it.
@@ -168,7 +169,7 @@ fn backup_problem(children: &[Arc<EtcdBackup>]) -> Option<(&str, String)> {
         let run = convert::run(child)?;
         let unready = child
             .condition("Ready")
-            .filter(|ready| ready.status == "False" && ready.reason != QUEUED);
+            .filter(|ready| ready.is_false() && ready.reason != QUEUED);
         (!run.phase.open() || unready.is_some()).then_some((run, unready))
     });
     let (run, unready) = runs.max_by_key(|(run, _)| run.scheduled)?;
@@ -198,7 +199,7 @@ mod tests {
         let status = child.status.get_or_insert_default();
         status.phase = Some(phase);
         if let Some(reason) = unready {
-            set_condition(status, "Ready", "False", reason, "why", Timestamp(0));
+            set_condition(status, "Ready", ConditionStatus::False, reason, "why", Timestamp(0));
         }
         Arc::new(child)
     }

@@ -10,6 +10,7 @@ use super::{Admission, Attempt, BackupRuntime, JobState, Purpose};
 use crate::api::continuous::{ARCHIVING, ArchiveStatus};
 use crate::api::etcd_backup::{CHECK, EtcdBackupStatus, POD_BLOCKED};
 use crate::api::schedule::parse_rfc3339;
+use crate::api::status::ConditionStatus;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, Report};
 use crate::operator::reconciler::runtime::{Error, Event};
@@ -50,7 +51,14 @@ pub(super) async fn reconcile<R: BackupRuntime>(
             return Ok((Some(R::REPORT_INTERVAL), None));
         }
         match policy.continuous {
-            Some(_) => set_condition(status, ARCHIVING, "False", "Suspended", "suspend is true", now),
+            Some(_) => set_condition(
+                status,
+                ARCHIVING,
+                ConditionStatus::False,
+                "Suspended",
+                "suspend is true",
+                now,
+            ),
             None => {
                 status.archive = None;
                 status.conditions.retain(|known| known.kind != ARCHIVING);
@@ -62,7 +70,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         set_condition(
             status,
             ARCHIVING,
-            "Unknown",
+            ConditionStatus::Unknown,
             "Starting",
             "the recorder is starting",
             now,
@@ -71,7 +79,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     };
     // Each new status wakes the worker, so the time of the last query limits the rate.
     let is_new = parse_rfc3339(&before.last_transition_time).is_some_and(|since| now.since(since) < URGENT_FOR);
-    let interval = R::REPORT_INTERVAL / if before.status != "True" && is_new { URGENCY } else { 1 };
+    let interval = R::REPORT_INTERVAL / if !before.is_true() && is_new { URGENCY } else { 1 };
     let observed = object
         .archive()
         .and_then(|archive| parse_rfc3339(archive.observed_at.as_ref()?));
@@ -83,16 +91,23 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         return Ok((Some(interval - age), None));
     }
     let (value, (reason, message)) = match query(runtime, object, runs).await? {
-        Response::Blocked(why) => ("Unknown", (POD_BLOCKED.to_owned(), why)),
-        Response::Missing(why) => ("Unknown", ("NoReport".to_owned(), why)),
+        Response::Blocked(why) => (ConditionStatus::Unknown, (POD_BLOCKED.to_owned(), why)),
+        Response::Missing(why) => (ConditionStatus::Unknown, ("NoReport".to_owned(), why)),
         Response::Report(report) => {
             let restored = runtime.provenance(object).map(|(id, _)| id);
             if let Some(request) = extra_snapshot(policy, runs, restored, now).filter(|_| report.needs_snapshot) {
                 runtime.create(object, &request).await?;
             }
             status.archive = report.archive.or(status.archive.take());
-            let recording = || ("True", ("Recording".to_owned(), "every write is archived".to_owned()));
-            report.problem.map_or_else(recording, |problem| ("False", problem))
+            let recording = || {
+                (
+                    ConditionStatus::True,
+                    ("Recording".to_owned(), "every write is archived".to_owned()),
+                )
+            };
+            report
+                .problem
+                .map_or_else(recording, |problem| (ConditionStatus::False, problem))
         }
     };
     let archive = status.archive.get_or_insert_default();

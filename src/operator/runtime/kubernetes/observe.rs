@@ -356,13 +356,8 @@ impl KubernetesObserver {
     fn published_health(&self, name: &str, now: &Health) -> Option<Health> {
         let published = self.render.object.status.as_ref()?;
         let member = published.members.iter().find(|member| member.name == name)?;
-        let status = match member.health.as_str() {
-            "Healthy" => HealthStatus::Healthy,
-            "Unhealthy" => HealthStatus::Unhealthy,
-            _ => HealthStatus::Unknown,
-        };
         Some(Health {
-            status,
+            status: member.health(),
             since: parse_rfc3339(&member.health_since)?,
             ..now.clone()
         })

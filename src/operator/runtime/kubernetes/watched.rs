@@ -10,6 +10,7 @@ use super::cache::{Cache, Key};
 use super::names::CLUSTER;
 use super::pods;
 use crate::api::EtcdCluster;
+use crate::api::status::ClusterPhase;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container, Node, NodeCondition, NodeSpec, NodeStatus, PersistentVolumeClaim, Pod, PodSpec, Secret,
@@ -81,7 +82,10 @@ impl Watched {
         let Some(status) = cluster.status.as_ref().filter(|status| status.cluster_id.is_some()) else {
             return false;
         };
-        if matches!(status.phase.as_deref(), Some("Paused" | "Hibernating" | "Deleting")) {
+        if matches!(
+            status.phase(),
+            Some(ClusterPhase::Paused | ClusterPhase::Hibernating | ClusterPhase::Deleting)
+        ) {
             return false;
         }
         let namespace = cluster.namespace().unwrap_or_default();

@@ -1,0 +1,88 @@
+//! Typed access to status fields. The fields are strings, so that a value from a later release does not make an object unreadable.
+
+use super::{
+    ClusterPhase, Condition, ConditionStatus, EtcdClusterStatus, HealthStatus, MemberRole, MemberStatus, MigrationKind,
+    MigrationStage, MigrationStatus, PlanStatus,
+};
+use planner::status::{SETTLED, UPDATE_HALTED, WAIT_PREFIX};
+
+impl EtcdClusterStatus {
+    /// `None` if the phase is unset, or unknown to this release.
+    pub fn phase(&self) -> Option<ClusterPhase> {
+        self.phase.as_ref()?.parse().ok()
+    }
+
+    /// Whether a change of the operator has failed in this cluster, so that no other cluster gets it.
+    pub fn halts_updates(&self) -> bool {
+        let is_own_halt = |condition: &Condition| condition.kind == UPDATE_HALTED && condition.reason == "UpdateFailed";
+        self.conditions.iter().any(is_own_halt)
+    }
+}
+
+impl MemberStatus {
+    pub fn role(&self) -> MemberRole {
+        self.role.parse().unwrap_or_default()
+    }
+
+    pub fn health(&self) -> HealthStatus {
+        self.health.parse().unwrap_or(HealthStatus::Unknown)
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        self.health() == HealthStatus::Healthy
+    }
+
+    pub fn is_healthy_voter(&self) -> bool {
+        self.role() == MemberRole::Voter && self.is_healthy()
+    }
+}
+
+impl Condition {
+    pub fn status(&self) -> ConditionStatus {
+        self.status.parse().unwrap_or_default()
+    }
+
+    pub fn is_true(&self) -> bool {
+        self.status() == ConditionStatus::True
+    }
+
+    /// A condition that is `Unknown` is neither true nor false.
+    pub fn is_false(&self) -> bool {
+        self.status() == ConditionStatus::False
+    }
+}
+
+impl MigrationStatus {
+    pub fn kind(&self) -> Option<MigrationKind> {
+        self.kind.parse().ok()
+    }
+
+    pub fn stage(&self) -> Option<MigrationStage> {
+        self.stage.parse().ok()
+    }
+}
+
+/// What the operator is doing, with a description for people.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activity<'a> {
+    Settled,
+    Step(&'a str),
+    Waiting(&'a str),
+    Blocked(&'a str),
+}
+
+impl PlanStatus {
+    pub fn activity(&self) -> Activity<'_> {
+        match (&self.blocked_by, self.next_action.strip_prefix(WAIT_PREFIX)) {
+            (Some(reason), _) => Activity::Blocked(reason),
+            (None, Some(reason)) => Activity::Waiting(reason),
+            (None, None) if self.next_action == SETTLED => Activity::Settled,
+            (None, None) => Activity::Step(&self.next_action),
+        }
+    }
+
+    /// Whether all repairs, requests and maintenance are done.
+    pub fn is_at_rest(&self) -> bool {
+        self.update_held || self.activity() == Activity::Settled
+    }
+}
