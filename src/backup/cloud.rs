@@ -13,6 +13,7 @@ mod http;
 pub mod location;
 mod metadata;
 
+use super::store::RemoteCause::{Outage, Setting};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -149,10 +150,10 @@ impl Container {
             _ => [401, 403, 404].into_iter().find(in_text),
         };
         let credentials = match self.service {
-            Service::Google => "destination.gcs.credentialsSecretRef",
-            Service::Azure => "destination.azure.credentialsSecretRef",
+            Service::Google => Setting("destination.gcs.credentialsSecretRef"),
+            Service::Azure => Setting("destination.azure.credentialsSecretRef"),
         };
-        let (field, remedy) = match (status, self.service) {
+        let (cause, remedy) = match (status, self.service) {
             (Some(401), _) => (
                 credentials,
                 "check the credentials, or the identity of the pod's service account",
@@ -171,17 +172,17 @@ impl Container {
                 "check the credentials, the expiry of a signature, and the firewall of the storage account",
             ),
             (Some(404), Service::Google) => (
-                "destination.gcs.bucket",
+                Setting("destination.gcs.bucket"),
                 "create the bucket, because Quorate does not create it",
             ),
             (Some(404), Service::Azure) => (
-                "destination.azure.container",
+                Setting("destination.azure.container"),
                 "create the container, because Quorate does not create it",
             ),
-            _ => (self.service.field(), "check that the service is reachable"),
+            _ => (Outage(self.service.field()), "check that the service is reachable"),
         };
         Error::Remote {
-            field,
+            cause,
             doing,
             uri: self.uri(key),
             reason,

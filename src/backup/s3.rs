@@ -6,6 +6,7 @@
 //! - Requests are signed and use TLS; plain http only if the manifest allows it.
 //! - Credentials never appear in errors, logs or `Debug` output.
 
+use super::store::RemoteCause::{Outage, Setting};
 use std::time::Duration;
 
 use aws_credential_types::Credentials;
@@ -312,15 +313,18 @@ impl Bucket {
         SdkError<E, R>: std::error::Error,
     {
         if let Some(why) = credentials_error(&error) {
-            let (field, remedy) = match why {
+            let (cause, remedy) = match why {
                 CredentialsError::InvalidConfiguration(_) => (
-                    "destination.s3.credentialsSecretRef",
+                    Setting("destination.s3.credentialsSecretRef"),
                     "check the role of the pod's service account, or name a Secret with keys here",
                 ),
-                _ => ("destination.s3", "the pod's identity is temporarily unavailable"),
+                _ => (
+                    Outage("destination.s3"),
+                    "the pod's identity is temporarily unavailable",
+                ),
             };
             return Error::Remote {
-                field,
+                cause,
                 doing,
                 uri: self.uri(key),
                 reason: std::error::Error::source(why).map_or_else(|| why.to_string(), ToString::to_string),
@@ -328,13 +332,13 @@ impl Bucket {
             };
         }
         let code = error.code().unwrap_or_default().to_owned();
-        let (field, remedy) = match code.as_str() {
+        let (cause, remedy) = match code.as_str() {
             "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "ExpiredToken" | "NotSignedUp" => (
-                "destination.s3.credentialsSecretRef",
+                Setting("destination.s3.credentialsSecretRef"),
                 "check the access key and the secret key in the Secret, and destination.s3.region",
             ),
             "AccessDenied" => (
-                "destination.s3.credentialsSecretRef",
+                Setting("destination.s3.credentialsSecretRef"),
                 "the key is valid but lacks permissions: it needs GetObject, PutObject, DeleteObject, AbortMultipartUpload and \
                  ListBucket (and GenerateDataKey and Decrypt of the key with aws:kms)",
             ),
@@ -342,26 +346,27 @@ impl Bucket {
             | "KMS.DisabledException"
             | "KMS.InvalidStateException"
             | "KMS.KMSInvalidStateException" => (
-                "destination.s3.kmsKeyID",
+                Setting("destination.s3.kmsKeyID"),
                 "use the id or ARN of an enabled key in the bucket's region",
             ),
             "NoSuchBucket" => (
-                "destination.s3.bucket",
+                Setting("destination.s3.bucket"),
                 "create the bucket, because Quorate does not create it",
             ),
-            "PermanentRedirect" | "AuthorizationHeaderMalformed" => {
-                ("destination.s3.region", "set the region to the bucket's region")
-            }
+            "PermanentRedirect" | "AuthorizationHeaderMalformed" => (
+                Setting("destination.s3.region"),
+                "set the region to the bucket's region",
+            ),
             "QuotaExceeded" | "InsufficientStorage" | "XMinioStorageFull" => (
-                "destination.s3.bucket",
+                Setting("destination.s3.bucket"),
                 "the bucket is full: raise its quota or shorten the retention",
             ),
             _ => match &error {
                 SdkError::DispatchFailure(_) | SdkError::TimeoutError(_) => (
-                    "destination.s3.endpoint",
+                    Outage("destination.s3.endpoint"),
                     "check that the endpoint is reachable, and destination.s3.caSecretRef when its CA is private",
                 ),
-                _ => ("destination.s3", "check the store"),
+                _ => (Outage("destination.s3"), "check the store"),
             },
         };
         let reason = match error.message() {
@@ -371,7 +376,7 @@ impl Bucket {
             None => super::store::root_cause(&error).to_string(),
         };
         Error::Remote {
-            field,
+            cause,
             doing,
             uri: self.uri(key),
             reason,

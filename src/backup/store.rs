@@ -42,10 +42,9 @@ pub enum Error {
         path: PathBuf,
         source: std::io::Error,
     },
-    #[error("{field}: {remedy}. Error {doing} {uri}: {reason}")]
+    #[error("{cause}: {remedy}. Error {doing} {uri}: {reason}")]
     Remote {
-        /// The field that most likely causes the error.
-        field: &'static str,
+        cause: RemoteCause,
         doing: &'static str,
         uri: String,
         reason: String,
@@ -67,6 +66,17 @@ pub enum Error {
     Secret { field: &'static str, reason: String },
     #[error("{field}: {reason}")]
     Invalid { field: &'static str, reason: String },
+}
+
+/// The most likely cause of a failed request, with the field that the user should check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum RemoteCause {
+    /// The field, or what it names, must be corrected.
+    #[error("{0}")]
+    Setting(&'static str),
+    /// The store may recover by itself.
+    #[error("{0}")]
+    Outage(&'static str),
 }
 
 /// Reads the next part of an upload to `uri`. Only the last one is smaller than [`PART`].
@@ -101,9 +111,7 @@ impl Error {
         match self {
             Error::Key { .. } | Error::Invalid { .. } | Error::Exists { .. } => false,
             Error::File { .. } | Error::Locked { .. } | Error::Late { .. } | Error::Secret { .. } => true,
-            // The other fields need an edit. An endpoint may be temporarily unreachable, and "destination.s3" stands
-            // for everything else.
-            Error::Remote { field, .. } => field.ends_with(".endpoint") || field.matches('.').count() < 2,
+            Error::Remote { cause, .. } => matches!(cause, RemoteCause::Outage(_)),
         }
     }
 }

@@ -8,6 +8,7 @@ use super::tls;
 use crate::certificates::Identity;
 use crate::system::clock;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -51,20 +52,23 @@ pub async fn handshake(
     name: &str,
     ca_bundle: &str,
     identity: &Identity,
-) -> Result<Presented, String> {
+) -> Result<Presented, Error> {
     let shaken = async {
         let builder = rustls::ClientConfig::builder_with_details(Arc::new(::tls::provider()), Arc::new(FixedTime(now)))
             .with_safe_default_protocol_versions()?;
         let config = tls::with_identity(tls::with_cas(builder, ca_bundle)?, Some(identity))?;
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
         let tcp = dialer.open(address, port).await?;
-        let mut stream = connector.connect(ServerName::try_from(name.to_owned())?, tcp).await?;
+        let mut stream = connector
+            .connect(ServerName::try_from(name.to_owned())?, tcp)
+            .await
+            .map_err(|error| format!("the TLS handshake failed: {error}"))?;
         stream
             .write_all(format!("GET /version HTTP/1.1\r\nHost: {name}\r\nConnection: close\r\n\r\n").as_bytes())
             .await?;
         let mut first = [0_u8; 16];
         if stream.read(&mut first).await? == 0 {
-            return Err("it closed the connection without a response".into());
+            return Err(io::Error::new(ErrorKind::UnexpectedEof, "it closed the connection without a response").into());
         }
         let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let certificate = presented
@@ -73,9 +77,34 @@ pub async fn handshake(
             .into_owned();
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Presented { certificate })
     };
+    let address = format!("{address}:{port}");
     match clock::timeout(TIMEOUT, shaken).await {
-        Ok(Ok(presented)) => Ok(presented),
-        Ok(Err(error)) => Err(format!("{address}:{port}: {error}")),
-        Err(_) => Err(format!("{address}:{port} did not respond within {TIMEOUT:?}")),
+        Ok(result) => result.map_err(|source| Error::Failed { address, source }),
+        Err(_) => Err(Error::TimedOut { address }),
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{address}: {source}")]
+    Failed {
+        address: String,
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    #[error("{address} did not respond within {TIMEOUT:?}")]
+    TimedOut { address: String },
+}
+
+impl Error {
+    /// Whether the member closed the connection without a TLS alert.
+    pub fn is_closed(&self) -> bool {
+        let Error::Failed { source, .. } = self else {
+            return false;
+        };
+        let kind = source.downcast_ref().map(io::Error::kind);
+        matches!(
+            kind,
+            Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
+        )
     }
 }

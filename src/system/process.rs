@@ -103,6 +103,10 @@ pub struct Process {
 pub struct Exit(Arc<Mutex<Option<ExitStatus>>>);
 
 impl Exit {
+    pub fn was_killed(&self) -> bool {
+        self.0.lock().is_some_and(|status| status.signal().is_some())
+    }
+
     /// How it ended. `None` while it runs, or if it was not our child.
     pub fn describe(&self) -> Option<String> {
         let status = (*self.0.lock())?;

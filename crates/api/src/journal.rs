@@ -227,6 +227,9 @@ pub struct RecoveryRecord {
     /// Members that had a process but did not respond.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hung: Vec<String>,
+    /// The number of log entries that upstream etcd drops from the survivor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped_entries: Option<i64>,
     /// The request for a restore in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
@@ -596,6 +599,7 @@ impl From<&RecoveryDecision> for RecoveryRecord {
             target: new.and_then(|new| new.target).map(Target::encode),
             basis: d.basis.clone(),
             hung: d.hung.clone(),
+            dropped_entries: d.dropped_entries.map(u64::cast_signed),
             request: d.request.clone(),
             at: millis(d.at),
             reason: d.plan.clone(),
@@ -628,6 +632,7 @@ impl From<&RecoveryRecord> for RecoveryDecision {
             loss_bound: t.loss_bound.clone(),
             basis: t.basis.clone(),
             hung: t.hung.clone(),
+            dropped_entries: t.dropped_entries.map(i64::cast_unsigned),
             request: t.request.clone(),
         }
     }
@@ -662,6 +667,7 @@ mod tests {
             loss_bound: "nothing".into(),
             basis: "s".into(),
             hung: vec!["c".into()],
+            dropped_entries: Some(2),
             request: Some("b 2".into()),
         };
         let journal = Journal {

@@ -283,6 +283,9 @@ pub struct RecoveryStatus {
     /// Whether the recovery is in progress.
     #[serde(default)]
     pub acting: bool,
+    /// Name of the EtcdBackup that the plan restores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
 }
 
 /// A condition of the object.
@@ -346,6 +349,7 @@ impl From<&Plan> for EtcdClusterStatus {
                 plan: r.plan.clone(),
                 loss_bound: r.loss_bound.clone(),
                 acting: r.acting,
+                backup: r.backup.clone(),
             }),
             migration: status.migration.as_ref().map(|m| MigrationStatus {
                 kind: m.kind.to_string(),

@@ -145,6 +145,8 @@ pub struct RecoveryDecision {
     pub hung: Vec<String>,
     /// The request, if a running cluster is rolled back.
     pub request: Option<String>,
+    /// The number of log entries that upstream etcd drops from the survivor, once `loss_bound` reports it.
+    pub dropped_entries: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -174,6 +176,19 @@ pub enum RecoverySource {
         candidates: Vec<String>,
     },
     Replacement(Replacement),
+}
+
+impl RecoverySource {
+    /// The name of the `EtcdBackup` that is restored.
+    pub fn backup(&self) -> Option<String> {
+        match self {
+            RecoverySource::Replacement(Replacement {
+                source: BackupSource::Backup(name),
+                ..
+            }) => Some(name.clone()),
+            _ => None,
+        }
+    }
 }
 
 /// A backup or salvaged data, restored into a new member.

@@ -224,6 +224,8 @@ pub enum Reason {
         approval_reason: String,
         /// The cluster has quorum, and a rollback was requested.
         in_place: bool,
+        /// The `EtcdBackup` that would be restored.
+        backup: Option<String>,
     },
     /// Quorum has not come back by itself, and there is no plan that could be recommended.
     QuorumStuck {
@@ -682,7 +684,10 @@ Rejected::Connection => "the operator cannot connect to the ready pods of",
                 hash,
                 plan,
                 loss_bound,
-                approval_reason, in_place } => write!(
+                approval_reason,
+                in_place,
+                ..
+            } => write!(
                 f,
                 "{}. Recovery plan {hash}: {plan}. Potential data loss: {loss_bound}. Not automatic because \
                  {approval_reason}. To approve, set spec.recovery.acknowledge to {hash}",

@@ -126,6 +126,7 @@ pub struct RecoveryStatus {
     pub loss_bound: String,
     /// The recovery is in progress; otherwise it awaits approval.
     pub acting: bool,
+    pub backup: Option<String>,
 }
 
 /// A Kubernetes condition.
@@ -216,9 +217,14 @@ fn phase(view: &ClusterView<'_>, next: &Next) -> ClusterPhase {
 
 fn recovery(journal: &Journal, next: &Next) -> Option<RecoveryStatus> {
     if let Next::Blocked {
-        reason: Reason::RecoveryRequired {
-            hash, plan, loss_bound, ..
-        },
+        reason:
+            Reason::RecoveryRequired {
+                hash,
+                plan,
+                loss_bound,
+                backup,
+                ..
+            },
     } = next
     {
         let (hash, plan, loss_bound) = (hash.clone(), plan.clone(), loss_bound.clone());
@@ -227,6 +233,7 @@ fn recovery(journal: &Journal, next: &Next) -> Option<RecoveryStatus> {
             plan,
             loss_bound,
             acting: false,
+            backup: backup.clone(),
         });
     }
     journal.recovery.as_ref().map(|decision| RecoveryStatus {
@@ -234,6 +241,7 @@ fn recovery(journal: &Journal, next: &Next) -> Option<RecoveryStatus> {
         plan: decision.plan.clone(),
         loss_bound: decision.loss_bound.clone(),
         acting: true,
+        backup: decision.from.backup(),
     })
 }
 

@@ -112,9 +112,8 @@ impl Bucket {
             return Err(Obstacle::Failed(self.error("deleting a version of", key, error)));
         }
         // Servers refuse locked versions with different codes, and S3 as if the rights were missing.
-        let text = format!("{:?} {:?}", error.code(), error.message()).to_lowercase();
         let locked_until = self.locked_until(key, version).await;
-        if locked_until.is_some() || text.contains("lock") || text.contains("worm") || text.contains("retention") {
+        if locked_until.is_some() || reports_object_lock(error.code(), error.message()) {
             return Err(Obstacle::Locked(locked_until.flatten()));
         }
         let forbidden = error.code() == Some("AccessDenied");
@@ -142,4 +141,35 @@ impl Bucket {
         let until = Timestamp::from_second(until.secs()).ok()?;
         (until > Timestamp::now()).then_some(Some(until))
     }
+}
+
+/// Reading a version's retention needs a permission of its own, so the refusal may be the only evidence. S3 and MinIO have no separate
+/// code for it.
+fn reports_object_lock(code: Option<&str>, message: Option<&str>) -> bool {
+    let message = message.unwrap_or_default().to_lowercase();
+    match code {
+        Some("ObjectLocked") => true,
+        Some("AccessDenied" | "InvalidRequest") => {
+            message.contains("object lock") || message.contains("worm protected")
+        }
+        _ => false,
+    }
+}
+
+#[test]
+fn other_errors_that_mention_a_lock_are_not_object_lock() {
+    let is_locked = |code, message| reports_object_lock(Some(code), Some(message));
+    assert!(is_locked(
+        "AccessDenied",
+        "Access Denied because object protected by object lock."
+    ));
+    assert!(is_locked(
+        "InvalidRequest",
+        "Object is WORM protected and cannot be overwritten"
+    ));
+    assert!(!is_locked("AccessDenied", "The request was blocked by a policy"));
+    assert!(!is_locked(
+        "SlowDown",
+        "A timeout occurred while trying to lock a resource"
+    ));
 }

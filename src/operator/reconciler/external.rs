@@ -283,14 +283,11 @@ async fn peer_problem(connections: &Connections, url: &str, peer: &PeerProbe, at
     );
     let error = shaken.await.err()?;
     // etcd checks the address after the handshake, and closes the connection without an alert.
-    let is_closed = ["closed", "reset", "Broken pipe"]
-        .iter()
-        .any(|word| error.contains(word));
-    Some(match is_closed && peer.is_bound_to_members {
+    Some(match error.is_closed() && peer.is_bound_to_members {
         true => PeerProblem::Unchecked(
             "the old members accept the certificate only from addresses that match its names, so this is checked when the first learner joins".into(),
         ),
-        false => PeerProblem::Rejected(error),
+        false => PeerProblem::Rejected(error.to_string()),
     })
 }
 

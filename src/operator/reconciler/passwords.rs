@@ -15,6 +15,28 @@ use std::future::Future;
 const ROOT_FIELD: &str = "spec.auth.rootPasswordSecretRef";
 const KEY_FIELD: &str = "spec.auth.token.keySecretRef";
 
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{field}: Secret {} does not exist: create it with the key {}", .reference.name, .reference.key)]
+    MissingSecret { field: String, reference: SecretKey },
+    #[error("{field}: Secret {} has no key {}: add it, or name another key", .reference.name, .reference.key)]
+    MissingKey { field: String, reference: SecretKey },
+    #[error("{field}: {} in Secret {} {why}", .reference.key, .reference.name)]
+    Unusable {
+        field: String,
+        reference: SecretKey,
+        why: String,
+    },
+    #[error("{PASSWORD} in the Secret <cluster>-root {why}, or delete the Secret")]
+    UnusableRoot { why: &'static str },
+    #[error("the root password has not been stored yet")]
+    RootNotStored,
+    #[error("{0}")]
+    KeyGeneration(String),
+    #[error(transparent)]
+    Read(Box<dyn std::error::Error + Send + Sync>),
+}
+
 /// The content of a Secret.
 pub type Entries = BTreeMap<String, String>;
 
@@ -34,7 +56,7 @@ pub enum Place<'a> {
 /// Where a runtime keeps Secrets.
 pub trait SecretReader: Send {
     /// `None` if the Secret does not exist.
-    fn entries(&mut self, place: Place<'_>) -> impl Future<Output = Result<Option<Entries>, String>> + Send;
+    fn entries(&mut self, place: Place<'_>) -> impl Future<Output = Result<Option<Entries>, Error>> + Send;
 }
 
 /// The login for calls to members, and why a part of it could not be read.
@@ -42,7 +64,7 @@ pub async fn observe(secrets: &mut impl SecretReader, spec: &ClusterSpec) -> (Op
     if let Some((user, reference)) = spec.external_source().and_then(|external| external.login.as_ref()) {
         return match password(secrets, reference, "spec.external.passwordSecretRef").await {
             Ok(password) => (Some(Login::new(user, password)), None),
-            Err(problem) => (None, Some(problem)),
+            Err(problem) => (None, Some(problem.to_string())),
         };
     }
     if spec.auth.is_none() {
@@ -51,7 +73,7 @@ pub async fn observe(secrets: &mut impl SecretReader, spec: &ClusterSpec) -> (Op
     // Also if the spec no longer has passwords: members that were not restarted yet may accept nothing else.
     let login = match stored(secrets).await {
         Ok(login) => login,
-        Err(problem) => return (None, Some(problem)),
+        Err(problem) => return (None, Some(problem.to_string())),
     };
     let Some(PasswordSource::Secret(reference)) = spec.passwords.as_ref().map(|passwords| &passwords.root) else {
         return (login, None);
@@ -62,19 +84,19 @@ pub async fn observe(secrets: &mut impl SecretReader, spec: &ClusterSpec) -> (Op
             login.set_password(password);
             (Some(login), None)
         }
-        Err(problem) => (login, Some(problem)),
+        Err(problem) => (login, Some(problem.to_string())),
     }
 }
 
 /// The stored login with the desired root password and token key. Those that are missing are generated.
-pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords) -> Result<Login, String> {
+pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords) -> Result<Login, Error> {
     let mut login = stored(secrets).await?.unwrap_or_else(Login::root);
     login.set_password(match &settings.root {
         PasswordSource::Secret(reference) => password(secrets, reference, ROOT_FIELD).await?,
         PasswordSource::Generated => match secrets.entries(Place::Root).await? {
             // Its owner may have edited it.
             Some(entries) => Password::new(entries.get(PASSWORD).map_or("", String::as_str))
-                .map_err(|why| format!("{PASSWORD} in the Secret <cluster>-root {why}, or delete the Secret"))?,
+                .map_err(|why| Error::UnusableRoot { why })?,
             None => Password::random(),
         },
     });
@@ -87,7 +109,7 @@ pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords
             login.set_key(key.map_err(|why| unusable(reference, KEY_FIELD, &why))?);
         }
         None if login.keys.iter().any(|key| key.method() == tokens.method) => {}
-        None => login.set_key(TokenKey::generate()?),
+        None => login.set_key(TokenKey::generate().map_err(Error::KeyGeneration)?),
     }
     Ok(login)
 }
@@ -116,7 +138,7 @@ pub struct ClientPasswords {
 
 impl ClientPasswords {
     /// `None` if the client has only a certificate.
-    pub async fn of(&mut self, secrets: &mut impl SecretReader, client: &Client) -> Result<Option<Password>, String> {
+    pub async fn of(&mut self, secrets: &mut impl SecretReader, client: &Client) -> Result<Option<Password>, Error> {
         let password = match &client.password {
             None => return Ok(None),
             Some(PasswordSource::Secret(reference)) => password(secrets, reference, "password.secretRef").await?,
@@ -145,16 +167,13 @@ impl ClientPasswords {
         &mut self,
         secrets: &mut impl SecretReader,
         spec: &ClusterSpec,
-    ) -> Result<BTreeMap<String, Password>, String> {
+    ) -> Result<BTreeMap<String, Password>, Error> {
         let mut all = BTreeMap::new();
         if spec.passwords.is_some() {
             let root = stored(secrets)
                 .await?
                 .and_then(|login| login.passwords.into_iter().next());
-            all.insert(
-                ROOT.to_owned(),
-                root.ok_or("the root password has not been stored yet")?,
-            );
+            all.insert(ROOT.to_owned(), root.ok_or(Error::RootNotStored)?);
         }
         for client in &spec.clients {
             if let Ok(Some(password)) = self.of(secrets, client).await {
@@ -166,7 +185,7 @@ impl ClientPasswords {
 }
 
 /// The stored login without its previous passwords, if it has any. Store it once etcd has the desired password.
-pub async fn without_previous(secrets: &mut impl SecretReader, settings: &Passwords) -> Result<Option<Login>, String> {
+pub async fn without_previous(secrets: &mut impl SecretReader, settings: &Passwords) -> Result<Option<Login>, Error> {
     if settings.tokens.is_none() {
         return Ok(None);
     }
@@ -178,40 +197,47 @@ pub async fn without_previous(secrets: &mut impl SecretReader, settings: &Passwo
 }
 
 /// The password in a user's Secret, which `field` names.
-pub async fn password(secrets: &mut impl SecretReader, reference: &SecretKey, field: &str) -> Result<Password, String> {
+pub async fn password(secrets: &mut impl SecretReader, reference: &SecretKey, field: &str) -> Result<Password, Error> {
     let entries = secrets.entries(Place::User(&reference.name)).await?;
     password_in(entries, reference, field)
 }
 
 /// As [`password`], for a Secret that was read.
-pub fn password_in(entries: Option<Entries>, reference: &SecretKey, field: &str) -> Result<Password, String> {
+pub fn password_in(entries: Option<Entries>, reference: &SecretKey, field: &str) -> Result<Password, Error> {
     Password::new(&entry_in(entries, reference, field)?).map_err(|why| unusable(reference, field, why))
 }
 
-async fn stored(secrets: &mut impl SecretReader) -> Result<Option<Login>, String> {
+async fn stored(secrets: &mut impl SecretReader) -> Result<Option<Login>, Error> {
     let entries = secrets.entries(Place::Login).await?.unwrap_or_default();
     Ok(Login::from_entries(|name| entries.get(name).cloned()))
 }
 
-async fn published(secrets: &mut impl SecretReader, client: &Client) -> Result<Option<Password>, String> {
+async fn published(secrets: &mut impl SecretReader, client: &Client) -> Result<Option<Password>, Error> {
     let entries = secrets.entries(Place::Client(client)).await?.unwrap_or_default();
     Ok(entries.get(PASSWORD).and_then(|text| Password::new(text).ok()))
 }
 
-async fn entry(secrets: &mut impl SecretReader, reference: &SecretKey, field: &str) -> Result<String, String> {
+async fn entry(secrets: &mut impl SecretReader, reference: &SecretKey, field: &str) -> Result<String, Error> {
     entry_in(secrets.entries(Place::User(&reference.name)).await?, reference, field)
 }
 
-fn entry_in(entries: Option<Entries>, SecretKey { name, key }: &SecretKey, field: &str) -> Result<String, String> {
-    let mut entries =
-        entries.ok_or_else(|| format!("{field}: Secret {name} does not exist: create it with the key {key}"))?;
-    entries
-        .remove(key)
-        .ok_or_else(|| format!("{field}: Secret {name} has no key {key}: add it, or name another key"))
+fn entry_in(entries: Option<Entries>, reference: &SecretKey, field: &str) -> Result<String, Error> {
+    let field = field.to_owned();
+    let reference = reference.clone();
+    match entries {
+        Some(mut entries) => entries
+            .remove(&reference.key)
+            .ok_or(Error::MissingKey { field, reference }),
+        None => Err(Error::MissingSecret { field, reference }),
+    }
 }
 
-fn unusable(SecretKey { name, key }: &SecretKey, field: &str, why: &str) -> String {
-    format!("{field}: {key} in Secret {name} {why}")
+fn unusable(reference: &SecretKey, field: &str, why: &str) -> Error {
+    Error::Unusable {
+        field: field.to_owned(),
+        reference: reference.clone(),
+        why: why.to_owned(),
+    }
 }
 
 /// The entries of a Secret that are text.

@@ -121,6 +121,8 @@ pub enum Failure {
     Taken { kind: String, name: String },
     #[error(transparent)]
     Certificate(#[from] crate::certificates::Error),
+    #[error(transparent)]
+    Password(#[from] crate::operator::reconciler::passwords::Error),
     #[error("{0}")]
     Other(String),
 }

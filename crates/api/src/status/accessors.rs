@@ -2,7 +2,7 @@
 
 use super::{
     ClusterPhase, Condition, ConditionStatus, EtcdClusterStatus, HealthStatus, MemberRole, MemberStatus, MigrationKind,
-    MigrationStage, MigrationStatus, PlanStatus,
+    MigrationStage, MigrationStatus, PlanStatus, RecoveryStatus,
 };
 use planner::status::{SETTLED, UPDATE_HALTED, WAIT_PREFIX};
 
@@ -84,5 +84,15 @@ impl PlanStatus {
     /// Whether all repairs, requests and maintenance are done.
     pub fn is_at_rest(&self) -> bool {
         self.update_held || self.activity() == Activity::Settled
+    }
+}
+
+impl RecoveryStatus {
+    pub fn restores_backup(&self, name: &str) -> bool {
+        match &self.backup {
+            Some(backup) => backup == name,
+            // Operators of earlier releases name the backup only in the description.
+            None => self.plan.contains(&format!("restore backup {name} ")),
+        }
     }
 }

@@ -168,18 +168,18 @@ fn is_gone(member: &Member) -> bool {
 /// server/etcdserver/bootstrap.go). Returns the decision with the number of dropped entries, or `None` if nothing is
 /// dropped or the number is already included.
 fn dropped_tail(view: &ClusterView<'_>, survivor: &Member, decision: &RecoveryDecision) -> Option<RecoveryDecision> {
-    const WORDS: &str = "of the survivor's log";
     let log = survivor.log.filter(|log| log.index > log.commit)?;
-    if view.spec.engine != Engine::Etcd || decision.loss_bound.contains(WORDS) {
+    if view.spec.engine != Engine::Etcd || decision.dropped_entries.is_some() {
         return None;
     }
     let count = log.index - log.commit;
     let bound = format!(
-        "{}; that is the last {count} entries {WORDS}, above its commit index {}",
+        "{}; that is the last {count} entries of the survivor's log, above its commit index {}",
         decision.loss_bound, log.commit
     );
     Some(RecoveryDecision {
         loss_bound: bound,
+        dropped_entries: Some(count),
         ..decision.clone()
     })
 }

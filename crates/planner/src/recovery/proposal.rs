@@ -56,6 +56,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
                 loss_bound,
                 approval_reason,
                 in_place,
+                backup: decision.from.backup(),
             },
         },
         Some(_) | None => {
@@ -93,6 +94,7 @@ impl Proposal {
             loss_bound,
             basis: String::new(),
             hung: Vec::new(),
+            dropped_entries: None,
             request: None,
         };
         Proposal {

@@ -101,10 +101,7 @@ async fn connect_external(
     if let Some(reference) = &external.password_secret_ref {
         let entries = secret_entries(client, namespace, &reference.name).await?;
         let password = passwords::password_in(entries, &reference.into(), "spec.external.passwordSecretRef");
-        login = Some(Login::new(
-            external.user.as_deref().unwrap_or(ROOT),
-            password.map_err(anyhow::Error::msg)?,
-        ));
+        login = Some(Login::new(external.user.as_deref().unwrap_or(ROOT), password?));
     }
     let written = external.endpoints.iter().map(|url| MemberEndpoint {
         name: url.clone(),

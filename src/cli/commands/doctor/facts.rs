@@ -75,6 +75,7 @@ pub(crate) struct MemberFacts {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct CertificateFacts {
     pub issuer: String,
+    pub issuer_common_name: Option<String>,
     /// Seconds since the epoch.
     pub not_after: i64,
 }

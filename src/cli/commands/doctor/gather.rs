@@ -237,7 +237,9 @@ async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFa
 
 fn certificate(response: &HttpResponse) -> Option<CertificateFacts> {
     let (_, parsed) = x509_parser::parse_x509_certificate(response.presented.as_ref()?).ok()?;
+    let common_name = parsed.issuer().iter_common_name().find_map(|name| name.as_str().ok());
     Some(CertificateFacts {
+        issuer_common_name: common_name.map(str::to_owned),
         issuer: parsed.issuer().to_string(),
         not_after: parsed.validity().not_after.timestamp(),
     })

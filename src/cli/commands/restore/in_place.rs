@@ -178,9 +178,7 @@ async fn confirm(
     .await?;
     let offer = offer(&now).with_context(|| refusal(&now, None).unwrap_or_default().to_owned())?;
     // The operator offers an older backup in place of an unusable one, and has plans of its own if quorum is lost meanwhile.
-    if now.status.phase() == Some(ClusterPhase::QuorumLost)
-        || !offer.plan.contains(&format!("restore backup {} ", plan.backup))
-    {
+    if now.status.phase() == Some(ClusterPhase::QuorumLost) || !offer.restores_backup(&plan.backup) {
         bail!(
             "{} cannot be restored; the operator offers instead: {}",
             plan.backup,

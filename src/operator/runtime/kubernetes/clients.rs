@@ -186,7 +186,7 @@ impl KubernetesRuntime {
         let mut known = std::mem::take(&mut self.passwords);
         let password = known.of(self, client).await;
         self.passwords = known;
-        let password = password.map_err(Failure::Other)?;
+        let password = password?;
         let credentials = Credentials {
             identity: issued.identity,
             ca_bundle: issued.ca_bundle,

@@ -93,7 +93,7 @@ impl KubernetesObserver {
     async fn external_access(&mut self, external: &External, field: &str) -> Result<Option<Access>, Failure> {
         let Some(name) = &external.secret else { return Ok(None) };
         let field = format!("{field}.clientTLSSecretRef");
-        let entries = self.entries(Place::User(name)).await.map_err(Failure::Other)?;
+        let entries = self.entries(Place::User(name)).await?;
         let access = match entries {
             Some(entries) => Access::from_entries(|key| entries.get(key).cloned()),
             None => Err("does not exist; create it with ca.crt, and tls.crt and tls.key if the members require a client certificate".to_owned()),

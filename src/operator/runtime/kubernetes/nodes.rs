@@ -26,7 +26,6 @@ const NODE_INTERVAL: Duration = Duration::from_secs(3);
 /// Which nodes could run another member is determined again after this long, and when a member changes its node.
 const USABLE_INTERVAL: Duration = Duration::from_secs(60);
 /// The start of the error for a node that cannot be read.
-const NODE_ERROR: &str = "cannot read Node";
 /// Label with the host name of a node.
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// An administrator's statement that all pods of a node are stopped.
@@ -43,7 +42,7 @@ pub struct NodeCache {
     /// Whether a StorageClass exists, and when it was read.
     classes: BTreeMap<String, (bool, Instant)>,
     /// Why something cannot be read.
-    pub error: Option<String>,
+    pub error: Option<ReadError>,
 }
 
 /// Nodes that could run another member.
@@ -53,6 +52,14 @@ struct UsableNodes {
     listed: Instant,
     /// The nodes of the members at that time. A member that has left one may have done so because it failed.
     occupied: Vec<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error("cannot read Node {name}, so lost nodes cannot be detected: {source}")]
+    Node { name: String, source: super::Failure },
+    #[error("cannot read PersistentVolume {name} and its nodes, so volumes on lost nodes cannot be detected: {source}")]
+    Volume { name: String, source: super::Failure },
 }
 
 impl KubernetesObserver {
@@ -98,9 +105,10 @@ impl KubernetesObserver {
             }
             Ok(None) => None,
             Err(error) => {
-                self.nodes.error = Some(format!(
-                    "cannot read PersistentVolume {name} and its nodes, so volumes on lost nodes cannot be detected: {error}"
-                ));
+                self.nodes.error = Some(ReadError::Volume {
+                    name,
+                    source: error.into(),
+                });
                 None
             }
         }
@@ -196,7 +204,9 @@ impl KubernetesObserver {
                 .cached_node(name)
                 .map_or(NodeState::Deleted, |node| state_of(&node, at));
             self.nodes.unconfirmed.insert(name.to_owned(), state);
-            self.nodes.error.take_if(|error| error.starts_with(NODE_ERROR));
+            self.nodes
+                .error
+                .take_if(|error| matches!(error, ReadError::Node { .. }));
             return state;
         }
         if let Some((state, seen)) = self.nodes.nodes.get(name)
@@ -210,9 +220,10 @@ impl KubernetesObserver {
                 found.map_or(NodeState::Deleted, |node| state_of(&trim_node(node), at))
             }
             Err(error) => {
-                self.nodes.error = Some(format!(
-                    "{NODE_ERROR} {name}, so lost nodes cannot be detected: {error}"
-                ));
+                self.nodes.error = Some(ReadError::Node {
+                    name: name.to_owned(),
+                    source: error.into(),
+                });
                 NodeState::Ready
             }
         };

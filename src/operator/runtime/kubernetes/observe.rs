@@ -18,7 +18,7 @@ use crate::planner::ClusterId;
 use crate::planner::migration::restrained;
 use crate::planner::resources::template;
 use crate::planner::spec::DeletionPolicy;
-use crate::planner::state::{ClusterState, Data, Health, HealthStatus, Member, Node, Process, RetiredVolume, Volume};
+use crate::planner::state::{ClusterState, Data, Health, Member, Node, Process, RetiredVolume, Volume};
 use crate::planner::{ClusterSpec, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -137,7 +137,7 @@ impl KubernetesObserver {
             Ok(external) => members.extend(external),
             Err(error) => complaints.push(error.to_string()),
         }
-        complaints.extend(self.nodes.error.clone());
+        complaints.extend(self.nodes.error.as_ref().map(ToString::to_string));
 
         complaints.extend(version_mismatch(
             &restrained(&render.desired, &record.journal),

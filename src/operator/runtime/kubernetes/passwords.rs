@@ -13,7 +13,7 @@ use std::sync::Arc;
 const BASIC_AUTH: &str = "kubernetes.io/basic-auth";
 
 impl SecretReader for KubernetesObserver {
-    async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, String> {
+    async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, passwords::Error> {
         let secret = match place {
             Place::User(name) => self.secret(name).await,
             Place::Login => self.own_secret(&self.render.names.login_secret()).await,
@@ -26,7 +26,7 @@ impl SecretReader for KubernetesObserver {
 }
 
 impl SecretReader for KubernetesRuntime {
-    async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, String> {
+    async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, passwords::Error> {
         match place {
             Place::Client(client) => entries(self.published_for(client).await),
             Place::User(_) | Place::Login | Place::Root => self.observer.entries(place).await,
@@ -34,8 +34,8 @@ impl SecretReader for KubernetesRuntime {
     }
 }
 
-fn entries(secret: Result<Option<Secret>, Failure>) -> Result<Option<Entries>, String> {
-    let secret = secret.map_err(|error| error.to_string())?;
+fn entries(secret: Result<Option<Secret>, Failure>) -> Result<Option<Entries>, passwords::Error> {
+    let secret = secret.map_err(|error| passwords::Error::Read(error.into()))?;
     Ok(secret
         .map(|secret| passwords::text_entries(secret.data.into_iter().flatten().map(|(key, bytes)| (key, bytes.0)))))
 }
@@ -55,7 +55,7 @@ impl KubernetesObserver {
 
 impl KubernetesRuntime {
     pub(super) async fn ensure_login(&mut self, settings: &Passwords) -> Result<(), Failure> {
-        let login = passwords::desired_login(self, settings).await.map_err(Failure::Other)?;
+        let login = passwords::desired_login(self, settings).await?;
         let name = self.observer.render.names.root_secret();
         match passwords::root_entries(settings, &login) {
             // The Secret is only created: its owner may write another password into it.
@@ -77,16 +77,14 @@ impl KubernetesRuntime {
         let mut known = std::mem::take(&mut self.passwords);
         let passwords = known.all(self, &desired).await;
         self.passwords = known;
-        let users = Users::new(&desired, enabled, clients, passwords.map_err(Failure::Other)?, cluster);
+        let users = Users::new(&desired, enabled, clients, passwords?, cluster);
         let synced = self
             .access
             .ensure(&self.observer.connections, self.observer.endpoints.values(), users);
         synced.await.map_err(|error| Failure::Other(error.to_string()))?;
         if enabled
             && let Some(settings) = &desired.passwords
-            && let Some(login) = passwords::without_previous(self, settings)
-                .await
-                .map_err(Failure::Other)?
+            && let Some(login) = passwords::without_previous(self, settings).await?
         {
             self.store_login(login).await?;
         }

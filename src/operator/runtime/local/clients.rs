@@ -19,7 +19,7 @@ impl LocalRuntime {
         let (mut kept, mut problems) = (BTreeSet::new(), Vec::new());
         for client in clients {
             let password = self.passwords.of(&mut self.observer, client).await;
-            match password.and_then(|password| {
+            match password.map_err(|error| error.to_string()).and_then(|password| {
                 self.publish_client(client, password.as_ref())
                     .map_err(|error| error.to_string())
             }) {

@@ -118,7 +118,8 @@ impl Manifests {
     /// The login of a backup by `endpoints`.
     pub(super) fn login(&self, user: Option<&str>, password: &SecretKey) -> Result<Login, String> {
         let entries = self.secret(&password.name).map(passwords::text_entries);
-        let password = passwords::password_in(entries, password, "spec.passwordSecretRef")?;
+        let password =
+            passwords::password_in(entries, password, "spec.passwordSecretRef").map_err(|error| error.to_string())?;
         Ok(Login::new(user.unwrap_or(ROOT), password))
     }
 

@@ -204,10 +204,10 @@ impl LocalObserver {
     /// How a process ended that should be running. Recorded by the first observation that notices.
     fn exited(&mut self, name: &str, record: &mut ProcessRecord, at: Timestamp) -> Seen {
         if record.ended.is_none() {
-            let how = self.processes.remove(name).and_then(|known| known.exit.describe());
+            let exit = self.processes.remove(name).map(|known| known.exit).unwrap_or_default();
             let lines = process::last_lines(&self.layout.of(name, "log"), exit_log::LINES_READ);
             let lines = exit_log::relevant(&lines);
-            record.message = exit_message(how, lines);
+            record.message = exit_message(&exit, lines);
             record.ended = Some(at.0);
             // A member that served is restarted at once; one that did not come up, with a growing back-off.
             let served = self
@@ -250,9 +250,9 @@ impl LocalObserver {
 }
 
 /// How a process ended. Its last log lines explain an exit, not a kill.
-fn exit_message(how: Option<String>, lines: &[String]) -> String {
+fn exit_message(exit: &process::Exit, lines: &[String]) -> String {
     // An earlier operator started it, or it has only just ended.
-    let how = how.unwrap_or_else(|| "exit status unknown".to_owned());
-    let lines = if how.starts_with("was killed") { &[] } else { lines };
+    let how = exit.describe().unwrap_or_else(|| "exit status unknown".to_owned());
+    let lines = if exit.was_killed() { &[] } else { lines };
     exit_log::describe(&how, lines.iter().map(String::as_str))
 }

@@ -19,7 +19,7 @@ pub const LOGIN: &str = "login";
 const ROOT: &str = "root";
 
 impl SecretReader for LocalObserver {
-    async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, String> {
+    async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, passwords::Error> {
         let directories = |parent: &Path| MountedSecrets(parent.to_owned());
         let data = match place {
             Place::User(name) => self.manifests.secret(name),

@@ -101,7 +101,8 @@ pub(super) fn separate_ca(facts: &Facts) -> Finding {
         })
         .collect();
     // kubeadm names the cluster CA "kubernetes" and the CA of etcd "etcd-ca".
-    let cluster_ca = issuers.iter().any(|issuer| issuer.contains("CN=kubernetes"));
+    let mut certificates = facts.members.iter().filter_map(|member| member.certificate.as_ref());
+    let cluster_ca = certificates.any(|certificate| certificate.issuer_common_name.as_deref() == Some("kubernetes"));
     let issuer = joined(&issuers);
     let (verdict, seen) = match facts.shares_kubernetes_ca {
         Some(true) => (

@@ -66,6 +66,7 @@ fn healthy() -> Facts {
         flags: Some(flags.clone()),
         certificate: Some(CertificateFacts {
             issuer: "CN=etcd".to_owned(),
+            issuer_common_name: Some("kubernetes-etcd-ca".to_owned()),
             not_after: NOW + 300 * 86_400,
         }),
         access_denied: false,
@@ -347,7 +348,7 @@ const FAULTS: &[Fault] = &[
             f.shares_kubernetes_ca = None;
             f.members
                 .iter_mut()
-                .for_each(|m| m.certificate.as_mut().unwrap().issuer = "CN=kubernetes".to_owned());
+                .for_each(|m| m.certificate.as_mut().unwrap().issuer_common_name = Some("kubernetes".to_owned()));
         },
         &[("PKI", Verdict::Fail, "dedicated CA")],
     ),

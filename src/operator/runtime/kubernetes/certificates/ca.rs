@@ -152,7 +152,9 @@ impl KubernetesRuntime {
                         self.observer.connections.dialer(),
                         self.observer.render.names.member_host(member),
                     );
-                    handshake::handshake(dialer, signer.now, address, port, &host, &bundle, &identity).await
+                    handshake::handshake(dialer, signer.now, address, port, &host, &bundle, &identity)
+                        .await
+                        .map_err(|error| error.to_string())
                 }
                 None => Err("the member does not respond".to_owned()),
             };
