@@ -1,13 +1,11 @@
 //! Parses the command line, sets up logging and runs the command.
 
-use clap::Parser;
-use quorate::cli::commands;
-use quorate::cli::{Cli, Command, LogFormat, run};
+use quorate::cli::{self, describe};
 use std::process::ExitCode;
 use std::time::Duration;
 
 fn main() -> ExitCode {
-    // The local platform runs this binary as server, etcdctl and etcdutl, with their command lines.
+    // The local runtime runs this binary as server, etcdctl and etcdutl, with their command lines.
     #[cfg(feature = "local")]
     {
         let arguments: Vec<std::ffi::OsString> = std::env::args_os().skip(1).collect();
@@ -24,19 +22,14 @@ fn main() -> ExitCode {
             _ => {}
         }
     }
-    let cli = parse();
-    let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn,quorate=info".into());
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
-        .with_writer(std::io::stderr);
-    match cli.log_format {
-        LogFormat::Text => log.init(),
-        LogFormat::Json => log.json().flatten_event(true).init(),
-    }
+    let cli = match cli::parse(std::env::args_os()) {
+        Ok(cli) => cli,
+        Err(error) => return report_usage(&error),
+    };
+    cli::log::init(&cli);
     let done = std::env::current_exe().map_err(anyhow::Error::from).and_then(|exe| {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-        let done = runtime.block_on(run(cli, &exe));
+        let done = runtime.block_on(cli::run(cli, &exe));
         // Blocked threads must not keep a process alive that has lost its lease.
         runtime.shutdown_timeout(Duration::from_secs(5));
         done
@@ -44,23 +37,18 @@ fn main() -> ExitCode {
     match done {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("error: {error:#}");
+            eprintln!("error: {}", describe::error(error));
             ExitCode::FAILURE
         }
     }
 }
 
-/// kubectl runs plugins as `kubectl-quorate ARGUMENTS`.
-fn parse() -> Cli {
-    let name = std::env::args_os().next().unwrap_or_default();
-    if std::path::Path::new(&name)
-        .file_stem()
-        .is_some_and(|name| name == "kubectl-quorate")
-    {
-        return Cli {
-            log_format: LogFormat::Text,
-            command: Command::Kubectl(commands::Options::parse()),
-        };
+/// Prints help or a usage error. With `plan --exit-code`, the usual code 2 would mean that there are changes.
+fn report_usage(error: &clap::Error) -> ExitCode {
+    if !error.use_stderr() || !std::env::args_os().any(|word| word == "--exit-code") {
+        error.exit();
     }
-    Cli::parse()
+    // Nothing can be reported if stderr is closed.
+    let _ = error.print();
+    ExitCode::FAILURE
 }

@@ -109,6 +109,56 @@ fn overwrite(path: &std::path::Path, offset: u64, bytes: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn dry_runs_validate_their_request_and_change_nothing() {
+    let cluster = LocalCluster::start(&manifest("deletionPolicy: Delete"));
+    cluster.put("old").await;
+    cluster.back_up("first").await;
+    cluster.put("new").await;
+    let status =
+        || serde_json::from_str::<serde_json::Value>(&cluster.kubectl(&["status", "-ojson"])).unwrap()[0].clone();
+    let before = status();
+    let member = before["status"]["members"][0]["name"].as_str().unwrap();
+    let dry_run = |line: &str| cluster.quorate(&line.split(' ').chain(["--dry-run", "--dir"]).collect::<Vec<_>>());
+    for line in [
+        "defrag",
+        "backup --name second",
+        &format!("replace --member {member}"),
+        &format!("move-leader --member {member}"),
+        "handover --join",
+        "restore --in-place --backup first --yes",
+        "local delete db",
+    ] {
+        let (succeeded, output) = dry_run(line);
+        assert!(succeeded && output.starts_with("db: would "), "{line}: {output}");
+    }
+    for line in [
+        "backup --name first",
+        "replace --member other",
+        "recover --approve 0",
+        "handover --leave",
+        "local delete other",
+    ] {
+        let (succeeded, output) = dry_run(line);
+        assert!(!succeeded, "{line}: {output}");
+    }
+
+    // The operator would have started any request by the end of this backup.
+    cluster.back_up("second").await;
+    cluster.wait_for_keys(&["new", "old"]).await;
+    let after = status();
+    for field in [
+        "/status/clusterID",
+        "/status/members/0/name",
+        "/status/members/1/name",
+        "/status/lastDefrag",
+        "/status/migration",
+        "/status/recovery",
+    ] {
+        assert_eq!(before.pointer(field), after.pointer(field), "{field}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_in_place_keeps_the_endpoint_and_can_be_undone() {
     let cluster = LocalCluster::start(&manifest("options: {quotaBackendBytes: 1Gi}"));
     cluster.put("old").await;

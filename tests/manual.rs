@@ -1,9 +1,8 @@
 //! Checks the Markdown files against the product: links, manifests, Helm values and command lines.
 
-use clap::Parser;
 use pulldown_cmark::{CodeBlockKind, Event, Options, Tag, TagEnd};
 use quorate::api::{crds, manifest};
-use quorate::cli::{Cli, commands};
+use quorate::cli;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -261,8 +260,8 @@ fn command_lines_are_valid() {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let parsed = match words[..] {
             ["quorate" | "./quorate", "server" | "etcdctl" | "etcdutl", ..] => return None,
-            ["quorate" | "./quorate", ..] => Cli::try_parse_from(&words).map(drop),
-            ["kubectl", "quorate", ..] => commands::Options::try_parse_from(&words[1..]).map(drop),
+            ["quorate" | "./quorate", ..] => cli::parse(&words).map(drop),
+            ["kubectl", "quorate", ..] => cli::parse(&words[1..]).map(drop),
             ["kubectl", "patch", "etcd" | "etcdbackup", .., "-p", patch] => {
                 let patch: Value = serde_json::from_str(patch).ok()?;
                 return Some(fits_any(&serde_json::json!({ "spec": patch.get("spec")? }), &kinds));

@@ -27,7 +27,7 @@ fn expect(command: &mut Command, succeeds: bool, texts: &[&str]) {
     let output = wait_for("the command connects", || {
         let output = command.output().unwrap();
         let text = output_text(&output);
-        match text.contains("undelete needs a running cluster") {
+        match text.contains("cannot connect to the members") {
             true => Err(text),
             false => Ok(output),
         }

@@ -1,4 +1,4 @@
-//! `quorate backup` and `quorate restore`, which run in a pod in the user's namespace.
+//! The commands that take, read and download backups. The operator runs them in a pod in the user's namespace.
 //!
 //! Invariants:
 //! 1. The pod does not use the API server and needs no permissions: its input is in its arguments and mounts, its
@@ -109,23 +109,23 @@ pub struct BackupArgs {
 
 /// Download a stored backup as a snapshot file and verify it against its manifest.
 #[derive(Debug, Clone, Args)]
-pub struct RestoreArgs {
+pub struct DownloadArgs {
     /// Location of the backup: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path, or the JSON of an
     /// EtcdBackup's spec.destination
     #[arg(long)]
     pub source: String,
     /// Key of the artifact [default: the one that --source names, or the latest state there]
-    #[arg(long)]
+    #[arg(long = "artifact", alias = "key")]
     pub key: Option<String>,
     /// Cluster id in hexadecimal, if the location holds backups of several clusters
     #[arg(long, conflicts_with = "key")]
     pub cluster_id: Option<String>,
     /// Restore this revision, time (RFC 3339) or time ago (10m) from a continuous backup [default: the last archived revision;
-    /// with --key, that snapshot]
+    /// with --artifact, that snapshot]
     #[arg(long, value_name = "WHEN", value_parser = super::when::parse_when)]
     pub at: Option<Target>,
     /// Snapshot file to write
-    #[arg(long)]
+    #[arg(long = "output-file", alias = "into", value_name = "FILE")]
     pub into: PathBuf,
     #[command(flatten)]
     pub mounts: Mounts,
@@ -322,7 +322,7 @@ fn access(directory: &Path) -> Result<Access, String> {
 }
 
 /// Downloads a backup as a snapshot file, which is removed if it differs from the manifest.
-pub async fn restore(options: &RestoreArgs, etcdutl: &Etcdutl) -> anyhow::Result<()> {
+pub async fn download(options: &DownloadArgs, etcdutl: &Etcdutl) -> anyhow::Result<()> {
     let location = open_source(&options.source, &options.mounts.secrets, &options.mounts.volume)?;
     let selection = BackupFilter {
         key: options.key.clone(),

@@ -18,6 +18,7 @@ mod members;
 mod operator;
 pub mod report;
 
+pub use crate::operator::runtime::local::manifests::{read_stdin, read_texts};
 pub use backup_plan::BackupPlan;
 pub use endpoints::Endpoints;
 pub use kubernetes::Kubernetes;

@@ -1,4 +1,4 @@
-//! `kubectl quorate`: inspects clusters, and requests maintenance from the operator.
+//! The commands that inspect clusters, and request maintenance from the operator.
 //!
 //! ```text
 //! selection   the options that choose a backend      status explain doctor top report     read only
@@ -14,11 +14,13 @@
 mod backup;
 mod cause;
 mod doctor;
+mod dry_run;
 mod explain;
 mod exposition;
 mod follow;
 mod handover;
 mod keys;
+mod plan;
 mod report;
 mod request;
 mod restore;
@@ -29,25 +31,22 @@ mod top;
 
 pub use selection::Selection;
 
-use super::plan;
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use std::process::ExitCode;
 
-/// Inspect and maintain etcd clusters
-#[derive(Debug, Parser)]
-#[command(name = "kubectl-quorate", bin_name = "kubectl quorate", version, about)]
-pub struct Options {
+/// The options of all these commands.
+#[derive(Debug, Default, Args)]
+pub struct SharedOptions {
     #[command(flatten)]
     pub selection: Selection,
     /// Output format
-    #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
-    #[command(subcommand)]
-    pub command: Command,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub enum Format {
+    #[default]
     Table,
     /// A table with complete messages
     Wide,
@@ -58,10 +57,7 @@ pub enum Format {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Show members with role, lag, database size, alarms and certificate expiry
-    Status {
-        /// Name of the cluster [default: all clusters of the namespace]
-        cluster: Option<String>,
-    },
+    Status(status::Options),
     /// Show the next planned action and anything blocking it
     Explain {
         /// Name of the cluster; optional if there is only one
@@ -69,7 +65,9 @@ pub enum Command {
     },
     /// Show what applying a manifest would do: all remaining steps, restarts and possible data loss
     Plan(plan::PlanOptions),
-    /// Check performance, monitoring and security of a cluster, or of any etcd with --endpoints. The exit code is 1 if a check fails
+    /// Check performance, monitoring and security of a cluster, or of any etcd with --endpoints
+    ///
+    /// The exit code is 1 if a check fails
     Doctor(doctor::Options),
     /// Take a backup now, with the settings of the cluster's backup policy
     Backup(backup::Options),
@@ -100,14 +98,10 @@ pub enum Command {
 }
 
 /// Runs a command and returns the exit code.
-pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
-    let Options {
-        selection,
-        output,
-        command,
-    } = options;
+pub async fn run(command: Command, shared: SharedOptions) -> anyhow::Result<ExitCode> {
+    let SharedOptions { selection, output } = shared;
     match command {
-        Command::Status { cluster } => status::run(&selection, cluster.as_deref(), output).await?,
+        Command::Status(options) => status::run(&selection, &options, output).await?,
         Command::Explain { cluster } => explain::run(&selection, cluster.as_deref(), output).await?,
         Command::Backup(options) => backup::run(&selection, &options, output).await?,
         Command::Restore(options) => restore::run(&selection, &options, output).await?,
@@ -122,7 +116,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         Command::Handover(options) => handover::run(&selection, &options, output).await?,
         Command::Top(options) => top::run(&selection, &options, output).await?,
         Command::Report(options) => report::run(&selection, &options, output).await?,
-        Command::Plan(options) => return plan::run_in(&selection, &options, output).await,
+        Command::Plan(options) => return plan::run(&selection, &options, output).await,
         Command::Doctor(options) => {
             return Ok(match doctor::run(&selection, &options, output).await? {
                 true => ExitCode::SUCCESS,

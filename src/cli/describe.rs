@@ -3,6 +3,7 @@
 pub mod conditions;
 pub mod windows;
 
+use crate::api::schedule::{parse_rfc3339, rfc3339};
 use crate::planner::Timestamp;
 use crate::system::environment::{Environment, SystemEnvironment};
 
@@ -26,4 +27,30 @@ pub fn quoted(text: &str) -> String {
         true => text.to_owned(),
         false => format!("'{}'", text.replace('\'', r"'\''")),
     }
+}
+
+/// Removes the fraction from a time in RFC 3339.
+pub fn to_the_second(time: &str) -> String {
+    parse_rfc3339(time).map_or_else(|| time.to_owned(), rfc3339)
+}
+
+/// An error and its causes in one line. kube prints the API server's response as a structure, whose message alone names the user, the
+/// verb and the resource.
+pub fn error(error: impl Into<anyhow::Error>) -> String {
+    let mut parts: Vec<String> = Vec::new();
+    for cause in error.into().chain() {
+        let kubernetes = match cause.downcast_ref() {
+            Some(kube::Error::Api(status)) => Some(&status.message),
+            _ => None,
+        };
+        let text = kubernetes.cloned().unwrap_or_else(|| cause.to_string());
+        // Many errors include the text of their source.
+        if !parts.last().is_some_and(|previous| previous.contains(&text)) {
+            parts.push(text);
+        }
+        if kubernetes.is_some() {
+            break;
+        }
+    }
+    parts.join(": ")
 }

@@ -19,6 +19,7 @@ mod timeline;
 mod view;
 
 use crate::cli::backend::{Backend, Kubernetes, Local};
+use crate::cli::describe;
 use crate::operator::controller;
 use crate::operator::runtime::local::{lock, ports, up};
 use crate::system::files;
@@ -144,7 +145,7 @@ async fn respond<B>(collector: Arc<Collector>, request: Request<B>) -> TextRespo
             "/icon.svg" => file(SVG, include_str!("status_page/icon.svg")),
             "/status.json" => match collector.data(&filter).await {
                 Ok(data) => file(JSON, data),
-                Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}\n")),
+                Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", describe::error(error))),
             },
             _ => text(StatusCode::NOT_FOUND, "not found: the page is at /\n"),
         }

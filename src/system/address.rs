@@ -1,6 +1,6 @@
 //! Filters the endpoints of stores and external clusters, which are chosen by someone other than the node's owner.
 //!
-//! Invariant: never connects to addresses of the node or the pod itself: loopback, link-local (where clouds serve
+//! Invariant: rejects addresses of the node or the pod itself: loopback, link-local (where clouds serve
 //! credentials), unspecified and multicast addresses. Private addresses are allowed, because most S3 servers in a
 //! cluster have one.
 
@@ -58,7 +58,7 @@ pub fn host(url: &str) -> &str {
     }
 }
 
-/// Rejects addresses of the node itself, and names that resolve to them.
+/// Rejects addresses of the node itself, in any notation. It resolves no name: only store clients do that, with [`Resolver`].
 pub fn check_host(host: &str) -> Result<(), String> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return match refused(address) {

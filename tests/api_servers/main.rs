@@ -1,5 +1,6 @@
 //! The CRDs, the charts and the operator on real API servers without nodes: the oldest and the newest that Quorate supports.
 
+mod command_line;
 mod control_plane;
 mod edits;
 mod installation;

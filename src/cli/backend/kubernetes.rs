@@ -72,6 +72,12 @@ impl Kubernetes {
         }
     }
 
+    #[must_use]
+    pub fn in_all_namespaces(mut self) -> Kubernetes {
+        self.namespaces.clear();
+        self
+    }
+
     /// The namespace of names that are given without one.
     fn default_namespace(&self) -> &str {
         self.namespaces
@@ -134,6 +140,9 @@ impl Backend for Kubernetes {
     }
 
     fn hint_without_clusters(&self) -> String {
+        if self.namespaces.is_empty() {
+            return "no EtcdCluster in any namespace".to_owned();
+        }
         format!("no EtcdCluster in {}; -n selects another one", self.name())
     }
 

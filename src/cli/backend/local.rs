@@ -92,15 +92,12 @@ impl Backend for Local {
     }
 
     fn command(&self, name: &str, cluster: &KnownCluster) -> String {
-        format!("quorate kubectl {name} {} --dir {}", cluster.name, quoted(&self.name()))
+        format!("quorate {name} {} --dir {}", cluster.name, quoted(&self.name()))
     }
 
     fn approval_command(&self, cluster: &KnownCluster, hash: &str) -> String {
         let directory = quoted(&self.name());
-        format!(
-            "quorate kubectl recover {} --approve {hash} --dir {directory}",
-            cluster.name
-        )
+        format!("quorate recover {} --approve {hash} --dir {directory}", cluster.name)
     }
 
     fn status_interval(&self) -> Duration {

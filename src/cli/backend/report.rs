@@ -26,7 +26,8 @@ impl Archive {
     /// Creates `file` for its owner alone. It must not exist.
     pub fn create(file: &Path, name: &str) -> anyhow::Result<Archive> {
         let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
-        let created = created.with_context(|| format!("cannot create {}; --file names another one", file.display()))?;
+        let created =
+            created.with_context(|| format!("cannot create {}; --output-file names another one", file.display()))?;
         Ok(Archive {
             name: name.to_owned(),
             builder: tar::Builder::new(GzEncoder::new(created, Compression::default())),

@@ -2,9 +2,9 @@
 //!
 //! Invariant: the new object has the settings of a policy but does not belong to it, so the policy's retention ignores it.
 
-use super::follow::WaitOptions;
+use super::follow::ChangeOptions;
 use super::table::{self, bytes};
-use super::{Format, Selection};
+use super::{Format, Selection, dry_run};
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::etcd_backup::EtcdBackupStatus;
 use crate::api::{EtcdBackup, convert};
@@ -29,7 +29,7 @@ pub struct Options {
     #[arg(long)]
     pub name: Option<String>,
     #[command(flatten)]
-    pub wait: WaitOptions,
+    pub change: ChangeOptions,
 }
 
 #[derive(Debug, Serialize)]
@@ -48,6 +48,14 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         Some(name) => name.clone(),
         None => format!("{}-{}", template.name_any(), now.strftime("%Y%m%d%H%M%S")),
     };
+    if options.change.dry_run {
+        anyhow::ensure!(
+            existing.iter().all(|backup| backup.name_any() != name),
+            "EtcdBackup {name} exists: choose another --name"
+        );
+        let action = format!("take the backup {name} with the settings of {}", template.name_any());
+        return dry_run::print(&known, &action, Vec::new(), output);
+    }
     let moment = Timestamp(u64::try_from(now.as_millisecond()).unwrap_or(0));
     let mut object = convert::child(template, &name, moment);
     object.metadata = ObjectMeta {
@@ -57,11 +65,11 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     };
     backend.create_backup(&known, object).await?;
     eprintln!("{name}: created");
-    let status = match options.wait.no_wait {
+    let status = match options.change.no_wait {
         true => EtcdBackupStatus::default(),
-        false => wait_for(&*backend, &known, &name, &options.wait).await?,
+        false => wait_for(&*backend, &known, &name, &options.change).await?,
     };
-    let failed = status.phase == Some(BackupPhase::Failed);
+    let failed = matches!(status.phase, Some(BackupPhase::Failed | BackupPhase::Unusable));
     let outcome = Outcome { name, status };
     table::print(&outcome, output, |_| text(&outcome))?;
     if failed {
@@ -105,7 +113,7 @@ async fn wait_for(
     backend: &dyn Backend,
     cluster: &KnownCluster,
     name: &str,
-    wait: &WaitOptions,
+    wait: &ChangeOptions,
 ) -> anyhow::Result<EtcdBackupStatus> {
     let end = Instant::now() + Duration::from_secs(wait.timeout);
     let mut printed = String::new();
@@ -152,7 +160,7 @@ fn text(outcome: &Outcome) -> String {
     let verified = match &status.verified {
         Some(verified) => format!(
             "verified at {} (hash {}, {} keys)",
-            verified.time,
+            crate::cli::describe::to_the_second(&verified.time),
             verified.hash,
             keys.unwrap_or_else(|| verified.keys.to_string())
         ),

@@ -12,8 +12,12 @@ use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(700);
 
+/// The options of every command that requests a change.
 #[derive(Debug, Clone, Args)]
-pub struct WaitOptions {
+pub struct ChangeOptions {
+    /// Show what would be done, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
     /// Return at once; `explain` shows the progress
     #[arg(long)]
     pub no_wait: bool,
@@ -46,7 +50,7 @@ impl fmt::Display for Progress {
 pub(super) async fn follow(
     backend: &dyn Backend,
     cluster: &str,
-    wait: &WaitOptions,
+    wait: &ChangeOptions,
     mut progress: impl FnMut(&KnownCluster) -> Option<Progress>,
     done: impl Fn(&KnownCluster) -> bool,
 ) -> anyhow::Result<KnownCluster> {

@@ -2,10 +2,10 @@
 //!
 //! Invariant: the steps are derived from the members and the status each time. Nothing is remembered.
 
-use super::follow::{WaitOptions, follow, settled};
+use super::follow::{ChangeOptions, follow, settled};
 use super::request;
 use super::table::{self, Paint};
-use super::{Format, Selection};
+use super::{Format, Selection, dry_run};
 use crate::api::convert::HANDOVER_ANNOTATION;
 use crate::api::status::{MemberStatus, MigrationKind, MigrationStage};
 use crate::certificates::{Identity, Policy, Usage};
@@ -86,11 +86,15 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         );
     }
     if options.join || options.leave || options.cancel {
-        return change(&*backend, &known, options).await;
+        return change(&*backend, &known, options, output).await;
     }
     let members = list(&*backend, &known).await?;
     let new_member = NewMember::from(options)?;
     if let (Some(directory), Some(new)) = (&options.certificates, &new_member) {
+        if options.request.change.dry_run {
+            let action = format!("issue the certificates of {} into {}", new.name, directory.display());
+            return dry_run::print(&known, &action, Vec::new(), output);
+        }
         issue(&*backend, &known, new, directory).await?;
     }
     let handover = Handover {
@@ -101,18 +105,21 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
 }
 
 /// Requests the next goal, and waits until it is reached.
-async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options) -> anyhow::Result<()> {
-    let (value, stage) = match (options.join, options.leave) {
-        (true, _) => ("Join", Some(MigrationStage::Joined)),
-        (_, true) => ("Leave", Some(MigrationStage::Left)),
-        _ => ("Cancel", None),
+async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options, output: Format) -> anyhow::Result<()> {
+    let (value, stage, action) = match (options.join, options.leave) {
+        (true, _) => ("Join", Some(MigrationStage::Joined), "let external members join"),
+        (_, true) => ("Leave", Some(MigrationStage::Left), "remove the operator's members"),
+        _ => ("Cancel", None, "remove the external members"),
     };
     if options.leave && outside(known).all(|member| !member.is_healthy_voter()) {
         bail!("no member would remain: {} has no healthy external voter", known.name);
     }
     backend.require_operator()?;
+    if options.request.change.dry_run {
+        return dry_run::print(known, action, Vec::new(), output);
+    }
     request::annotate(backend, known, HANDOVER_ANNOTATION, value).await?;
-    let wait: &WaitOptions = &options.request.wait;
+    let wait: &ChangeOptions = &options.request.change;
     if wait.no_wait {
         return Ok(());
     }

@@ -38,7 +38,7 @@ pub struct KeyOptions {
     #[arg(long)]
     kube_namespace: Option<String>,
     /// The --etcd-prefix of the API server
-    #[arg(long, default_value = DEFAULT_ROOT)]
+    #[arg(long = "etcd-prefix", alias = "prefix", default_value = DEFAULT_ROOT)]
     prefix: String,
     /// Show the values of Kubernetes Secrets
     #[arg(long)]
@@ -52,9 +52,12 @@ pub struct KeyOptions {
 pub struct RangeOptions {
     /// Name of the cluster; optional if there is only one
     cluster: Option<String>,
-    /// The keys with this prefix. With --kube-namespace, it is the --etcd-prefix of the API server
+    /// The keys with this prefix
     #[arg(long, required_unless_present = "kube_namespace")]
     prefix: Option<String>,
+    /// The --etcd-prefix of the API server [default: /registry]
+    #[arg(long, requires = "kube_namespace", conflicts_with = "prefix")]
+    etcd_prefix: Option<String>,
     /// A Kubernetes namespace and the objects in it
     #[arg(long)]
     kube_namespace: Option<String>,
@@ -126,7 +129,13 @@ impl RangeOptions {
     async fn open(&self, selection: &Selection) -> anyhow::Result<Sources> {
         let filter = match (&self.kube_namespace, &self.prefix) {
             (Some(name), prefix) => Filter::Namespace {
-                root: root(prefix.as_deref().unwrap_or(DEFAULT_ROOT)),
+                // Earlier releases had only --prefix.
+                root: root(
+                    self.etcd_prefix
+                        .as_deref()
+                        .or(prefix.as_deref())
+                        .unwrap_or(DEFAULT_ROOT),
+                ),
                 name: name.clone(),
             },
             (None, prefix) => Filter::Prefix(prefix.clone().unwrap_or_default()),

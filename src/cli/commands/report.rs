@@ -8,7 +8,8 @@ use super::table;
 use super::{Format, Selection};
 use crate::cli::backend::report::Archive;
 use crate::cli::backend::{Backend, KnownCluster};
-use crate::cli::plan::text_of;
+use crate::cli::commands::plan::text_of;
+use crate::cli::describe;
 use anyhow::bail;
 use clap::Args;
 use serde::Serialize;
@@ -27,7 +28,7 @@ pub struct Options {
     /// Name of the cluster [default: all clusters of the namespace]
     pub cluster: Option<String>,
     /// Archive to write [default: quorate-report-TIME.tar.gz]
-    #[arg(short, long)]
+    #[arg(long = "output-file", alias = "file", short = 'O', short_alias = 'f')]
     pub file: Option<PathBuf>,
 }
 
@@ -78,20 +79,20 @@ async fn add_cluster(archive: &mut Archive, backend: &dyn Backend, known: &Known
     archive.add_yaml(&path("status.yaml"), &known.status)?;
     match backend.backups(known).await {
         Ok(backups) => archive.add_yaml(&path("backups.yaml"), &backups)?,
-        Err(error) => archive.add_result(&path("backups.yaml"), Err(format!("{error:#}")))?,
+        Err(error) => archive.add_result(&path("backups.yaml"), Err(describe::error(error)))?,
     }
     let plan = backend.plan(known).await.map(|plan| text_of(&plan));
-    archive.add_result(&path("plan.txt"), plan.map_err(|error| format!("{error:#}")))?;
+    archive.add_result(&path("plan.txt"), plan.map_err(describe::error))?;
     let members = match backend.connect(known).await {
         Ok(members) => members,
-        Err(error) => return archive.add_result(&path("metrics"), Err(format!("{error:#}"))),
+        Err(error) => return archive.add_result(&path("metrics"), Err(describe::error(error))),
     };
     for endpoint in &members.endpoints {
         let metrics = members.get(endpoint, "/metrics", true).await;
         let metrics = match metrics {
             Ok(response) if response.status == 200 => Ok(String::from_utf8_lossy(&response.body).into_owned()),
             Ok(response) => Err(format!("HTTP status {}", response.status)),
-            Err(error) => Err(format!("{error:#}")),
+            Err(error) => Err(describe::error(error)),
         };
         archive.add_result(&path(&format!("members/{}/metrics.txt", endpoint.name)), metrics)?;
     }

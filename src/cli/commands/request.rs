@@ -5,9 +5,9 @@
 //! 1. Only the annotation is written.
 //! 2. Invalid requests, such as for a member that does not exist, fail before anything is written.
 
-use super::follow::{Progress, WaitOptions, follow, settled};
-use super::table;
+use super::follow::{ChangeOptions, Progress, follow, settled};
 use super::{Format, Selection};
+use super::{dry_run, table};
 use crate::api::convert::{DEFRAG_ANNOTATION, MOVE_LEADER_ANNOTATION, RECOVER_ANNOTATION, REPLACE_ANNOTATION};
 use crate::api::etcd_cluster::Engine;
 use crate::api::status::MemberRole;
@@ -22,14 +22,14 @@ pub struct Request {
     /// Name of the cluster; optional if there is only one
     pub cluster: Option<String>,
     #[command(flatten)]
-    pub wait: WaitOptions,
+    pub change: ChangeOptions,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct MoveLeader {
     /// Name of the new leader [default: the healthy voter with the least lag]
-    #[arg(long)]
-    pub to: Option<String>,
+    #[arg(long, alias = "to")]
+    pub member: Option<String>,
     #[command(flatten)]
     pub request: Request,
 }
@@ -50,6 +50,13 @@ pub struct Recover {
     pub approve: String,
     #[command(flatten)]
     pub request: Request,
+}
+
+struct Change {
+    annotation: &'static str,
+    value: String,
+    /// What the operator does for it.
+    action: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -73,7 +80,11 @@ pub(super) async fn defrag(selection: &Selection, request: &Request, output: For
         &known,
         request,
         output,
-        (DEFRAG_ANNOTATION, since.clone()),
+        Change {
+            annotation: DEFRAG_ANNOTATION,
+            value: since.clone(),
+            action: "defragment all members, one at a time, the leader last".to_owned(),
+        },
         |known| Some(finished.update(known)),
         done,
     )
@@ -135,12 +146,12 @@ pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, out
         .members
         .iter()
         .filter(|member| member.role() == MemberRole::Voter);
-    let to = match &options.to {
+    let to = match &options.member {
         Some(name) => {
             let names: Vec<&str> = voters.map(|member| member.name.as_str()).collect();
             if !names.contains(&name.as_str()) {
                 bail!(
-                    "--to {name}: not a voter of {}; voters: {}",
+                    "--member {name}: not a voter of {}; voters: {}",
                     known.name,
                     names.join(", ")
                 );
@@ -160,7 +171,11 @@ pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, out
         &known,
         &options.request,
         output,
-        (MOVE_LEADER_ANNOTATION, value),
+        Change {
+            annotation: MOVE_LEADER_ANNOTATION,
+            value,
+            action: format!("transfer the leadership to {to}"),
+        },
         |_| None,
         done,
     )
@@ -192,7 +207,11 @@ pub(super) async fn replace(selection: &Selection, options: &Replace, output: Fo
         &known,
         &options.request,
         output,
-        (REPLACE_ANNOTATION, member.clone()),
+        Change {
+            annotation: REPLACE_ANNOTATION,
+            value: member.clone(),
+            action: format!("add a new member, and remove {member} once the new one has caught up"),
+        },
         |_| None,
         done,
     )
@@ -214,7 +233,11 @@ pub(super) async fn recover(selection: &Selection, options: &Recover, output: Fo
         &known,
         &options.request,
         output,
-        (RECOVER_ANNOTATION, hash.clone()),
+        Change {
+            annotation: RECOVER_ANNOTATION,
+            value: hash.clone(),
+            action: format!("approve the recovery plan {hash}"),
+        },
         |_| None,
         settled,
     )
@@ -252,10 +275,18 @@ async fn request_and_wait(
     known: &KnownCluster,
     request: &Request,
     output: Format,
-    (annotation, value): (&'static str, String),
+    change: Change,
     progress: impl FnMut(&KnownCluster) -> Option<Progress>,
     done: impl Fn(&KnownCluster) -> bool,
 ) -> anyhow::Result<()> {
+    let Change {
+        annotation,
+        value,
+        action,
+    } = change;
+    if request.change.dry_run {
+        return dry_run::print(known, &action, Vec::new(), output);
+    }
     annotate(backend, known, annotation, &value).await?;
     // If the approved data is unusable, the operator offers another plan and waits.
     let other_plan = |now: &KnownCluster| {
@@ -263,9 +294,12 @@ async fn request_and_wait(
         offer.filter(|offer| annotation == RECOVER_ANNOTATION && offer.hash != value && !offer.acting)
     };
     let done = |now: &KnownCluster| done(now) || other_plan(now).is_some();
-    let (known, done) = match request.wait.no_wait {
+    let (known, done) = match request.change.no_wait {
         true => (known.clone(), false),
-        false => (follow(backend, &known.name, &request.wait, progress, done).await?, true),
+        false => (
+            follow(backend, &known.name, &request.change, progress, done).await?,
+            true,
+        ),
     };
     if let Some(offer) = other_plan(&known) {
         bail!(

@@ -1,7 +1,7 @@
 //! `kubectl quorate restore`: chooses a backup and shows its data loss.
 //!
 //! ```text
-//! manifest   `--plan`: a new EtcdCluster, which the user applies      in_place   `--in-place`: rolls the cluster back
+//! manifest   `--manifest`: a new EtcdCluster, which the user applies      in_place   `--in-place`: rolls the cluster back
 //! point      `--at`: finds the backup from which the archive leads to a time
 //! ```
 //! Invariant: what is not known, such as whether the backup still exists, is reported as unknown.
@@ -10,7 +10,7 @@ mod in_place;
 mod manifest;
 mod point;
 
-use super::follow::WaitOptions;
+use super::follow::ChangeOptions;
 use super::status::now;
 use super::table::{self, bytes};
 use super::{Format, Selection};
@@ -19,6 +19,7 @@ use crate::api::status::ConditionStatus;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::parse_when;
 use crate::cli::backend::{Backend, KnownCluster};
+use crate::cli::describe;
 use crate::operator::reconciler::backups::lifecycle::is_checked;
 use crate::planner::ClusterId;
 use crate::planner::backup::{Lineage, Phase, Run};
@@ -43,8 +44,13 @@ pub struct Options {
     /// Name of the cluster; optional if there is only one.
     pub cluster: Option<String>,
     /// Print the data loss, and the manifest of a new cluster. Nothing is restored
-    #[arg(long, required_unless_present = "in_place", conflicts_with = "in_place")]
-    pub plan: bool,
+    #[arg(
+        long,
+        alias = "plan",
+        required_unless_present = "in_place",
+        conflicts_with = "in_place"
+    )]
+    pub manifest: bool,
     /// Roll the running cluster back. Its name, Service and certificates stay
     #[arg(long, requires = "data", conflicts_with = "into")]
     pub in_place: bool,
@@ -55,7 +61,7 @@ pub struct Options {
     #[arg(long, requires = "in_place")]
     pub no_backup: bool,
     #[command(flatten)]
-    pub wait: WaitOptions,
+    pub change: ChangeOptions,
     /// Name of the backup [default: the newest verified one]
     #[arg(long, group = "data")]
     pub backup: Option<String>,
@@ -109,7 +115,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         .unwrap_or_else(|| format!("{}-restored", known.name));
     if into == known.name {
         bail!(
-            "--into {into}: this cluster exists, and bootstrap applies only to a new one. To roll it back, use --in-place instead of --plan"
+            "--into {into}: this cluster exists, and bootstrap applies only to a new one. To roll it back, use --in-place instead of --manifest"
         );
     }
     let since = backend.creation(&known)?.map(|creation| creation.time);
@@ -143,8 +149,10 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     let archive = convert::continuous(backup).zip(point);
     let window = archive.as_ref().and_then(|(archive, point)| archive.window_for(*point));
     // An in-place restore is refused without the check, whose pod may have to wait for a node or an image.
-    let limit = Duration::from_secs(if options.in_place { options.wait.timeout } else { 0 }).max(CHECK_TIMEOUT);
+    let limit = Duration::from_secs(if options.in_place { options.change.timeout } else { 0 }).max(CHECK_TIMEOUT);
     let (backup, unchecked) = match window {
+        // A check annotates the EtcdBackup, and starts a job.
+        _ if options.change.dry_run => (backup.clone(), Some("a dry run does not check the store".to_owned())),
         None => check(&*backend, &known, backup, limit).await,
         // The restore may start from another snapshot, so this only shows whether the store can be reached.
         Some(window) => match objects.iter().find(|object| object.name_any() == window.base) {
@@ -168,7 +176,10 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         },
         None => plan(&known, &backup, current, lineage, alternatives)?,
     };
-    if let Some(why) = unchecked.as_ref().filter(|_| options.in_place) {
+    if let Some(why) = unchecked
+        .as_ref()
+        .filter(|_| options.in_place && !options.change.dry_run)
+    {
         bail!("nothing was changed: {why}. Correct the cause, and run the command again");
     }
     plan.warnings.extend(unchecked);
@@ -273,7 +284,10 @@ async fn check(
         }
         Err(error) => (
             backup.clone(),
-            Some(format!("it is unknown whether {name} is still in its store: {error:#}")),
+            Some(format!(
+                "it is unknown whether {name} is still in its store: {}",
+                describe::error(error)
+            )),
         ),
     }
 }
@@ -359,9 +373,10 @@ fn summary(plan: &Plan) -> Vec<String> {
             plan.backup, plan.revision, plan.keys, plan.etcd_version
         ),
         format!("stored in {}", plan.artifact),
-        plan.verified
-            .as_ref()
-            .map_or_else(|| "not verified".to_owned(), |at| format!("verified at {at}")),
+        plan.verified.as_ref().map_or_else(
+            || "not verified".to_owned(),
+            |at| format!("verified at {}", describe::to_the_second(at)),
+        ),
         match (plan.target, plan.age_seconds, plan.revisions_lost) {
             (Some(target), ..) => format!("the archive is replayed up to {target}; all later writes are missing"),
             (None, Some(age), Some(lost)) => {

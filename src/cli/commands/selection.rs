@@ -9,38 +9,41 @@ use crate::system::process::Programs;
 use anyhow::{Context, bail};
 use clap::Args;
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Selects clusters on Kubernetes, in a directory of `quorate local up`, or at endpoints.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Selection {
     /// Path of the kubeconfig file [default: KUBECONFIG or ~/.kube/config]
-    #[arg(long, global = true)]
+    #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
     /// Kubeconfig context [default: the current one]
-    #[arg(long, global = true)]
+    #[arg(long)]
     pub context: Option<String>,
     /// Namespace [default: the context's namespace]
-    #[arg(short, long, global = true)]
+    #[arg(short, long)]
     pub namespace: Option<String>,
-    /// Data directory of `quorate local up`, instead of Kubernetes
-    #[arg(long, global = true, conflicts_with_all = ["kubeconfig", "context", "namespace"])]
+    /// Data directory of `quorate local up`, instead of Kubernetes [default for `quorate`, but not for `kubectl quorate`: ./quorate-data if it exists]
+    #[arg(long, conflicts_with_all = ["kubeconfig", "context", "namespace"])]
     pub dir: Option<PathBuf>,
     /// Client URLs of any etcd cluster; its other members are discovered
-    #[arg(long, global = true, value_delimiter = ',', conflicts_with_all = ["kubeconfig", "context", "namespace", "dir"])]
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["kubeconfig", "context", "namespace", "dir"])]
     pub endpoints: Vec<String>,
     /// CA bundle for the endpoints
-    #[arg(long, global = true, requires = "endpoints")]
+    #[arg(long, requires = "endpoints")]
     pub cacert: Option<PathBuf>,
     /// Client certificate for the endpoints
-    #[arg(long, global = true, requires_all = ["endpoints", "key"])]
+    #[arg(long, requires_all = ["endpoints", "key"])]
     pub cert: Option<PathBuf>,
     /// Key of the client certificate
-    #[arg(long, global = true, requires_all = ["endpoints", "cert"])]
+    #[arg(long, requires_all = ["endpoints", "cert"])]
     pub key: Option<PathBuf>,
     /// User for the endpoints; its password is read from ETCDCTL_PASSWORD [default: ETCDCTL_USER, as NAME or NAME:PASSWORD]
-    #[arg(long, global = true, requires = "endpoints")]
+    #[arg(long, requires = "endpoints")]
     pub user: Option<String>,
+    /// The directory to use if no option is given.
+    #[arg(skip)]
+    pub default_dir: Option<PathBuf>,
 }
 
 impl Selection {
@@ -53,9 +56,16 @@ impl Selection {
             && self.endpoints.is_empty()
     }
 
+    /// The directory of local clusters, if one is selected.
+    pub fn directory(&self) -> Option<&Path> {
+        self.dir
+            .as_deref()
+            .or(self.default_dir.as_deref().filter(|_| self.is_default()))
+    }
+
     /// Fails with `--endpoints`.
     pub async fn backend(&self) -> anyhow::Result<Box<dyn Backend>> {
-        if let Some(directory) = &self.dir {
+        if let Some(directory) = self.directory() {
             let programs = Programs::from_env(&std::env::current_exe()?);
             return Ok(Box::new(Local::new(directory, programs)));
         }
@@ -65,6 +75,10 @@ impl Selection {
                 self.endpoints.join(",")
             );
         }
+        Ok(Box::new(self.kubernetes().await?))
+    }
+
+    pub async fn kubernetes(&self) -> anyhow::Result<Kubernetes> {
         let options = KubeConfigOptions {
             context: self.context.clone(),
             ..KubeConfigOptions::default()
@@ -78,7 +92,7 @@ impl Selection {
         };
         let config = config
             .context("no Kubernetes configuration: set KUBECONFIG or --kubeconfig, or use --dir for local clusters")?;
-        Ok(Box::new(Kubernetes::from_outside(config, self.namespace.clone())?))
+        Kubernetes::from_outside(config, self.namespace.clone())
     }
 
     /// `None` without `--endpoints`.

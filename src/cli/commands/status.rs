@@ -8,9 +8,9 @@ use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::{ClusterPhase, EtcdClusterStatus, HealthStatus, MemberStatus};
-use crate::cli::backend::Processes;
+use crate::cli::backend::{Backend, Processes};
 use crate::cli::describe::conditions::{problem, problems};
-use crate::cli::describe::{age, windows};
+use crate::cli::describe::{age, to_the_second, windows};
 use crate::planner::Timestamp;
 use crate::system::environment::timestamp_of;
 use crate::system::environment::{Environment, SystemEnvironment};
@@ -23,10 +23,25 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// More clusters than this get one line each.
 const DETAILED_MAX: usize = 20;
 
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct Options {
+    /// Name of the cluster [default: all clusters of the namespace]
+    cluster: Option<String>,
+    /// Show the clusters of all Kubernetes namespaces
+    #[arg(short = 'A', long, conflicts_with_all = ["cluster", "dir", "endpoints"])]
+    all_namespaces: bool,
+}
+
 /// The JSON output for a cluster.
 #[derive(Debug, Serialize)]
 struct ClusterOutput {
     name: String,
+    /// Only with `--all-namespaces`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    namespace: Option<String>,
+    /// The name, after the namespace if that is set.
+    #[serde(skip)]
+    title: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     quota: Option<String>,
     status: EtcdClusterStatus,
@@ -44,8 +59,13 @@ struct ClusterOutput {
     approve: Option<String>,
 }
 
-pub async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -> anyhow::Result<()> {
-    let backend = selection.backend().await?;
+pub async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
+    let cluster = options.cluster.as_deref();
+    let backend: Box<dyn Backend> = if options.all_namespaces {
+        Box::new(selection.kubernetes().await?.in_all_namespaces())
+    } else {
+        selection.backend().await?
+    };
     let known = backend.clusters(cluster).await?;
     if known.is_empty() {
         eprintln!("{}", backend.hint_without_clusters());
@@ -59,7 +79,12 @@ pub async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -
     let backups = backend.backups_of_each(&known).await?;
     for (mut cluster, backups) in known.into_iter().zip(backups) {
         cluster.status.journal = None;
+        let namespace = cluster.namespace.clone().filter(|_| options.all_namespaces);
         output_of.push(ClusterOutput {
+            title: namespace.as_ref().map_or(cluster.name.clone(), |namespace| {
+                format!("{namespace}/{}", cluster.name)
+            }),
+            namespace,
             processes: backend.processes(&cluster),
             observed_at: operator.observed_at(&cluster),
             stale: backend.why_stale(&cluster),
@@ -84,7 +109,9 @@ pub async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -
             texts.push(text);
         }
         if output_of.len() > DETAILED_MAX && output == Format::Table {
-            let clusters = output_of.iter().map(|cluster| (cluster.name.as_str(), &cluster.status));
+            let clusters = output_of
+                .iter()
+                .map(|cluster| (cluster.title.as_str(), &cluster.status));
             texts.push(overview(clusters, colors));
         } else {
             texts.extend(output_of.iter().map(|cluster| text(cluster, now(), output, colors)));
@@ -152,7 +179,7 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
     let (phase, style) = phase(status);
     let mut text = format!(
         "{}: {}, {} of {} voters ready, leader {}, revision {}, database {}% of its quota{}{}\n",
-        table::paint(&cluster.name, Paint::Heading, colors),
+        table::paint(&cluster.title, Paint::Heading, colors),
         table::paint(phase, style, colors),
         status.ready_replicas,
         status.replicas,
@@ -307,7 +334,9 @@ fn backup_row(backup: &EtcdBackup) -> [Cell; 6] {
         artifact.map_or_else(dash, |artifact| {
             plain(bytes(u64::try_from(artifact.size_bytes).unwrap_or(0)))
         }),
-        status.verified.map_or_else(dash, |verified| plain(verified.time)),
+        status
+            .verified
+            .map_or_else(dash, |verified| plain(to_the_second(&verified.time))),
         artifact.map_or_else(dash, |artifact| plain(&artifact.uri)),
     ]
 }

@@ -135,8 +135,8 @@ impl Stage {
                 text,
                 "---\napiVersion: v1\nkind: Secret\nmetadata:\n  name: s3\nstringData:\n  accessKeyID: {}\n  \
                  secretAccessKey: {}\n  ca.crt: |\n    {ca}\n",
-                object_store::ACCESS_KEY,
-                object_store::SECRET_KEY,
+                s3_server::ACCESS_KEY,
+                s3_server::SECRET_KEY,
             )?;
             let policy = (POLICY, "  schedule: '@daily'\n  continuous:\n    interval: 1s\n");
             for (name, fields) in [(BACKUP, "")].into_iter().chain(self.continuous.then_some(policy)) {
@@ -311,12 +311,12 @@ impl Stage {
     pub async fn plugin(&self, arguments: &[&str]) -> anyhow::Result<()> {
         print_line(format_args!("    $ kubectl quorate {}", arguments.join(" ")));
         let mut command = tokio::process::Command::new(&self.exe);
-        command
-            .arg("kubectl")
-            .args(arguments)
-            .arg("--dir")
-            .arg(&self.options.directory);
-        let output = command.env("RUST_LOG", "warn").kill_on_drop(true).output().await?;
+        command.args(arguments).arg("--dir").arg(&self.options.directory);
+        let output = command
+            .env("RUST_LOG", "quorate=warn")
+            .kill_on_drop(true)
+            .output()
+            .await?;
         let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
         for line in text.lines().filter(|line| !line.starts_with("  ")) {
             print_line(format_args!("    {line}"));

@@ -69,7 +69,16 @@ pub fn lines(policy: &EtcdBackup, now: Timestamp) -> Vec<String> {
     });
     let mut spans: Vec<_> = windows.chain(gaps).collect();
     spans.sort_by_key(|(from, _)| *from);
-    let spans = spans.split_off(spans.len().saturating_sub(LISTED_MAX));
+    let omitted = spans.len().saturating_sub(LISTED_MAX);
+    if omitted > 0 {
+        spans.splice(
+            ..omitted,
+            [(
+                None,
+                format!("{omitted} earlier windows and gaps are not shown; `status -o yaml` lists them"),
+            )],
+        );
+    }
     [state.join("; ")]
         .into_iter()
         .chain(spans.into_iter().map(|(_, line)| line))

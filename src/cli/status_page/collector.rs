@@ -11,6 +11,7 @@ use super::view::{self, BackupData, ClusterData, PageData, Sizes, UsageData, Ver
 use crate::api::EtcdBackup;
 use crate::api::schedule::parse_rfc3339;
 use crate::cli::backend::{Backend, ClusterEvent, DatabaseSize, KnownCluster};
+use crate::cli::describe;
 use crate::cli::describe::age;
 use crate::etcd_client::load::Load;
 use crate::etcd_client::usage::{self, Usage};
@@ -137,7 +138,7 @@ impl<T: Send + 'static> Background<T> {
         if self.latest.as_ref().is_none_or(is_due) {
             self.task = Some(tokio::spawn(async move {
                 let started = clock::now();
-                let value = work.await.map_err(|error| format!("{error:#}"));
+                let value = work.await.map_err(describe::error);
                 Determined {
                     value,
                     at: now(),

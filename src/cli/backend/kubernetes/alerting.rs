@@ -1,6 +1,7 @@
 //! Finds the alert rules for etcd.
 
 use crate::cli::backend::Alerting;
+use crate::cli::describe;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::{Api, Client, ResourceExt};
 
@@ -25,6 +26,9 @@ pub async fn rules(client: &Client) -> Alerting {
         Err(kube::Error::Api(status)) if status.code == 404 => {
             Alerting::Unseen("the Prometheus operator is not installed".to_owned())
         }
-        Err(error) => Alerting::Unseen(format!("PrometheusRules could not be listed: {error}")),
+        Err(error) => Alerting::Unseen(format!(
+            "PrometheusRules could not be listed: {}",
+            describe::error(error)
+        )),
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: it listens on loopback only, and ends when [`Forward`] is dropped.
 
 use super::cluster_dns;
+use crate::cli::describe;
 use crate::etcd_client::api::{Dialer, Dialing, Opening, Stream, TcpDialer};
 use crate::etcd_client::token::Authenticator;
 use crate::etcd_client::{self, Access};
@@ -10,9 +11,10 @@ use crate::system::environment::{DedicatedRuntime, Environment, SystemEnvironmen
 use anyhow::{Context, anyhow};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
+use kube::client::UpgradeConnectionError::ProtocolSwitch;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::SystemTime;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -52,7 +54,13 @@ pub async fn open(pods: Api<Pod>, pod: String, port: u16) -> anyhow::Result<Forw
 }
 
 async fn forward(pods: &Api<Pod>, pod: &str, port: u16, mut local: TcpStream) -> anyhow::Result<()> {
-    let mut forwarder = pods.portforward(pod, &[port]).await?;
+    let mut forwarder = pods.portforward(pod, &[port]).await.inspect_err(|error| {
+        // The caller sees only a closed connection, for every member.
+        static REPORTED: Once = Once::new();
+        if let Some(message) = missing_permission(error, "portforward") {
+            REPORTED.call_once(|| eprintln!("warning: {message}"));
+        }
+    })?;
     let mut remote = forwarder
         .take_stream(port)
         .context("the API server did not open a stream")?;
@@ -61,6 +69,16 @@ async fn forward(pods: &Api<Pod>, pod: &str, port: u16, mut local: TcpStream) ->
     forwarder.abort();
     copied?;
     Ok(())
+}
+
+/// kube drops the API server's explanation when a WebSocket is refused.
+pub(super) fn missing_permission(error: &kube::Error, subresource: &str) -> Option<String> {
+    let is_forbidden = matches!(
+        error,
+        kube::Error::UpgradeConnection(ProtocolSwitch(http::StatusCode::FORBIDDEN))
+    );
+    is_forbidden
+        .then(|| format!("access is forbidden: you need the verbs get and create on the resource pods/{subresource}"))
 }
 
 /// This machine, from which members are reached by port-forwards to their pods.
@@ -147,7 +165,7 @@ impl Dialer for ForwardDialer {
             let (url, host) = self
                 .forward_url(endpoint)
                 .await
-                .map_err(|error| etcd_client::Error::unreachable(endpoint, format!("{error:#}")))?;
+                .map_err(|error| etcd_client::Error::unreachable(endpoint, describe::error(error)))?;
             TcpDialer.dial(&url, name.or(Some(&host)), access, login).await
         })
     }

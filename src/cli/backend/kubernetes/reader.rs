@@ -7,6 +7,7 @@ use super::operator::releases;
 use crate::api::EtcdBackup;
 use crate::backup::continuous::query::Query;
 use crate::cli::backend::{HistoryStore, KnownCluster};
+use crate::cli::describe;
 use crate::operator::controller::backups::pod::{self, Origin, READER_START_TIMEOUT};
 use crate::operator::reconciler::backups::Purpose;
 use crate::operator::runtime::kubernetes::cache::Cache;
@@ -204,6 +205,9 @@ impl Reader {
             .pods
             .exec(&self.name, command, &parameters)
             .await
+            .map_err(|error| {
+                super::forward::missing_permission(&error, "exec").map_or_else(|| error.into(), anyhow::Error::msg)
+            })
             .context("running a command in the pod")?;
         let streams = process.stdout().zip(process.stderr()).zip(process.take_status());
         let ((mut stdout, stderr), status) = streams.context("the API server did not open a stream")?;
@@ -239,7 +243,7 @@ impl Reader {
             .delete(&self.name, &DeleteParams::default().grace_period(0))
             .await
         {
-            eprintln!("warning: cannot delete pod {}: {error}", self.name);
+            eprintln!("warning: cannot delete pod {}: {}", self.name, describe::error(error));
         }
     }
 }

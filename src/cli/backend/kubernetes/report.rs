@@ -3,6 +3,7 @@
 use super::{events, operator};
 use crate::cli::backend::KnownCluster;
 use crate::cli::backend::report::{Archive, LOG_BYTES_MAX};
+use crate::cli::describe;
 use crate::operator::runtime::kubernetes::names::CLUSTER;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service};
@@ -31,7 +32,7 @@ pub async fn add_cluster(
     }
     let events = events::list(&Api::namespaced(client.clone(), namespace), name).await;
     let text = events.map(|events| events.iter().map(|event| format!("{}\n", event.line)).collect());
-    archive.add_result(&path("events.txt"), text.map_err(|error| format!("{error:#}")))?;
+    archive.add_result(&path("events.txt"), text.map_err(describe::error))?;
     let labels = ListParams::default().labels(&format!("{CLUSTER}={name}"));
     add_objects::<PersistentVolumeClaim>(archive, client, namespace, &labels, &path("volumes.yaml")).await?;
     add_objects::<Service>(archive, client, namespace, &labels, &path("services.yaml")).await?;
@@ -85,7 +86,7 @@ where
             Ok(list.items)
         }
         Err(error) => {
-            archive.add_result(path, Err(error.to_string()))?;
+            archive.add_result(path, Err(describe::error(error)))?;
             Ok(Vec::new())
         }
     }
@@ -115,7 +116,7 @@ async fn add_logs(archive: &mut Archive, pods: &Api<Pod>, pod: &Pod, path: &str)
             let suffix = if previous { "-previous" } else { "" };
             archive.add_result(
                 &format!("{path}/{}{suffix}.log.txt", container.name),
-                log.map_err(|error| error.to_string()),
+                log.map_err(describe::error),
             )?;
         }
     }

@@ -7,6 +7,7 @@ use crate::backup::continuous::query::{Query, Span};
 use crate::backup::{pod, source};
 use crate::cli::backend::{Backend, HistoryStore, KnownCluster};
 use crate::cli::commands::Selection;
+use crate::cli::describe;
 use crate::planner::continuous::Target;
 use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::{Context, anyhow, bail};
@@ -24,10 +25,10 @@ pub struct SourceOptions {
     /// Read the backups even if the live history reaches back far enough. Only the archive has the timestamps of writes
     #[arg(long)]
     stored: bool,
-    /// Read this snapshot file or directory of backups. No cluster is needed
-    #[arg(long, value_name = "PATH", conflicts_with = "source")]
+    /// The earlier form of --source for a path
+    #[arg(long, hide = true, conflicts_with = "source")]
     file: Option<PathBuf>,
-    /// Read this location from this machine: a URL such as s3://BUCKET/PREFIX, or the JSON of an EtcdBackup's spec.destination. No
+    /// Read this location from this machine: a path, a URL such as s3://BUCKET/PREFIX, or the JSON of an EtcdBackup's spec.destination. No
     /// cluster is needed
     #[arg(long, value_name = "LOCATION")]
     source: Option<String>,
@@ -126,7 +127,7 @@ impl Sources {
             }
         };
         let live = async { Live::connect(members?, &sources.filter).await };
-        sources.live = live.await.map_err(|error| format!("{error:#}"));
+        sources.live = live.await.map_err(describe::error);
         Ok(sources)
     }
 
@@ -149,7 +150,7 @@ impl Sources {
             seen.push(object.spec.destination.clone());
             let store = backend.store(known, &object, image);
             self.stores
-                .push(store.map_err(|error| format!("EtcdBackup {}: {error:#}", object.name_any())));
+                .push(store.map_err(|error| format!("EtcdBackup {}: {}", object.name_any(), describe::error(error))));
         }
         self.selection.cluster = Some(known.name.clone());
         if self.selection.cluster_id.is_none() {
@@ -190,11 +191,11 @@ impl Sources {
                     problems.iter().for_each(|problem| eprintln!("warning: {problem}"));
                     return Ok(file);
                 }
-                Err(error) => problems.push(format!("{error:#}")),
+                Err(error) => problems.push(describe::error(error)),
             }
         }
         match problems.is_empty() {
-            true => bail!("there is no EtcdBackup; --file or --source can name backups"),
+            true => bail!("there is no EtcdBackup; --source can name backups"),
             false => bail!("{}", problems.join("; ")),
         }
     }
@@ -260,7 +261,7 @@ impl Sources {
                 Ok(file) => file,
                 Err(error) if found.is_err() => return Err(error),
                 Err(error) => {
-                    eprintln!("warning: older history cannot be read: {error:#}");
+                    eprintln!("warning: older history cannot be read: {}", describe::error(error));
                     break;
                 }
             };

@@ -40,9 +40,9 @@ pub struct Options {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Only print the plan
-    #[arg(long, conflicts_with = "yes")]
-    plan: bool,
+    /// Show what would be done, and change nothing
+    #[arg(long, alias = "plan")]
+    dry_run: bool,
     #[command(flatten)]
     range: RangeOptions,
 }
@@ -59,7 +59,7 @@ pub(in crate::cli::commands) async fn run(
 ) -> anyhow::Result<()> {
     let mut sources = options.range.open(selection).await?;
     if let Err(why) = &sources.live {
-        bail!("undelete needs a running cluster: {why}");
+        bail!("cannot connect to the members: {why}");
     }
     let mut plan = Plan::default();
     let choice = match options.at {
@@ -75,7 +75,7 @@ pub(in crate::cli::commands) async fn run(
         Some(_) => "run the command again".to_owned(),
         None => format!("run the command again with --deletion {}", plan.revision + 1),
     };
-    if options.plan || writes.is_empty() {
+    if options.dry_run || writes.is_empty() {
         table::print(&plan, output, |_| plan.text(limit))?;
     } else {
         eprint!("{}", plan.text(limit));
@@ -87,7 +87,7 @@ pub(in crate::cli::commands) async fn run(
         result.with_context(|| format!("the undelete has stopped; to continue, {again}"))?;
     }
     ensure!(
-        options.plan || plan.failures.is_empty(),
+        options.dry_run || plan.failures.is_empty(),
         "{} keys are not restored: remove the cause, and {again}",
         plan.failures.len()
     );

@@ -6,9 +6,9 @@ use super::{Options, Plan, summary};
 use crate::api::convert::{RECOVER_ANNOTATION, RESTORE_ANNOTATION};
 use crate::api::status::ClusterPhase;
 use crate::cli::backend::{Backend, KnownCluster};
-use crate::cli::commands::follow::{WaitOptions, follow, settled};
+use crate::cli::commands::follow::{ChangeOptions, follow, settled};
 use crate::cli::commands::request::{annotate, token};
-use crate::cli::commands::{Format, table};
+use crate::cli::commands::{Format, dry_run, table};
 use crate::planner::resources::short_hash;
 use crate::planner::spec::RestoreRequest;
 use crate::system::environment::{Environment, SystemEnvironment};
@@ -41,7 +41,7 @@ pub(super) async fn run(
     let name = &known.name;
     match known.status.phase() {
         _ if known.is_external() => {
-            bail!("the members of {name} are external: restore it where it runs, or into a new cluster with --plan")
+            bail!("the members of {name} are external: restore it where it runs, or into a new cluster with --manifest")
         }
         Some(ClusterPhase::QuorumLost) => bail!(
             "{name} has no quorum: set spec.recovery.from to Backup and spec.recovery.backupRef.name to {}, then approve the plan",
@@ -57,6 +57,19 @@ pub(super) async fn run(
         }
         _ if known.status.recovery.as_ref().is_some_and(|recovery| recovery.acting) => {
             bail!("a restore of {name} is in progress")
+        }
+        _ if options.change.dry_run => {
+            let first = if options.no_backup {
+                ""
+            } else {
+                "back up the current state, then "
+            };
+            return dry_run::print(
+                known,
+                &format!("{first}roll back to {}", plan.backup),
+                summary(plan),
+                output,
+            );
         }
         _ if !options.yes && !std::io::stdin().is_terminal() => bail!(
             "{}\nto restore without a terminal, confirm with --yes",
@@ -75,7 +88,7 @@ pub(super) async fn run(
         .unwrap_or_default();
     let until = SystemEnvironment
         .timestamp()
-        .plus(VALIDITY.max(Duration::from_secs(options.wait.timeout)));
+        .plus(VALIDITY.max(Duration::from_secs(options.change.timeout)));
     let request = format!(
         "{} {} {:.4} until={} {at}{skip}",
         plan.backup,
@@ -99,13 +112,13 @@ pub(super) async fn run(
         done: false,
         revision: None,
     };
-    if !options.wait.no_wait {
+    if !options.change.no_wait {
         let is_restored = |now: &KnownCluster| now.status.cluster_id != known.status.cluster_id;
         let has_failed = |now: &KnownCluster| !is_restored(now) && refusal(now, Some(&hash)).is_some();
         let now = follow(
             backend,
             name,
-            &options.wait,
+            &options.change,
             |_| None,
             |now| has_failed(now) || (is_restored(now) && settled(now)),
         )
@@ -164,8 +177,9 @@ async fn confirm(
             .filter(|offer| Some(&offer.hash) != earlier.as_ref())
     };
     let is_refused = |now: &KnownCluster| refusal(now, None).is_some() && refusal(now, None) != refusal(known, None);
-    let wait = WaitOptions {
+    let wait = ChangeOptions {
         no_wait: false,
+        dry_run: false,
         timeout: 120,
     };
     let now = follow(

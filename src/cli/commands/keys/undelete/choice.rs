@@ -5,6 +5,7 @@ use super::plan::{Group, Object, Plan, describe};
 use crate::cli::commands::keys::retry::retry;
 use crate::cli::commands::keys::source_names;
 use crate::cli::commands::keys::sources::Sources;
+use crate::cli::describe;
 use crate::planner::continuous::Target;
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
@@ -83,7 +84,7 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
     let selected = match (selected, options.deletion) {
         (Some(selected), _) => selected,
         (None, Some(revision)) => bail!(
-            "--deletion: no deletion in {filter} at revision {revision} was found in {searched}; --plan without it lists the candidates"
+            "--deletion: no deletion in {filter} at revision {revision} was found in {searched}; --dry-run without it lists the candidates"
         ),
         (None, None) if runs.is_empty() => bail!("no deletion in {filter} was found in {searched}"),
         (None, None) => runs.len() - 1,
@@ -150,9 +151,10 @@ pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Pla
                 }
             }
         }
-        Err(error) => plan
-            .warnings
-            .push(format!("it is unknown when the keys were deleted: {error:#}")),
+        Err(error) => plan.warnings.push(format!(
+            "it is unknown when the keys were deleted: {}",
+            describe::error(error)
+        )),
     }
     plan.restores_deleted_later = true;
     let candidate = |(key, offset): (Bytes, Offset)| Candidate {

@@ -1,10 +1,9 @@
 //! `quorate plan`: what applying a manifest would do, locally or on Kubernetes, without changing anything.
 
-use super::commands::table;
-use super::commands::{Format, Selection};
-use crate::cli::backend::ManifestPlan;
+use super::table;
+use super::{Format, Selection};
+use crate::cli::backend::{ManifestPlan, read_stdin, read_texts};
 use crate::operator::reconciler::preview::{ClusterPlan, Ending, PlannedStep};
-use crate::operator::runtime::local::manifests::{read_stdin, read_texts};
 use crate::planner::estimate;
 use clap::Args;
 use std::fmt::Write;
@@ -22,56 +21,13 @@ pub struct PlanOptions {
     pub exit_code: bool,
 }
 
-/// `quorate plan`, which is for local clusters unless an option selects a Kubernetes cluster.
-#[derive(Debug, Args)]
-pub struct PlanArgs {
-    #[command(flatten)]
-    pub options: PlanOptions,
-    /// Data directory of `local up`
-    #[arg(long, default_value = super::DATA_DIRECTORY, conflicts_with_all = ["kubeconfig", "context", "namespace"])]
-    pub dir: PathBuf,
-    /// Compare with the Kubernetes cluster of this kubeconfig file
-    #[arg(long)]
-    pub kubeconfig: Option<PathBuf>,
-    /// Compare with the Kubernetes cluster of this context
-    #[arg(long)]
-    pub context: Option<String>,
-    /// Compare with this namespace of the current Kubernetes cluster
-    #[arg(short, long)]
-    pub namespace: Option<String>,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    pub output: Format,
-}
-
-pub async fn run(arguments: PlanArgs) -> anyhow::Result<ExitCode> {
-    let PlanArgs {
-        options,
-        dir,
-        kubeconfig,
-        context,
-        namespace,
-        output,
-    } = arguments;
-    let is_local = kubeconfig.is_none() && context.is_none() && namespace.is_none();
-    let selection = Selection {
-        kubeconfig,
-        context,
-        namespace,
-        dir: is_local.then_some(dir),
-        ..Selection::default()
-    };
-    run_in(&selection, &options, output).await
-}
-
-/// Plans for the selected backend.
-pub async fn run_in(selection: &Selection, options: &PlanOptions, output: Format) -> anyhow::Result<ExitCode> {
+pub async fn run(selection: &Selection, options: &PlanOptions, output: Format) -> anyhow::Result<ExitCode> {
     let (file, texts) = match options.file.as_os_str() == "-" {
         true => (Path::new("stdin"), read_stdin()?),
         false => (options.file.as_path(), read_texts(&options.file)?),
     };
     let report = selection.backend().await?.plan_manifest(file, texts).await?;
-    table::print(&report, output, |_| text(&report, selection.dir.as_deref()))?;
+    table::print(&report, output, |_| text(&report, selection.directory()))?;
     let changes = !report.backups.is_empty() || report.clusters.iter().any(|cluster| !cluster.steps.is_empty());
     Ok(match changes && options.exit_code {
         true => ExitCode::from(2),

@@ -1,0 +1,30 @@
+//! The output of `--dry-run`, after a command has validated its request.
+
+use super::{Format, table};
+use crate::cli::backend::KnownCluster;
+use serde::Serialize;
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Outcome<'a> {
+    cluster: &'a str,
+    dry_run: bool,
+    action: &'a str,
+    notes: Vec<String>,
+}
+
+/// `action` completes the sentence "it would ...".
+pub(super) fn print(known: &KnownCluster, action: &str, mut notes: Vec<String>, output: Format) -> anyhow::Result<()> {
+    let blocked = known.status.plan.as_ref().and_then(|plan| plan.blocked_by.as_ref());
+    notes.extend(blocked.map(|reason| format!("the operator is blocked at present: {reason}")));
+    let outcome = Outcome {
+        cluster: &known.name,
+        dry_run: true,
+        action,
+        notes,
+    };
+    table::print(&outcome, output, |_| {
+        let notes = super::status::indented(&outcome.notes.join("\n"));
+        format!("{}: would {action} (dry run)\n{notes}", known.name)
+    })
+}

@@ -1,0 +1,215 @@
+//! `quorate local`: runs clusters as processes on this machine.
+
+use super::backend::{self, KnownCluster};
+use super::commands::{self, Format, Selection};
+use super::{DATA_DIRECTORY, interrupted, status_page};
+use crate::api::etcd_cluster::DeletionPolicy;
+use crate::api::status::EtcdClusterStatus;
+use crate::operator::runtime::local::records::Layout;
+use crate::operator::runtime::local::{lock, stop_directory, up};
+use crate::system::process::Programs;
+use crate::system::stdout::{self, print_line};
+use anyhow::{Context, bail};
+use clap::{Args, Subcommand};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+#[derive(Debug, Subcommand)]
+pub enum Local {
+    /// Run the clusters of a manifest file until interrupted, and apply edits of the file
+    Up {
+        /// Manifest file with EtcdCluster, EtcdBackup and Secret objects
+        #[arg(short, long)]
+        file: PathBuf,
+        /// Data directory; a later `up` resumes its clusters
+        #[arg(long, default_value = DATA_DIRECTORY)]
+        dir: PathBuf,
+        /// Port of the status page, on loopback only. 0: no page [default: a free one, which usually stays the same]
+        #[arg(long)]
+        status_page_port: Option<u16>,
+    },
+    /// Serve an S3 store on this machine for backups, and print the manifest settings for it. The settings are stable for each --dir
+    #[cfg(feature = "local")]
+    ObjectStore {
+        /// Directory with one subdirectory per bucket
+        #[arg(long, default_value = "quorate-objects")]
+        dir: PathBuf,
+        /// Bucket name; created if it does not exist
+        #[arg(long, default_value = "backups")]
+        bucket: String,
+    },
+    /// Show the status of all clusters; the same as `quorate status --dir DIR`. JSON and YAML have a key per cluster here
+    #[command(hide = true)]
+    Status(Show),
+    /// Delete a cluster according to its deletionPolicy. (Removing it from the manifest file does not delete it.)
+    Delete {
+        /// Name of the cluster
+        cluster: String,
+        /// Show what would be done, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+        /// Data directory of `local up`
+        #[arg(long, default_value = DATA_DIRECTORY)]
+        dir: PathBuf,
+    },
+    /// Stop the operator and all members, and keep their data
+    Down {
+        /// Data directory of `local up`
+        #[arg(long, default_value = DATA_DIRECTORY)]
+        dir: PathBuf,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Show {
+    /// Data directory of `local up`
+    #[arg(long, default_value = DATA_DIRECTORY)]
+    pub dir: PathBuf,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
+    pub output: Format,
+}
+
+pub(super) async fn run(command: Local, exe: &Path) -> anyhow::Result<()> {
+    match command {
+        Local::Up {
+            file,
+            dir,
+            status_page_port,
+        } => {
+            let options = up::Options {
+                file,
+                directory: dir,
+                programs: Programs::from_env(exe),
+                verbose: true,
+            };
+            let stop = interrupted(
+                "stopping all members (press Ctrl-C again to exit at once)",
+                "exiting: members may still be running; stop them with `quorate local down`",
+            );
+            let _page = match status_page_port {
+                Some(0) => None,
+                port => status_page::start_for_directory(&options, port).await?,
+            };
+            up::up(&options, stop).await?;
+            Ok(())
+        }
+        #[cfg(feature = "local")]
+        Local::ObjectStore { dir, bucket } => serve_objects(&dir, &bucket).await,
+        Local::Status(show) => show_status(show).await,
+        Local::Delete { cluster, dir, dry_run } if dry_run => describe_deletion(&cluster, dir).await,
+        Local::Delete { cluster, dir, .. } => delete(&cluster, &dir).await,
+        Local::Down { dir } => down(&dir, exe).await,
+    }
+}
+
+/// The settings go to stdout, so that they can be appended to a manifest.
+#[cfg(feature = "local")]
+async fn serve_objects(directory: &Path, bucket: &str) -> anyhow::Result<()> {
+    let place = directory.join(bucket);
+    std::fs::create_dir_all(&place).with_context(|| format!("cannot create {}", place.display()))?;
+    let store = crate::cli::s3_server::ObjectStore::open(directory)
+        .await
+        .with_context(|| format!("cannot serve {}", directory.display()))?;
+    print_line(store.documents(bucket));
+    eprintln!("serving {} until interrupted", store.endpoint());
+    let mut stop = interrupted("stopping", "exiting");
+    // Fails only if the signal handler has ended.
+    let _ = stop.wait_for(|stop| *stop).await;
+    Ok(())
+}
+
+/// The table of `quorate status`, and the JSON and YAML of earlier releases: an object with the status of each cluster.
+async fn show_status(show: Show) -> anyhow::Result<()> {
+    let statuses = backend::read_statuses(&show.dir)?.into_iter();
+    let all: BTreeMap<String, EtcdClusterStatus> = statuses
+        .map(|KnownCluster { name, status, .. }| (name, status))
+        .collect();
+    match show.output {
+        Format::Json => print_line(serde_json::to_string_pretty(&all)?),
+        Format::Yaml => stdout::print(serde_yaml::to_string(&all)?),
+        Format::Table | Format::Wide if all.is_empty() => {
+            bail!(
+                "no cluster in {}: start one with `quorate local up -f FILE --dir ...`",
+                show.dir.display()
+            );
+        }
+        Format::Table | Format::Wide => {
+            let selection = Selection {
+                dir: Some(show.dir),
+                ..Selection::default()
+            };
+            commands::status::run(&selection, &Default::default(), show.output).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn describe_deletion(cluster: &str, directory: PathBuf) -> anyhow::Result<()> {
+    let selection = Selection {
+        dir: Some(directory),
+        ..Selection::default()
+    };
+    let backend = selection.backend().await?;
+    let spec = backend.spec(&backend.one(Some(cluster)).await?)?;
+    let data = match spec
+        .context("its deletionPolicy is unknown: start `quorate local up` first")?
+        .deletion_policy
+    {
+        DeletionPolicy::Retain => "keep its data",
+        DeletionPolicy::Delete => "delete its data",
+        DeletionPolicy::SnapshotThenDelete => "delete its data after a final backup",
+    };
+    print_line(format_args!("{cluster}: would stop all members, and {data} (dry run)"));
+    Ok(())
+}
+
+async fn delete(cluster: &str, directory: &Path) -> anyhow::Result<()> {
+    let layout = Layout::new(directory, cluster);
+    if !layout.root().is_dir() {
+        bail!("there is no cluster {cluster} in {}", directory.display());
+    }
+    if lock::holder(directory).is_none() {
+        bail!(
+            "no operator manages {}: start `quorate local up` first",
+            directory.display()
+        );
+    }
+    up::delete(&layout)?;
+    print_line(format_args!("deleting {cluster}"));
+    while up::is_being_deleted(&layout)? {
+        if lock::holder(directory).is_none() {
+            bail!("the operator stopped before {cluster} was deleted");
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    match layout.root().is_dir() {
+        true => print_line(format_args!("its data is kept in {}", layout.root().display())),
+        false => print_line("its data is deleted"),
+    }
+    Ok(())
+}
+
+async fn down(directory: &Path, exe: &Path) -> anyhow::Result<()> {
+    let directory =
+        std::fs::canonicalize(directory).with_context(|| format!("no such directory: {}", directory.display()))?;
+    if let Some(pid) = lock::holder(&directory) {
+        print_line(format_args!("stopping the operator (pid {pid})"));
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGTERM)
+            .with_context(|| format!("cannot signal pid {pid}"))?;
+        let end = tokio::time::Instant::now() + Duration::from_secs(60);
+        while lock::holder(&directory).is_some() {
+            if tokio::time::Instant::now() > end {
+                bail!("the operator (pid {pid}) does not stop: kill it and run this command again");
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+    let stopped = stop_directory(&directory, &Programs::from_env(exe)).await?;
+    match stopped.is_empty() {
+        true => print_line("no members are running"),
+        false => print_line(format_args!("stopped {}", stopped.join(", "))),
+    }
+    Ok(())
+}

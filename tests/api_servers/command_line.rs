@@ -1,0 +1,57 @@
+//! The command line against an API server with RBAC.
+
+use crate::control_plane::{ControlPlane, OLDEST, QUORATE};
+use quorate::api::crds;
+use serde_json::{Value, json};
+use std::process::Command;
+use test_support::output_text;
+
+#[tokio::test]
+#[ignore = "needs kube-apiserver and kubectl"]
+async fn status_lists_all_namespaces_and_errors_name_the_missing_permission() {
+    let plane = ControlPlane::start(OLDEST, &[]).await;
+    let server = &plane.server;
+    server.install_crds(&crds::yaml());
+    server.kubectl(&["create", "namespace", "team"]);
+    for namespace in ["default", "team"] {
+        plane
+            .create("EtcdCluster", namespace, "db", &json!({ "replicas": 1 }))
+            .await
+            .unwrap();
+    }
+    let run = |line: &str| {
+        Command::new(QUORATE)
+            .args(line.split(' '))
+            .env("KUBECONFIG", server.kubeconfig())
+            .output()
+            .unwrap()
+    };
+    let listed = output_text(&run("status -A"));
+    assert!(
+        listed.contains("default/db: ") && listed.contains("team/db: "),
+        "{listed}"
+    );
+    let listed: Value = serde_json::from_slice(&run("status -A -o json").stdout).unwrap();
+    assert_eq!(listed[1]["namespace"], "team");
+    assert_eq!(run("plan -f x --exit-code --mistyped").status.code(), Some(1));
+
+    server.kubectl(&[
+        "create",
+        "role",
+        "reader",
+        "--verb=get,list",
+        "--resource=etcdclusters,etcdbackups",
+    ]);
+    server.kubectl(&["create", "rolebinding", "reader", "--role=reader", "--user=reader"]);
+    let mut config: Value = serde_yaml::from_slice(&std::fs::read(server.kubeconfig()).unwrap()).unwrap();
+    config["users"][0]["user"]["as"] = json!("reader");
+    std::fs::write(server.kubeconfig(), config.to_string()).unwrap();
+    for (line, missing) in [
+        ("status -A", r#"cannot list resource "etcdclusters""#),
+        ("defrag db -n default", r#"cannot patch resource "etcdclusters""#),
+        ("undelete db -n default --prefix /a", r#"cannot get resource "secrets""#),
+    ] {
+        let error = output_text(&run(line));
+        assert!(error.contains(missing) && !error.contains('{'), "{line}: {error}");
+    }
+}
