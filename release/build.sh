@@ -17,7 +17,6 @@
 #   PROFILE    cargo profile (default: dist; release builds sooner), or BINARIES as for images/build.sh
 set -euo pipefail
 cd "$(dirname "$0")/.."
-root=$PWD
 out=$(mkdir -p "${1:-target/release-files}" && cd "${1:-target/release-files}" && pwd)
 version=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' Cargo.toml)
 registry=${REGISTRY:-localhost}
@@ -61,32 +60,10 @@ helm package "$stage/etcd" --version "$version" --app-version "$version" --desti
   printf 'apiVersion: v1\nkind: Namespace\nmetadata:\n  name: quorate-system\n'
   helm template quorate "$out/quorate-$version.tgz" --namespace quorate-system --include-crds --kube-version 1.30.0
 } > "$out/install.yaml"
-checksum=$(sha256sum "$out/$name.tar.gz" | cut -d' ' -f1)
-cat > "$out/quorate.krew.yaml" << EOF
-apiVersion: krew.googlecontainertools.github.com/v1alpha2
-kind: Plugin
-metadata:
-  name: quorate
-spec:
-  version: v$version
-  shortDescription: Inspect and maintain etcd clusters
-  description: |
-    Shows the state of etcd clusters that the Quorate operator runs, explains what happens next, checks any etcd against
-    the recommendations for Kubernetes, and requests backups, restores and maintenance.
-  platforms:
-  - selector:
-      matchLabels: {os: linux, arch: $architecture}
-    uri: ${BASE_URL:-https://example.com}/$name.tar.gz
-    sha256: $checksum
-    files:
-    - {from: "$name/quorate", to: .}
-    - {from: "$name/LICENSE", to: .}
-    bin: quorate
-EOF
 
-echo "4 of 4: bill of materials and checksums"
+echo "4 of 4: bill of materials, krew manifest and checksums"
 cargo cyclonedx --quiet --format json --override-filename quorate-sbom --manifest-path Cargo.toml
 mv quorate-sbom.json "$out/sbom.cdx.json"
 find . -name quorate-sbom.json -not -path './target/*' -delete
-(cd "$out" && rm -f SHA256SUMS && sha256sum -- * > SHA256SUMS)
+release/index.sh "$out" "$version"
 ls -l "$out"

@@ -20,13 +20,25 @@ jobs:
       env:
         BUILDER: docker
         SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}
-        BASE_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
     - uses: actions/upload-artifact@v7
       with: {name: "${{ runner.arch }}", path: files}
+  macos:
+    strategy:
+      matrix: {arch: [arm64, amd64]}
+    runs-on: macos-15
+    steps:
+    - uses: actions/checkout@v7
+    - run: release/plugin.sh files ${{ matrix.arch }}
+    - name: The plugin starts
+      if: matrix.arch == 'arm64'
+      run: tar -xzf files/*.tar.gz && ./quorate-*-darwin-arm64/kubectl-quorate --help
+    - uses: actions/upload-artifact@v7
+      with: {name: "darwin-${{ matrix.arch }}", path: files}
   publish:
-    needs: build
+    needs: [build, macos]
     runs-on: ubuntu-24.04
     steps:
+    - uses: actions/checkout@v7
     - uses: azure/setup-helm@v5
     - uses: actions/download-artifact@v8
     - name: Push images for both architectures, and the chart
@@ -48,10 +60,11 @@ jobs:
         REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
     - name: Create the release
       run: |
-        mv ARM64/quorate-*-linux-arm64.tar.gz X64/
+        mv ARM64/quorate-*-linux-arm64.tar.gz darwin-*/*.tar.gz X64/
         for image in quorate quorate-server; do mv "ARM64/$image-image.tar" "X64/$image-image-arm64.tar"; done
-        # The manifest for krew ends with the platform that it was built for.
-        sed -n '/^  - selector:/,$p' ARM64/quorate.krew.yaml >> X64/quorate.krew.yaml
-        cd X64 && rm SHA256SUMS && sha256sum -- * > SHA256SUMS
+        release/index.sh X64 "${GITHUB_REF_NAME#v}"
+        cd X64
         gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --generate-notes -- *
-      env: {GH_TOKEN: "${{ github.token }}"}
+      env:
+        GH_TOKEN: ${{ github.token }}
+        BASE_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
