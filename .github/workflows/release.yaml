@@ -7,6 +7,8 @@ permissions: {contents: write}
 env:
   REGISTRY: ${{ vars.REGISTRY }}
 jobs:
+  advisories:
+    uses: ./.github/workflows/advisories.yaml
   build:
     strategy:
       matrix: {runner: [ubuntu-24.04, ubuntu-24.04-arm]}
@@ -35,7 +37,7 @@ jobs:
     - uses: actions/upload-artifact@v7
       with: {name: "darwin-${{ matrix.arch }}", path: files}
   publish:
-    needs: [build, macos]
+    needs: [advisories, build, macos]
     runs-on: ubuntu-24.04
     steps:
     - uses: actions/checkout@v7
