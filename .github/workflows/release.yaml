@@ -1,9 +1,12 @@
-# Publishes the images, the chart and all files of release/build.sh for a tag such as v0.2.0.
+# Publishes and signs the images, the charts and the release files for a tag such as v0.2.0.
+# The path of this file is part of the signing identity that users verify (docs/install.md), so do not rename it.
 # Repository settings: variable REGISTRY (host and path for images and chart), secrets REGISTRY_USER and REGISTRY_PASSWORD.
 name: Release
 on:
   push: {tags: ["v*"]}
-permissions: {contents: write}
+permissions: {contents: read}
+# An explicit shell enables pipefail.
+defaults: {run: {shell: bash}}
 env:
   REGISTRY: ${{ vars.REGISTRY }}
 jobs:
@@ -39,11 +42,14 @@ jobs:
   publish:
     needs: [advisories, build, macos]
     runs-on: ubuntu-24.04
+    # cosign exchanges the OIDC token for a short-lived signing certificate.
+    permissions: {contents: write, id-token: write}
     steps:
     - uses: actions/checkout@v7
     - uses: azure/setup-helm@v5
+    - uses: sigstore/cosign-installer@v4.1.2
     - uses: actions/download-artifact@v8
-    - name: Push images for both architectures, and the chart
+    - name: Push and sign the images and the charts
       run: |
         version=${GITHUB_REF_NAME#v}
         docker login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin <<< "$REGISTRY_PASSWORD"
@@ -54,18 +60,27 @@ jobs:
             docker push "$REGISTRY/$image:$version-$arch"
           done
           docker buildx imagetools create -t "$REGISTRY/$image:$version" "$REGISTRY/$image:$version-X64" "$REGISTRY/$image:$version-ARM64"
+          digest=$(docker buildx imagetools inspect "$REGISTRY/$image:$version" --format '{{json .Manifest}}' | jq -er .digest)
+          cosign sign --yes --recursive "$REGISTRY/$image@$digest"
         done
-        helm push "X64/quorate-$version.tgz" "oci://$REGISTRY/charts"
-        helm push "X64/etcd-$version.tgz" "oci://$REGISTRY/charts"
+        for chart in quorate etcd; do
+          helm push "X64/$chart-$version.tgz" "oci://$REGISTRY/charts" 2>&1 | tee push.log
+          digest=$(grep -oP '^Digest: \Ksha256:[0-9a-f]{64}' push.log)
+          cosign sign --yes "$REGISTRY/charts/$chart@$digest"
+        done
       env:
         REGISTRY_USER: ${{ secrets.REGISTRY_USER }}
         REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
-    - name: Create the release
+    - name: Sign the files and create the release
       run: |
         mv ARM64/quorate-*-linux-arm64.tar.gz darwin-*/*.tar.gz X64/
         for image in quorate quorate-server; do mv "ARM64/$image-image.tar" "X64/$image-image-arm64.tar"; done
         release/index.sh X64 "${GITHUB_REF_NAME#v}"
         cd X64
+        cosign sign-blob --yes --bundle SHA256SUMS.sigstore.json SHA256SUMS
+        cosign verify-blob --bundle SHA256SUMS.sigstore.json SHA256SUMS \
+          --certificate-identity "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/.github/workflows/release.yaml@$GITHUB_REF" \
+          --certificate-oidc-issuer https://token.actions.githubusercontent.com
         gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --generate-notes -- *
       env:
         GH_TOKEN: ${{ github.token }}
