@@ -36,7 +36,7 @@ jobs:
     - run: release/plugin.sh files ${{ matrix.arch }}
     - name: The plugin starts
       if: matrix.arch == 'arm64'
-      run: tar -xzf files/*.tar.gz && ./quorate-*-darwin-arm64/kubectl-quorate --help
+      run: tar -xzf files/*.tar.gz -C files --strip-components=1 && files/kubectl-quorate --help
     - uses: actions/upload-artifact@v7
       with: {name: "darwin-${{ matrix.arch }}", path: files}
   publish:
