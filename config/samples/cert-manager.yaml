@@ -10,7 +10,6 @@ spec:
       certManager:
         issuerRef:
           name: etcd-clients
-          kind: ClusterIssuer
     peer:
       certManager:
         issuerRef:

@@ -1,4 +1,4 @@
-//! `quorate kubectl doctor` on real etcd: it must find every planted fault of badly configured clusters and name its remedy,
+//! `quorate doctor` on real etcd: it must find every planted fault of badly configured clusters and name its remedy,
 //! and find nothing in a well configured one.
 
 use crate::harness::process::{BackgroundProcess, Programs, run};
