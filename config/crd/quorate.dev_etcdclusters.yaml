@@ -3082,6 +3082,10 @@ spec:
                         items:
                           type: string
                         type: array
+                      droppedEntries:
+                        description: The number of log entries that upstream etcd drops from the survivor.
+                        format: int64
+                        type: integer
                       expected:
                         description: Cluster id, revision and checksum of the data to restore.
                         type: string
@@ -3317,7 +3321,7 @@ spec:
                       description: Name of the client.
                       type: string
                     limit:
-                      description: '`storage`, `writesPerSecond` or `readBytesPerSecond`.'
+                      description: '`storage`, `writesPerSecond` or `readBytesPerSecond`; also `history` once half of it is used.'
                       type: string
                     percent:
                       description: Share of the limit, in percent.
@@ -3513,6 +3517,9 @@ spec:
                     default: false
                     description: 'Whether the recovery is in progress. Default: false.'
                     type: boolean
+                  backup:
+                    description: Name of the EtcdBackup that the plan restores.
+                    type: string
                   hash:
                     description: To approve the plan, set `spec.recovery.acknowledge` to this value.
                     type: string

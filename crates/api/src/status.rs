@@ -134,7 +134,7 @@ pub struct ClientStatus {
 pub struct LimitStatus {
     /// Name of the client.
     pub client: String,
-    /// `storage`, `writesPerSecond` or `readBytesPerSecond`.
+    /// `storage`, `writesPerSecond` or `readBytesPerSecond`; also `history` once half of it is used.
     pub limit: String,
     /// Bytes, or the rate of about the last 10 seconds.
     pub used: i64,

@@ -5,6 +5,8 @@ use core::fmt;
 
 /// From this share of a limit, in percent, the condition `ClientsWithinLimits` is false.
 pub const NEARLY_USED_PERCENT: u32 = 80;
+/// The limit on replaced and deleted values, which members derive from their free space.
+pub const HISTORY: &str = "history";
 
 /// `None` means no limit.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,9 +35,14 @@ impl LimitUsage {
 
 impl fmt::Display for LimitUsage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.limit == HISTORY {
+            "the space for its "
+        } else {
+            "limits."
+        };
         write!(
             f,
-            "client {} uses {}% of limits.{}",
+            "client {} uses {}% of {kind}{}",
             self.client,
             self.percent(),
             self.limit

@@ -7,7 +7,7 @@
 
 use super::runtime::{Event, Observer};
 use crate::etcd_client::clients::is_unsupported;
-use crate::planner::limits::{LimitUsage, Limits, NEARLY_USED_PERCENT};
+use crate::planner::limits::{HISTORY, LimitUsage, Limits, NEARLY_USED_PERCENT};
 use crate::planner::{ClusterSpec, ClusterState};
 use futures_util::future::join_all;
 use proto::quoratepb as pb;
@@ -73,7 +73,12 @@ impl LimitSync {
             }
         }
         state.limits = usage(&spec, &reports);
-        self.events(&state.limits)
+        let events = self.events(&state.limits);
+        // This limit follows the free space, so a small use would change the status with every write.
+        state
+            .limits
+            .retain(|usage| usage.limit != HISTORY || usage.percent() >= 50);
+        events
     }
 
     fn events(&mut self, limits: &[LimitUsage]) -> Vec<Event> {
@@ -83,7 +88,12 @@ impl LimitSync {
             if usage.percent() < NEARLY_USED_PERCENT - HYSTERESIS_PERCENT {
                 self.reported.remove(&key);
             } else if usage.percent() >= NEARLY_USED_PERCENT && self.reported.insert(key) {
-                let message = format!("{usage}; at 100% its requests are rejected: reduce its use, or raise the limit");
+                let remedy = if usage.limit == HISTORY {
+                    "compact more often, or raise the quota"
+                } else {
+                    "reduce its use, or raise the limit"
+                };
+                let message = format!("{usage}; at 100% its requests are delayed or rejected: {remedy}");
                 events.push(Event::warning("LimitNearlyUsed", message));
             }
         }
@@ -97,6 +107,10 @@ fn usage(spec: &ClusterSpec, reports: &[pb::ClientUsage]) -> Vec<LimitUsage> {
     for (client, limits) in limits_of(spec) {
         let most =
             |used: fn(&pb::ClientUsage) -> u64| reports.iter().filter(|report| report.name == *client).map(used).max();
+        let history_limits = reports
+            .iter()
+            .filter(|report| report.name == *client)
+            .map(|report| report.history_bytes_max);
         let kinds = [
             ("storage", limits.storage_bytes, most(|report| report.storage_bytes)),
             (
@@ -108,6 +122,11 @@ fn usage(spec: &ClusterSpec, reports: &[pb::ClientUsage]) -> Vec<LimitUsage> {
                 "readBytesPerSecond",
                 limits.read_bytes_per_second,
                 most(|report| report.read_bytes_per_second as u64),
+            ),
+            (
+                HISTORY,
+                history_limits.filter(|bytes| *bytes > 0).min(),
+                most(|report| report.history_bytes),
             ),
         ];
         all.extend(kinds.into_iter().filter_map(|(limit, allowed, used)| {
@@ -125,6 +144,22 @@ fn usage(spec: &ClusterSpec, reports: &[pb::ClientUsage]) -> Vec<LimitUsage> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn history_is_compared_with_the_lowest_limit_that_a_member_reports() {
+        let manifest =
+            "metadata: {name: db}\nspec: {auth: {enabled: true}, clients: [{name: a, limits: {writesPerSecond: 5}}]}";
+        let spec = crate::api::convert::cluster_spec(&serde_yaml::from_str(manifest).unwrap(), &[], Default::default())
+            .unwrap();
+        let reports = [0, 100, 400].map(|history_bytes_max| pb::ClientUsage {
+            name: "a".into(),
+            history_bytes: 90,
+            history_bytes_max,
+            ..Default::default()
+        });
+        let history = usage(&spec, &reports).pop().unwrap();
+        assert_eq!((history.limit, history.percent()), (HISTORY, 90));
+    }
 
     #[test]
     fn reports_a_limit_once_until_its_use_has_clearly_fallen() {
