@@ -73,10 +73,24 @@ fn scenarios_pass() {
     assert!(report.failures.is_empty(), "{table}");
 }
 
+/// The numbers of side effects change with the operator. `fault pause at 2 create pods` therefore selects the second side effect
+/// of a run without faults whose description contains these words.
+fn aimed_fault(script: &Script) -> Fault {
+    let Some((kind, target)) = script.fault.split_once(" at ") else {
+        return script.fault.parse().expect("valid fault");
+    };
+    let effects = run(script, script.seed, Fault::None, IdleCheck::Short).effects;
+    let (ordinal, words) = target.split_once(' ').expect("an ordinal and words");
+    let mut matching = (0..effects.len()).filter(|index| words.split(' ').all(|word| effects[*index].contains(word)));
+    let index = matching.nth(ordinal.parse::<usize>().expect("an ordinal") - 1);
+    let index = index.unwrap_or_else(|| panic!("{}: no side effect is {target}: {effects:#?}", script.name));
+    format!("{kind} {}", index + 1).parse().expect("valid fault")
+}
+
 #[test]
 fn regression_scripts_pass() {
     for script in load_scripts(&Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/regressions")) {
-        let fault: Fault = script.fault.parse().expect("valid fault");
+        let fault = aimed_fault(&script);
         assert_passed(&script.name, &run(&script, script.seed, fault, IdleCheck::Short));
     }
 }
