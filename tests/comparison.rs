@@ -116,7 +116,9 @@ async fn regular_comparison_replaces_a_damaged_leader() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn copy_of_a_damaged_leader_does_not_outvote_the_intact_member() {
-    let cluster = LocalCluster::with_etcd(&manifest("", "")).await;
+    let policy = "---\napiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\nmetadata: {name: policy}\n\
+        spec: {clusterRef: {name: db}, schedule: '0 3 29 2 *', destination: {directory: {path: backups}}}\n";
+    let cluster = LocalCluster::with_etcd(&(manifest("", "") + policy)).await;
     let mut members = cluster.status_when(|status| status.leader.is_some()).await.members;
     members.sort_by_key(|member| member.leader);
     let [lost, intact, leader] = [0, 1, 2].map(|i| members[i].name.as_str());
@@ -134,6 +136,11 @@ async fn copy_of_a_damaged_leader_does_not_outvote_the_intact_member() {
         status.members.iter().filter(|member| member.role == "Learner").count(),
         1
     );
+
+    // The backup asks no learner, so it has that member's id from the operator.
+    let learner = status.members.iter().find(|member| member.role == "Learner").unwrap();
+    let (succeeded, output) = cluster.quorate(&["backup", "--dir"]);
+    assert!(!succeeded && output.contains(learner.id.as_ref().unwrap()), "{output}");
 
     let (_, token) = message.rsplit_once('@').unwrap();
     cluster.write_manifest(&manifest(&format!("quorate.dev/trust: {intact}@{token}"), ""));

@@ -82,6 +82,9 @@ pub struct BackupArgs {
     /// What the cluster was last restored from, for the manifest
     #[arg(long)]
     pub parent: Option<String>,
+    /// Decimal id of a member that disagrees with others, and must therefore confirm the backup
+    #[arg(long)]
+    pub undecided: Vec<u64>,
     /// Directory with ca.crt for https endpoints, and with tls.crt and tls.key if they require a client certificate
     #[arg(long, default_value = TLS)]
     pub tls: PathBuf,
@@ -303,6 +306,7 @@ fn source(options: &BackupArgs) -> Result<SourceCluster, String> {
         cluster_id: options.cluster_id.as_deref().map(parse).transpose()?,
         cluster_uid: options.cluster_uid.clone(),
         parent: options.parent.clone(),
+        undecided: options.undecided.clone(),
         endpoints: options.endpoints.clone(),
         connections,
     })

@@ -37,6 +37,8 @@ pub struct SourceCluster {
     pub cluster_uid: Option<String>,
     /// See [`Manifest::parent`].
     pub parent: Option<String>,
+    /// The ids of members that the operator has found to disagree. A backup is verified only if all of them confirm it.
+    pub undecided: Vec<u64>,
     pub endpoints: Vec<String>,
     pub connections: Arc<Connections>,
 }
@@ -231,6 +233,7 @@ pub async fn take(
         cluster_id,
         cluster_uid: source.cluster_uid.clone(),
         parent: source.parent.clone(),
+        undecided: source.undecided.clone(),
         keys: location.artifact_keys(&source.cluster, object, &short_hash(&format!("{cluster_id:x} {uid}"))),
         uid,
         location,

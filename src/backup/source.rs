@@ -398,6 +398,9 @@ async fn download_snapshot(
     let Some(manifest) = fetch::fetch(location, key, expected, into).await? else {
         return Ok(Fetched::described(uri));
     };
+    if manifest.verified.is_none() && !manifest.disputed_by.is_empty() {
+        tracing::warn!("{uri} may contain damaged data: the members disagreed when it was taken");
+    }
     // Only a manifest connects a file to a lineage, so the surroundings of other files are not listed.
     let listing = match listing {
         None => Listing::read(location, Some(key)).await.ok(),

@@ -36,6 +36,8 @@ pub struct BackupJob {
     pub cluster_uid: Option<String>,
     /// See [`Manifest::parent`].
     pub parent: Option<String>,
+    /// See [`SourceCluster::undecided`](crate::backup::run::SourceCluster::undecided).
+    pub undecided: Vec<u64>,
     pub location: StoreLocation,
     /// See [`StoreLocation::artifact_keys`].
     pub keys: Vec<String>,
@@ -196,7 +198,8 @@ impl BackupJob {
             revision,
             compact_revision: compacted,
         };
-        let testimony = Testimony::weigh(own, &responses);
+        let mut testimony = Testimony::weigh(own, &responses);
+        testimony.add_undecided(stated.member_id, &self.undecided);
         let hexadecimal = |ids: &[u64]| ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>();
         if testimony.support == Ordering::Less {
             return Err(Error::Stream {

@@ -35,6 +35,19 @@ impl Testimony {
             disagreeing: ids(&disagreeing),
         }
     }
+
+    /// A known disagreement still counts if one side does not respond now, or if the other side has more copies.
+    pub fn add_undecided(&mut self, source: u64, undecided: &[u64]) {
+        for id in undecided
+            .iter()
+            .filter(|id| **id != source && !self.agreeing.contains(id))
+        {
+            self.support = Ordering::Equal;
+            if !self.disagreeing.contains(id) {
+                self.disagreeing.push(*id);
+            }
+        }
+    }
 }
 
 /// The hashes of the witnesses at a revision. Those that do not respond are left out.
@@ -56,6 +69,27 @@ pub(super) async fn ask(witnesses: &[Voter], revision: i64) -> Vec<(u64, HashKv)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_known_disagreement_ends_only_when_its_members_confirm_the_snapshot() {
+        let hash = HashKv {
+            hash: 7,
+            revision: 9,
+            compact_revision: 2,
+        };
+        for (responses, support) in [
+            (vec![], Ordering::Equal),
+            (vec![(2, hash)], Ordering::Equal),
+            (vec![(2, hash), (3, hash)], Ordering::Greater),
+        ] {
+            let mut testimony = Testimony::weigh(hash, &responses);
+            testimony.add_undecided(1, &[1, 2, 3]);
+            assert_eq!(
+                (testimony.support, testimony.disagreeing.len()),
+                (support, 2 - responses.len())
+            );
+        }
+    }
 
     #[test]
     fn only_more_members_with_one_hash_outvote_a_snapshot() {

@@ -127,6 +127,15 @@ impl Verification {
         damaged.any(|group| group.contains(&id))
     }
 
+    /// The members that have different data, while it is unknown whose is correct.
+    pub fn undecided_members(&self) -> Vec<u64> {
+        let undecided = self.difference.iter().filter(|found| !found.is_decided);
+        undecided
+            .flat_map(|found| found.groups.concat())
+            .map(|id| id.0)
+            .collect()
+    }
+
     pub fn is_undecided(&self) -> bool {
         self.difference.as_ref().is_some_and(|found| !found.is_decided)
     }

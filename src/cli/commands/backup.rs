@@ -7,8 +7,10 @@ use super::table::{self, bytes};
 use super::{Format, Selection, dry_run};
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::etcd_backup::EtcdBackupStatus;
+use crate::api::status::Condition;
 use crate::api::{EtcdBackup, convert};
 use crate::cli::backend::{Backend, KnownCluster};
+use crate::cli::describe::to_the_second;
 use crate::planner::Timestamp;
 use anyhow::{Context, bail};
 use clap::Args;
@@ -79,7 +81,17 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
             outcome.status.message.as_deref().unwrap_or("the backup failed")
         );
     }
+    if verification(&outcome.status).is_some_and(Condition::is_false) {
+        bail!(
+            "{} is stored, but may contain damaged data: see docs/runbooks/corruption.md",
+            outcome.name
+        );
+    }
     Ok(())
+}
+
+fn verification(status: &EtcdBackupStatus) -> Option<&Condition> {
+    status.conditions.iter().find(|known| known.kind == "Verified")
 }
 
 fn template<'a>(existing: &'a [EtcdBackup], cluster: &str, like: Option<&str>) -> anyhow::Result<&'a EtcdBackup> {
@@ -155,18 +167,17 @@ fn text(outcome: &Outcome) -> String {
     let Some(artifact) = &status.artifact else {
         return format!("{}: {}\n", outcome.name, status.phase.unwrap_or_default());
     };
-    let keys = artifact.store.get("liveKeys").cloned();
-    let dispute = status.conditions.iter().find(|known| known.kind == "Verified");
+    let detail = verification(status).map_or(String::new(), |condition| format!(": {}", condition.message));
     let verified = match &status.verified {
-        Some(verified) => format!(
-            "verified at {} (hash {}, {} keys)",
-            crate::cli::describe::to_the_second(&verified.time),
-            verified.hash,
-            keys.unwrap_or_else(|| verified.keys.to_string())
-        ),
-        None => dispute.map_or("not verified".to_owned(), |known| {
-            format!("not verified: {}", known.message)
-        }),
+        Some(verified) => {
+            let keys = artifact
+                .store
+                .get("liveKeys")
+                .cloned()
+                .unwrap_or_else(|| verified.keys.to_string());
+            format!("verified at {} ({keys} keys){detail}", to_the_second(&verified.time))
+        }
+        None => format!("not verified{detail}"),
     };
     format!(
         "{}: revision {}, {} in {}, {verified}\n",

@@ -156,6 +156,7 @@ impl Runtime for LocalRuntime {
             .find_map(|member| Some(member.report.as_ref()?.cluster_id));
         let provenance = cluster_id.and_then(|id| state.provenance(id));
         let source = SourceCluster {
+            undecided: state.journal.verification.undecided_members(),
             cluster: self.observer.desired.name.clone(),
             cluster_id: cluster_id.map(|id| id.0),
             parent: provenance.as_ref().and_then(|known| Some(known.parent()?.encode())),
@@ -189,6 +190,10 @@ impl Runtime for LocalRuntime {
     }
 
     async fn persist(&mut self, journal: &Journal) -> Result<(), Error> {
+        // A backup may start before the next observation.
+        if let Some((source, ..)) = self.sources.lock().get_mut(&self.observer.desired.name) {
+            source.undecided = journal.verification.undecided_members();
+        }
         Ok(journal::save(&self.observer.layout, journal)?)
     }
 

@@ -9,6 +9,7 @@ use crate::operator::reconciler::backups::Obstacle;
 use crate::operator::runtime::kubernetes::cache::Key;
 use crate::operator::runtime::kubernetes::names::Names;
 use crate::planner::ClusterSpec;
+use crate::planner::Journal;
 use crate::system::address;
 use kube::ResourceExt;
 
@@ -25,6 +26,7 @@ impl KubernetesBackups<'_> {
                 endpoints: endpoints.clone(),
                 cluster_id: None,
                 cluster_uid: None,
+                undecided: Vec::new(),
                 parent: None,
                 tls_secret: object
                     .spec
@@ -68,6 +70,8 @@ impl KubernetesBackups<'_> {
         let status = cluster.status.clone().unwrap_or_default();
         let serving = status.members.iter();
         let is_recorder = object.spec.continuous.is_some();
+        let journal = status.journal.as_ref().filter(|_| !is_recorder).map(Journal::from);
+        let undecided = journal.unwrap_or_default().verification.undecided_members();
         let serving = serving.filter(|member| member.is_healthy_voter());
         let (external, own): (Vec<_>, Vec<_>) = serving.partition(|member| member.client_url.is_some());
         let external = match is_recorder {
@@ -94,6 +98,7 @@ impl KubernetesBackups<'_> {
                 endpoints: external.iter().filter_map(|member| member.client_url.clone()).collect(),
                 cluster_id: status.cluster_id.clone(),
                 cluster_uid,
+                undecided,
                 parent: None,
                 tls_secret: source.as_ref().map(|secret| secret.name.clone()),
             });
@@ -120,6 +125,7 @@ impl KubernetesBackups<'_> {
             cluster_id: status.cluster_id,
             parent: status.restored.and_then(|restored| Some(restored.parent()?.encode())),
             cluster_uid,
+            undecided,
             login,
             // The certificate of root: with etcd's auth enabled, only root may read all keys.
             tls_secret: (!spec.tls.insecure).then(|| names.operator_secret()),

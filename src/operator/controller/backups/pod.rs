@@ -45,6 +45,8 @@ pub struct Origin {
     pub cluster_uid: Option<String>,
     /// See [`crate::backup::Manifest::parent`].
     pub parent: Option<String>,
+    /// See [`SourceCluster::undecided`](crate::backup::run::SourceCluster::undecided).
+    pub undecided: Vec<u64>,
     /// Secret with the client certificate.
     pub tls_secret: Option<String>,
     pub login: Option<LoginSource>,
@@ -186,6 +188,7 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
                 _ => {
                     arguments.extend(origin.cluster_id.iter().map(|id| format!("--cluster-id={id}")));
                     arguments.extend(origin.parent.iter().map(|parent| format!("--parent={parent}")));
+                    arguments.extend(origin.undecided.iter().map(|id| format!("--undecided={id}")));
                 }
             }
         }
@@ -214,6 +217,7 @@ mod tests {
         let origin = Origin {
             cluster_uid: None,
             parent: None,
+            undecided: Vec::new(),
             cluster: "db".into(),
             endpoints: vec!["https://a:2379".into(), "https://b:2379".into()],
             cluster_id: Some("cafe".into()),

@@ -242,15 +242,18 @@ pub fn record(
     let Some(why) = outcome.error() else {
         let (uri, revision) =
             (outcome.status.artifact.as_ref()).map_or(("", 0), |stored| (&stored.uri, stored.revision));
-        let verified = outcome
-            .status
-            .verified
-            .as_ref()
-            .map_or("", |_| ", read back and verified");
-        let event = Event::normal(
-            "BackupCompleted",
-            format!("stored as {uri}, revision {revision}{verified}"),
-        );
+        let stored = format!("stored as {uri}, revision {revision}");
+        let verified = outcome.status.conditions.iter().find(|known| known.kind == "Verified");
+        let event = match verified.filter(|verified| verified.is_false()) {
+            Some(dispute) => Event::warning(
+                "BackupCompleted",
+                format!("{stored}, but not verified: {}", dispute.message),
+            ),
+            None if outcome.status.verified.is_some() => {
+                Event::normal("BackupCompleted", stored + ", read back and verified")
+            }
+            None => Event::normal("BackupCompleted", stored),
+        };
         let started_at = outcome.status.started_at.clone().or(status.started_at);
         status = EtcdBackupStatus {
             started_at,

@@ -264,6 +264,7 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
             cluster_id: None,
             cluster_uid: None,
             parent: None,
+            undecided: Vec::new(),
             endpoints: object.spec.endpoints.clone().unwrap_or_default(),
             connections,
         });
