@@ -133,6 +133,7 @@ async fn dry_runs_validate_their_request_and_change_nothing() {
     }
     for line in [
         "backup --name first",
+        "backup --name a/b",
         "replace --member other",
         "recover --approve 0",
         "handover --leave",

@@ -50,6 +50,8 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         Some(name) => name.clone(),
         None => format!("{}-{}", template.name_any(), now.strftime("%Y%m%d%H%M%S")),
     };
+    let is_plain = name.starts_with(char::is_alphanumeric) && !name.contains('/');
+    anyhow::ensure!(is_plain, "--name {name:?} is not an object name: use a-z, 0-9 and -");
     if options.change.dry_run {
         anyhow::ensure!(
             existing.iter().all(|backup| backup.name_any() != name),

@@ -17,6 +17,8 @@ struct Outcome<'a> {
 pub(super) fn print(known: &KnownCluster, action: &str, mut notes: Vec<String>, output: Format) -> anyhow::Result<()> {
     let blocked = known.status.plan.as_ref().and_then(|plan| plan.blocked_by.as_ref());
     notes.extend(blocked.map(|reason| format!("the operator is blocked at present: {reason}")));
+    let unhealthy = known.status.members.iter().filter(|member| !member.is_healthy());
+    notes.extend(unhealthy.map(|member| format!("{} is not healthy, so the request may have to wait", member.name)));
     let outcome = Outcome {
         cluster: &known.name,
         dry_run: true,

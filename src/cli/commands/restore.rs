@@ -163,6 +163,11 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     let others = runs.iter().filter(|run| run.name != name);
     let alternatives: Vec<String> = others.take(LISTED_MAX).map(|run| describe(run, lineage)).collect();
     let current = current_revision(&*backend, &known).await;
+    if let (Some(When::Revision(target)), Some(window), Some(current)) = (point, window, current)
+        && target > current.max(window.last)
+    {
+        bail!("--at {target}: the cluster has only reached revision {current}");
+    }
     let mut plan = match window {
         Some(window) => Plan {
             backup: name.clone(),

@@ -26,7 +26,7 @@ pub struct Selection {
     /// Data directory of `quorate local up`, instead of Kubernetes [default for `quorate`, but not for `kubectl quorate`: ./quorate-data if it exists]
     #[arg(long, conflicts_with_all = ["kubeconfig", "context", "namespace"])]
     pub dir: Option<PathBuf>,
-    /// Client URLs of any etcd cluster; its other members are discovered
+    /// Client URLs of any etcd, for doctor, top and the commands for keys; its other members are discovered
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["kubeconfig", "context", "namespace", "dir"])]
     pub endpoints: Vec<String>,
     /// CA bundle for the endpoints

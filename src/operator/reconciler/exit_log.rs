@@ -96,7 +96,7 @@ pub fn describe<'a>(how: &str, lines: impl IntoIterator<Item = &'a str>) -> Stri
         |line: &&str| field(line, "level").is_some_and(|level| ["debug", "info", "warn"].contains(&level.as_str()));
     let lines: Vec<String> = lines
         .into_iter()
-        .filter(|line| !is_routine(line))
+        .filter(|line| !is_routine(line) && field(line, "logger").as_deref() != Some("audit"))
         .map(summarize)
         .collect();
     if lines.is_empty() {

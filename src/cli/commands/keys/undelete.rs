@@ -77,6 +77,9 @@ pub(in crate::cli::commands) async fn run(
     };
     if options.dry_run || writes.is_empty() {
         table::print(&plan, output, |_| plan.text(limit))?;
+        if options.dry_run {
+            eprintln!("nothing was written (dry run)");
+        }
     } else {
         eprint!("{}", plan.text(limit));
         if !options.yes {
