@@ -43,11 +43,21 @@ async fn status_lists_all_namespaces_and_errors_name_the_missing_permission() {
         "--resource=etcdclusters,etcdbackups",
     ]);
     server.kubectl(&["create", "rolebinding", "reader", "--role=reader", "--user=reader"]);
+    plane
+        .create(
+            "EtcdCluster",
+            "default",
+            "plain",
+            &json!({ "tls": { "insecure": true } }),
+        )
+        .await
+        .unwrap();
     let mut config: Value = serde_yaml::from_slice(&std::fs::read(server.kubeconfig()).unwrap()).unwrap();
     config["users"][0]["user"]["as"] = json!("reader");
     std::fs::write(server.kubeconfig(), config.to_string()).unwrap();
     for (line, missing) in [
         ("status -A", r#"cannot list resource "etcdclusters""#),
+        ("top plain -n default", r#"cannot get resource "pods/portforward""#),
         ("defrag db -n default", r#"cannot patch resource "etcdclusters""#),
         ("undelete db -n default --prefix /a", r#"cannot get resource "secrets""#),
     ] {

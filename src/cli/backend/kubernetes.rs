@@ -315,6 +315,9 @@ impl Backend for Kubernetes {
     }
 
     async fn plan(&self, cluster: &KnownCluster) -> anyhow::Result<ClusterPlan> {
+        if !self.is_in_pod_network && !cluster.is_external() {
+            forward::check_permission(&self.api(cluster)).await?;
+        }
         Ok(preview(&mut self.observer(cluster).await?).await?)
     }
 

@@ -62,7 +62,7 @@ pub struct Options {
     pub no_backup: bool,
     #[command(flatten)]
     pub change: ChangeOptions,
-    /// Name of the backup [default: the newest verified one]
+    /// Name of the backup [default with --manifest: the newest verified one]
     #[arg(long, group = "data")]
     pub backup: Option<String>,
     /// Restore this revision, time (RFC 3339) or time ago (10m) from the continuous backup

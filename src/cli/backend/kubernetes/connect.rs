@@ -35,6 +35,7 @@ pub async fn connect(client: &Client, namespace: &str, known: &KnownCluster) -> 
         Some(secret_access(client, namespace, &names.operator_secret()).await?)
     };
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
+    forward::check_permission(&pods).await?;
     let selector = format!("{CLUSTER}={},{ROLE}=member", known.name);
     let list = pods
         .list(&ListParams::default().labels(&selector))

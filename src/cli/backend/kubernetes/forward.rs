@@ -11,10 +11,9 @@ use crate::system::environment::{DedicatedRuntime, Environment, SystemEnvironmen
 use anyhow::{Context, anyhow};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
-use kube::client::UpgradeConnectionError::ProtocolSwitch;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -54,13 +53,7 @@ pub async fn open(pods: Api<Pod>, pod: String, port: u16) -> anyhow::Result<Forw
 }
 
 async fn forward(pods: &Api<Pod>, pod: &str, port: u16, mut local: TcpStream) -> anyhow::Result<()> {
-    let mut forwarder = pods.portforward(pod, &[port]).await.inspect_err(|error| {
-        // The caller sees only a closed connection, for every member.
-        static REPORTED: Once = Once::new();
-        if let Some(message) = missing_permission(error, "portforward") {
-            REPORTED.call_once(|| eprintln!("warning: {message}"));
-        }
-    })?;
+    let mut forwarder = pods.portforward(pod, &[port]).await?;
     let mut remote = forwarder
         .take_stream(port)
         .context("the API server did not open a stream")?;
@@ -71,14 +64,14 @@ async fn forward(pods: &Api<Pod>, pod: &str, port: u16, mut local: TcpStream) ->
     Ok(())
 }
 
-/// kube drops the API server's explanation when a WebSocket is refused.
-pub(super) fn missing_permission(error: &kube::Error, subresource: &str) -> Option<String> {
-    let is_forbidden = matches!(
-        error,
-        kube::Error::UpgradeConnection(ProtocolSwitch(http::StatusCode::FORBIDDEN))
-    );
-    is_forbidden
-        .then(|| format!("access is forbidden: you need the verbs get and create on the resource pods/{subresource}"))
+/// A forbidden port-forward would look like a member that is down. The API server authorizes a request before it looks for the pod.
+pub async fn check_permission(pods: &Api<Pod>) -> anyhow::Result<()> {
+    match pods.portforward("quorate-permission-check", &[1]).await {
+        Err(kube::Error::Api(status)) if status.code == 403 => {
+            Err(anyhow!("members are reached through port-forwards: {}", status.message))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// This machine, from which members are reached by port-forwards to their pods.

@@ -4,12 +4,14 @@
 
 use super::forward::ForwardingEnvironment;
 use crate::api::decode::{self, Decoded};
+use crate::api::status::EtcdClusterStatus;
 use crate::api::{EtcdBackup, EtcdCluster, manifest};
 use crate::cli::backend::{BackupPlan, ManifestPlan};
 use crate::operator::reconciler::preview::{ClusterPlan, preview};
 use crate::operator::runtime::kubernetes::names::{CLUSTER, FIELD_MANAGER, ROLE};
 use crate::operator::runtime::kubernetes::{KubernetesObserver, Settings};
 use crate::operator::runtime::local::manifests::Manifests;
+use crate::planner::status::UPDATE_HALTED;
 use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::{Context, anyhow, bail};
 use k8s_openapi::api::core::v1::Pod;
@@ -68,11 +70,17 @@ pub async fn plan(
         let name = applied.name_any();
         let live = live.unwrap_or_else(|| applied.clone());
         let backups = backups(client, &namespace, &manifests.backups).await?;
-        let environment = Arc::new(ForwardingEnvironment::new(Api::namespaced(client.clone(), &namespace)));
+        let pods = Api::namespaced(client.clone(), &namespace);
+        let status = live.status.clone().unwrap_or_default();
+        if status.members.iter().any(|member| member.client_url.is_none()) {
+            super::forward::check_permission(&pods).await?;
+        }
+        let environment = Arc::new(ForwardingEnvironment::new(pods));
         let mut observer = open(client, &live, applied, backups, environment).await?;
-        let plan = preview(&mut observer)
+        let mut plan = preview(&mut observer)
             .await
             .with_context(|| format!("observing EtcdCluster {namespace}/{name}"))?;
+        plan.notes.extend(held_update(&status));
         plans.push(ClusterPlan {
             namespace: Some(namespace),
             ..plan
@@ -83,6 +91,14 @@ pub async fn plan(
         backups: backup_plans,
         not_in_manifest: Vec::new(),
     })
+}
+
+/// Only the operator knows its default image and the other clusters, so a preview cannot forecast its updates.
+fn held_update(status: &EtcdClusterStatus) -> Option<String> {
+    let condition = |kind| status.conditions.iter().find(|condition| condition.kind == kind);
+    let is_held = status.plan.as_ref()?.update_held;
+    let reason = condition(UPDATE_HALTED).or(condition("Upgrading").filter(|_| is_held))?;
+    Some(format!("this plan omits the state of the update: {}", reason.message))
 }
 
 /// Observes a cluster as it is on the API server. `environment` reaches its members.

@@ -205,9 +205,6 @@ impl Reader {
             .pods
             .exec(&self.name, command, &parameters)
             .await
-            .map_err(|error| {
-                super::forward::missing_permission(&error, "exec").map_or_else(|| error.into(), anyhow::Error::msg)
-            })
             .context("running a command in the pod")?;
         let streams = process.stdout().zip(process.stderr()).zip(process.take_status());
         let ((mut stdout, stderr), status) = streams.context("the API server did not open a stream")?;
