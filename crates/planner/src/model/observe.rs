@@ -76,7 +76,9 @@ impl World {
         let log = m.disk.as_ref().filter(|_| m.inspected).map(|d| LogEnd {
             term: d.config_version + 1,
             index: d.log_length,
-            commit: d.log_length,
+            commit: d
+                .log_length
+                .saturating_sub(u64::from(self.spec.engine == crate::spec::Engine::Etcd)),
             revision: i64::try_from(d.log_length).unwrap_or(0),
         });
         Member {
