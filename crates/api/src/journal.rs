@@ -717,6 +717,7 @@ mod tests {
                 restart_token: "1".into(),
                 started_at: at,
                 previous: Some("a".into()),
+                previous_image: Some("i".into()),
                 requested: "c".into(),
                 release: "r".into(),
                 is_inherited: true,

@@ -3,7 +3,7 @@
 //! Invariant: `Available` is `True` only if a quorum confirmed a read in this observation and clients can reach a
 //! member.
 
-use super::reason::{Reason, UseVolumes};
+use super::reason::{Cause, Reason, UseVolumes};
 use super::status::values::ConditionStatus;
 use super::status::{Condition, DATA_VERIFIED, UPDATE_HALTED, VOLUMES_LEFT};
 use super::verification::{self, Summary};
@@ -73,7 +73,14 @@ pub(super) fn conditions(
     let is_rolling =
         view.update.allows(&resources::template(view.spec)) && rollout::outdated_members(view).next().is_some();
     let is_deferred = view.update.is_deferred && !is_rolling;
-    let ready = is_ready(view) && (upgrading.on == Some(false) || is_deferred) && journal.recovery.is_none();
+    let changes_class = matches!(
+        rollout::voter_with_outdated_volume(view),
+        Some((_, Cause::OtherStorageClass))
+    );
+    let ready = is_ready(view)
+        && (!changes_class || view.spec.paused || view.spec.replicas == 0)
+        && (upgrading.on == Some(false) || is_deferred)
+        && journal.recovery.is_none();
     let mut drafts = vec![
         readiness(view, ready, planned),
         progress(

@@ -143,7 +143,9 @@ pub(super) fn outdated_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<I
     let template = resources::template(view.spec);
     view.state.members.iter().filter(move |m| {
         view.spec.update.rolling
-            && m.template.as_ref().is_some_and(|t| *t != template)
+            && m.template
+                .as_ref()
+                .is_some_and(|t| *t != template && !view.update.has_failed_with(t))
             && m.data == Data::Present
             && matches!(
                 m.process,

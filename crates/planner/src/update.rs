@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! - Until a change has started, no healthy member is restarted for it, and repairs use the previous image.
+//! - Repairs also use the previous image if the default image has failed here, and no healthy voter runs it.
 //! - A change that has started waits for neither the window nor other clusters.
 //! - A reverting edit waits for nothing. An edit of a cluster in trouble waits only for the trial.
 
@@ -62,6 +63,8 @@ pub struct Updates {
     pub started_at: Timestamp,
     /// The last settings before these that all members ran with.
     pub previous: Option<String>,
+    /// The image that all members ran before a change of the operator. `None` after an edit.
+    pub previous_image: Option<String>,
     /// The settings of the spec without a new default image, as `release` rendered them.
     pub requested: String,
     pub release: String,
@@ -124,8 +127,7 @@ impl fmt::Display for Hold {
             ),
             Hold::Failed { why } => write!(
                 f,
-                "the operator's update failed in this cluster, so no other cluster gets it: {why}. Roll the operator back, or correct \
-                 its default image"
+                "{why}, so the operator's update is halted. Roll the operator back, or correct its default image"
             ),
         }
     }
@@ -159,7 +161,11 @@ pub(super) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     if spec.is_external() || journal.cluster_id.is_none() || !has_joined {
         return Decision::default();
     }
-    let current = journal.program.as_ref().unwrap_or(selected);
+    let mut current = journal.program.as_ref().unwrap_or(selected).clone();
+    // After a failure, the journal's program may be the one for repairs.
+    let failed = journal.updates.as_ref().filter(|updates| updates.has_failed());
+    current.image = failed.map_or(current.image, |failed| failed.image.clone());
+    let current = &current;
     let operator = view.state.operator.as_ref();
     let has_new_default = operator.is_some_and(|operator| operator.is_image_default)
         && (selected.engine, &selected.version) == (current.engine, &current.version)
@@ -191,15 +197,26 @@ pub(super) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     } else if is_active {
         decision.advance(view, &mut updates, &change);
     }
-    let running = if change.template == updates.started {
+    let mut running = if change.template == updates.started {
         change.program
     } else {
         current
-    };
-    decision.kept = Some(running.clone()).filter(|running| running != selected);
+    }
+    .clone();
+    let is_working = |member: &Member| member.healthy() && member.template.as_ref() == Some(&updates.started);
+    if failed.is_some_and(|failed| failed.started == updates.started) && !voters(view).any(is_working) {
+        running.image = updates.previous_image.clone().or(running.image);
+    }
+    decision.kept = Some(running).filter(|running| running != selected);
     if is_active {
         probation::observe(view, &mut updates);
         decision.report(view, &updates);
+    } else if !spec.paused && spec.deleting.is_none() {
+        // Hibernation does not end a halt.
+        let halting = updates.probation.as_ref().filter(|probation| {
+            probation.failure.is_some() && operator.is_some_and(|operator| probation.is_current(operator))
+        });
+        decision.standing.change = halting.map(|probation| (probation.origin.clone(), Part::Failed));
     }
     decision.updates = Some(updates);
     decision
@@ -285,7 +302,7 @@ impl Decision {
             .as_ref()
             .filter(|probation| probation.template == updates.started);
         let is_unproven = probation.is_some_and(|probation| !probation.is_proven);
-        let has_failed = probation.is_some_and(|probation| probation.failure.is_some());
+        let has_failed = updates.has_failed();
         if is_revert && (change.origin.is_none() || is_unproven || !is_complete(view, updates)) {
             return updates.start(view, change);
         }
@@ -365,6 +382,13 @@ impl Decision {
     pub fn allows(&self, template: &str) -> bool {
         let has_started = self.updates.as_ref().is_none_or(|updates| updates.started == template);
         has_started && !matches!(self.hold, Some(Hold::Failed { .. }))
+    }
+
+    /// Whether these settings have failed. A member keeps them for diagnosis while the cluster has quorum.
+    pub fn has_failed_with(&self, template: &str) -> bool {
+        self.updates
+            .as_ref()
+            .is_some_and(|updates| updates.has_failed() && updates.started == template)
     }
 
     /// Why the operator's update is halted, as far as this cluster knows.
@@ -457,6 +481,13 @@ fn wait_for_trial(view: &ClusterView<'_>, updates: &mut Updates, change: &Change
 }
 
 impl Updates {
+    /// Whether the settings that have started are a change of the operator that has failed.
+    fn has_failed(&self) -> bool {
+        self.probation
+            .as_ref()
+            .is_some_and(|probation| probation.template == self.started && probation.failure.is_some())
+    }
+
     fn withdraw_admission(&mut self) {
         self.admitted = None;
         self.probation.take_if(|probation| {
@@ -465,10 +496,11 @@ impl Updates {
     }
 
     fn start(&mut self, view: &ClusterView<'_>, change: &Change<'_>) {
-        let has_failed = |probation: &Probation| probation.template == self.started && probation.failure.is_some();
-        if (is_complete(view, self) && !self.probation.as_ref().is_some_and(has_failed)) || self.previous.is_none() {
+        if (is_complete(view, self) && !self.has_failed()) || self.previous.is_none() {
             self.previous = Some(self.started.clone());
+            self.previous_image.clone_from(&self.image);
         }
+        self.previous_image.take_if(|_| change.origin.is_none());
         self.probation = self.probation.take().and_then(|probation| {
             if probation.template == change.template {
                 return Some(Probation::new(probation.origin, probation.template, view.now));

@@ -17,6 +17,8 @@ pub struct UpdatesRecord {
     pub started_at: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_image: Option<String>,
     pub requested: String,
     pub release: String,
     pub is_inherited: bool,

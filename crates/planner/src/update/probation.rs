@@ -7,7 +7,7 @@
 use crate::prelude::*;
 use core::time::Duration;
 
-use super::{Updates, is_complete, voters};
+use super::{Operator, Updates, is_complete, voters};
 use crate::fleet::Part;
 use crate::state::{Member, Process};
 use crate::view::ClusterView;
@@ -36,6 +36,11 @@ impl Probation {
             is_proven: false,
             failure: None,
         }
+    }
+
+    /// Whether the operator still has this change.
+    pub(super) fn is_current(&self, operator: &Operator) -> bool {
+        [&operator.default_image, &operator.release].contains(&&self.origin)
     }
 
     /// `None` if problems of its own have kept the cluster from a result, so that another one has to take its place.
@@ -79,9 +84,7 @@ impl Probation {
 pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
     let Some(operator) = &view.state.operator else { return };
     let is_complete = is_complete(view, updates);
-    updates
-        .probation
-        .take_if(|probation| ![&operator.default_image, &operator.release].contains(&&probation.origin));
+    updates.probation.take_if(|probation| !probation.is_current(operator));
     let Some(probation) = &mut updates.probation else {
         return;
     };
