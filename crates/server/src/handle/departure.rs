@@ -6,12 +6,14 @@ use tokio::time::timeout;
 
 use super::{Command, Error, Handle};
 
-const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-
 impl Handle {
+    /// A member that takes longer to drain its clients is removed anyway. This is less than the grace period of its connections, one of
+    /// which may carry the request for the removal.
+    pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
     /// Transfers leadership to the voter that has been connected for longest (etcd server/etcdserver/server.go,
     /// TryTransferLeadershipOnShutdown).
-    pub async fn hand_over_leadership(&self) {
+    pub async fn hand_over_leadership(&self, wait_max: Duration) {
         if self.leader() != self.member_id() {
             return;
         }
@@ -21,7 +23,7 @@ impl Handle {
         let Some((_, to)) = connected.min() else {
             return;
         };
-        match timeout(LEADER_TRANSFER_TIMEOUT, self.transfer_leader(to)).await {
+        match timeout(wait_max, self.transfer_leader(to)).await {
             Ok(Ok(())) => tracing::info!(to = format!("{to:x}"), "leadership transfer succeeded"),
             Ok(Err(error)) => tracing::warn!(%error, to = format!("{to:x}"), "leadership transfer failed"),
             Err(_) => tracing::warn!(to = format!("{to:x}"), "leadership transfer timed out"),
@@ -32,7 +34,8 @@ impl Handle {
     /// again after the request timeout.
     pub async fn drain(&self) -> Result<(), Error> {
         tracing::info!("draining clients before this member is removed");
-        self.hand_over_leadership().await;
+        // A slow transfer must leave time to send the clients elsewhere.
+        self.hand_over_leadership(Handle::DRAIN_TIMEOUT / 2).await;
         self.request(|reply| Command::Drain { reply }).await
     }
 }

@@ -12,15 +12,11 @@ use replica::state_machine::Error as Refusal;
 use replica::state_machine::membership::{ChangeContext, Member as StoredMember, parse_urls};
 
 use super::Member;
-use crate::handle::Error;
+use crate::handle::{Error, Handle};
 use crate::peer::PeerClient;
 
 /// How long a peer must have been connected to count as healthy (etcd HealthInterval).
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
-
-/// A member that takes longer to drain its clients is removed anyway. This is less than the grace period of its connections, one of which
-/// may carry the request for the removal.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn quorum(members: usize) -> usize {
     members / 2 + 1
@@ -59,7 +55,7 @@ impl Member {
     /// Removes a member. Returns the remaining ones.
     pub async fn remove_member(&self, id: u64) -> Result<Vec<PbMember>, Error> {
         self.check_remove(id)?;
-        let drained = tokio::time::timeout(DRAIN_TIMEOUT, self.drain_member(id)).await;
+        let drained = tokio::time::timeout(Handle::DRAIN_TIMEOUT, self.drain_member(id)).await;
         if let Err(error) = drained.unwrap_or(Err(Error::Timeout)) {
             tracing::info!(member = format!("{id:x}"), %error, "removing a member that has not drained its clients");
         }

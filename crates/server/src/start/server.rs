@@ -18,6 +18,7 @@ use crate::tls::Tls;
 
 /// Limit for requests in flight after the stop signal.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(2);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub struct Server {
@@ -115,7 +116,7 @@ impl Server {
     pub async fn stop(mut self) -> ExitReason {
         let member = self.member.clone();
         tracing::info!(name = member.config.name, "closing etcd server");
-        member.handle.hand_over_leadership().await;
+        member.handle.hand_over_leadership(LEADER_TRANSFER_TIMEOUT).await;
         self.stop.send_replace(true);
         self.monitors.shutdown().await;
         while self.client_tasks.join_next().await.is_some() {}
