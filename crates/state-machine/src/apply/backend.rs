@@ -15,7 +15,7 @@ use proto::raftpb::Entry;
 
 use super::keys::KeyChange;
 use super::steps::Started;
-use super::{Action, ApplyError, DecodedRequest, EntryError, Request, Response, auth, capped, corrupt};
+use super::{Action, ApplyError, EntryError, Request, Response, auth, capped, corrupt};
 use crate::alarm::alarm_key;
 use crate::auth::AuthInfo;
 use crate::error::Error;
@@ -29,32 +29,8 @@ use crate::version::{DowngradeInfo, Version};
 type ApplyResult = Result<Response, Error>;
 
 impl<D: Disk> StateMachine<D> {
-    /// Passes a request through all layers.
-    pub(super) fn start_request(
-        &mut self,
-        decoded: DecodedRequest,
-        responds: bool,
-        entry: &Entry,
-        now: Uptime,
-        actions: &mut Vec<Action>,
-    ) -> Result<Started, ApplyError> {
-        let request = decoded.request;
-        auth::check_passwords(&request).map_err(|reason| self.entry_error(entry, reason))?;
-        let caller = AuthInfo {
-            username: decoded.username,
-            revision: decoded.auth_revision,
-        };
-        if let Err(error) = self.check(&caller, &request) {
-            return Ok(Started::Done(Err(error)));
-        }
-        if let Some(result) = self.execute_auth(&request, entry.term, now, actions) {
-            return Ok(Started::Done(result));
-        }
-        self.execute(request, &caller, responds, entry, now, actions)
-    }
-
     /// Checks that alarms and permissions allow a request.
-    fn check(&self, caller: &AuthInfo, request: &Request) -> Result<(), Error> {
+    pub(super) fn check(&self, caller: &AuthInfo, request: &Request) -> Result<(), Error> {
         if self.alarms.is_active(AlarmType::Corrupt) {
             corrupt::check(request)?;
         }
@@ -74,7 +50,8 @@ impl<D: Disk> StateMachine<D> {
         self.config.quota.fits(self.backend.size(), cost)
     }
 
-    fn execute(
+    /// Executes a request that has passed the checks.
+    pub(super) fn execute(
         &mut self,
         request: Request,
         caller: &AuthInfo,
@@ -83,6 +60,9 @@ impl<D: Disk> StateMachine<D> {
         now: Uptime,
         actions: &mut Vec<Action>,
     ) -> Result<Started, ApplyError> {
+        if let Some(result) = self.execute_auth(&request, entry.term, now, actions) {
+            return Ok(Started::Done(result));
+        }
         let bad = |reason: EntryError| ApplyError::Entry {
             index: entry.index,
             reason,

@@ -8,10 +8,10 @@ use proto::etcdserverpb::request_op::Request as Op;
 
 use super::Response;
 use crate::error::Error;
-use crate::lease::lease_key;
+use crate::lease::{Leases, lease_key};
 use crate::machine::StateMachine;
-use crate::mvcc::KeyRange;
 use crate::mvcc::write::Suspended;
+use crate::mvcc::{KeyRange, WriteTxn};
 use crate::schema::Bucket;
 use crate::txn::{self, Budget, Execution};
 
@@ -27,11 +27,45 @@ enum Kind {
     /// The most frequent request needs no plan.
     Put(pb::PutRequest),
     Planned(Execution),
-    /// Deletes the keys of a lease in key order, and then the lease.
-    Revoke {
-        id: i64,
-        next: Bytes,
-    },
+    Revoke(Revocation),
+}
+
+/// Deletes the keys of a lease in key order.
+#[derive(Debug)]
+struct Revocation {
+    lease: i64,
+    next_key: Bytes,
+}
+
+impl Revocation {
+    /// Deletes as many keys as the budget allows. Returns whether all are deleted.
+    fn advance<D: Disk>(
+        &mut self,
+        write: &mut WriteTxn<'_, D>,
+        leases: &Leases,
+        member_id: u64,
+        budget: &mut Budget,
+    ) -> Result<bool, Error> {
+        let mut keys = self.next_keys(leases, budget.left() + 1)?;
+        let is_complete = keys.len() <= budget.left();
+        if !is_complete || mutant::planted(Bug::LeaveLastKeyOfRevokedLease) {
+            self.next_key = keys.pop().unwrap_or_default();
+        }
+        if mutant::planted(Bug::ReorderLeaseDeletions) && member_id % 2 == 1 {
+            keys.reverse();
+        }
+        for key in &keys {
+            write.delete_range(KeyRange::Key(key));
+        }
+        budget.spend(keys.len());
+        Ok(is_complete)
+    }
+
+    fn next_keys(&self, leases: &Leases, limit: usize) -> Result<Vec<Bytes>, Error> {
+        let lessor = leases.read();
+        let keys = lessor.keys_from(self.lease, &self.next_key)?;
+        Ok(keys.take(limit).cloned().collect())
+    }
 }
 
 impl KeyChange {
@@ -51,7 +85,10 @@ impl KeyChange {
 
     pub fn revoke(id: i64) -> KeyChange {
         KeyChange {
-            request: Kind::Revoke { id, next: Bytes::new() },
+            request: Kind::Revoke(Revocation {
+                lease: id,
+                next_key: Bytes::new(),
+            }),
             write: Suspended::default(),
         }
     }
@@ -74,28 +111,9 @@ impl<D: Disk> StateMachine<D> {
         let response = match &mut change.request {
             Kind::Put(put) => Some(Response::Put(txn::put(&mut write, put, lease_exists, budget)?)),
             Kind::Planned(execution) => execution.advance(&mut write, lease_exists, budget)?,
-            Kind::Revoke { id, next } => {
-                let limit = budget.left();
-                let mut keys: Vec<_> = self
-                    .leases
-                    .read()
-                    .keys_from(*id, next)?
-                    .take(limit + 1)
-                    .cloned()
-                    .collect();
-                let is_last = keys.len() <= limit;
-                if !is_last || mutant::planted(Bug::LeaveLastKeyOfRevokedLease) {
-                    *next = keys.pop().unwrap_or_default();
-                }
-                if mutant::planted(Bug::ReorderLeaseDeletions) && self.config.member_id % 2 == 1 {
-                    keys.reverse();
-                }
-                for key in &keys {
-                    write.delete_range(KeyRange::Key(key));
-                }
-                budget.spend(keys.len());
-                is_last.then_some(Response::Empty)
-            }
+            Kind::Revoke(revocation) => revocation
+                .advance(&mut write, &self.leases, self.config.member_id, budget)?
+                .then_some(Response::Empty),
         };
         self.leases.apply_changes(&write.changes()[before..]);
         if response.is_none() {
@@ -103,8 +121,8 @@ impl<D: Disk> StateMachine<D> {
             return Ok(None);
         }
         write.end();
-        match change.request {
-            Kind::Revoke { id, .. } => self.remove_lease(id, term).map(Some),
+        match &change.request {
+            Kind::Revoke(revocation) => self.remove_lease(revocation.lease, term).map(Some),
             Kind::Put(_) | Kind::Planned(_) => Ok(response),
         }
     }

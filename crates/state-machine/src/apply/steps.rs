@@ -9,7 +9,8 @@ use proto::etcdserverpb::AlarmType;
 use proto::raftpb::Entry;
 
 use super::keys::KeyChange;
-use super::{Action, ApplyError, ApplyOutcome, DecodedRequest, Response};
+use super::{Action, ApplyError, ApplyOutcome, DecodedRequest, Response, auth};
+use crate::auth::AuthInfo;
 use crate::error::Error;
 use crate::lease::Uptime;
 use crate::machine::StateMachine;
@@ -113,8 +114,18 @@ impl<D: Disk> StateMachine<D> {
         let decoded = DecodedRequest::read(&entry.data).map_err(|reason| self.entry_error(entry, reason))?;
         let outcome = &mut applying.outcome;
         (outcome.id, outcome.kind) = (decoded.id, decoded.request.kind());
-        applying.fits_quota = self.fits(&decoded.request);
-        match self.start_request(decoded, responds(outcome.id), entry, now, &mut outcome.actions)? {
+        let request = decoded.request;
+        auth::check_passwords(&request).map_err(|reason| self.entry_error(entry, reason))?;
+        let caller = AuthInfo {
+            username: decoded.username,
+            revision: decoded.auth_revision,
+        };
+        if let Err(error) = self.check(&caller, &request) {
+            outcome.result = Some(Err(error));
+            return Ok(applying);
+        }
+        applying.fits_quota = self.fits(&request);
+        match self.execute(request, &caller, responds(outcome.id), entry, now, &mut outcome.actions)? {
             Started::Done(result) => outcome.result = Some(result),
             Started::Changing(change) => applying.change = Some(change),
         }

@@ -199,28 +199,35 @@ impl Lessor {
         Some(record)
     }
 
-    /// The lease of a key; 0 if it has none.
-    pub fn lease_of(&self, key: &[u8]) -> i64 {
-        self.attached.get(key).copied().unwrap_or(0)
-    }
-
-    /// Attaches a key to a lease. If it is attached to another lease, detach it first.
+    /// Attaches a key to a lease, and detaches it from its previous one.
     pub fn attach(&mut self, id: i64, key: Bytes) -> Result<(), Error> {
         let lease = self.leases.get_mut(&id).ok_or(Error::LeaseNotFound)?;
         // Copy the key: it is a slice of the log entry, which would otherwise stay in memory as long as the lease.
         let key = Bytes::copy_from_slice(&key);
+        let previous = self.attached.insert(key.clone(), id);
+        if previous == Some(id) {
+            return Ok(());
+        }
         lease.keys.insert(key.clone());
-        self.attached.insert(key, id);
+        if let Some(previous) = previous {
+            self.remove_key(previous, &key);
+        }
         Ok(())
     }
 
     /// Detaches a key from its lease and returns the id of the lease, if any.
     pub fn detach(&mut self, key: &[u8]) -> Option<i64> {
         let id = self.attached.remove(key)?;
-        if let Some(lease) = self.leases.get_mut(&id) {
+        self.remove_key(id, key);
+        Some(id)
+    }
+
+    fn remove_key(&mut self, id: i64, key: &[u8]) {
+        if let Some(lease) = self.leases.get_mut(&id)
+            && !mutant::planted(Bug::DeleteDetachedKeysWithLease)
+        {
             lease.keys.remove(key);
         }
-        Some(id)
     }
 
     pub fn key_count(&self, id: i64) -> usize {

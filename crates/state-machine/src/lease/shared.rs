@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use mutant::Bug;
 use proto::leasepb;
 
 use crate::mvcc::Change;
@@ -87,13 +86,9 @@ impl Leases {
         }
         let mut table = self.write();
         for change in changes {
-            if table.lease_of(&change.kv.key) == change.kv.lease {
-                continue;
-            }
-            if !mutant::planted(Bug::DeleteDetachedKeysWithLease) {
+            if change.deleted || change.kv.lease == 0 {
                 table.detach(&change.kv.key);
-            }
-            if !change.deleted && change.kv.lease != 0 {
+            } else {
                 // The transaction has been checked, so the lease exists.
                 let _missing_lease = table.attach(change.kv.lease, change.kv.key.clone());
             }

@@ -107,7 +107,9 @@ fn key_belongs_to_one_lease() {
     assert_eq!(lessor.attach(3, key.clone()), Err(Error::LeaseNotFound));
     lessor.attach(1, key.clone()).unwrap();
     assert_eq!(lessor.detach(b"k"), Some(1));
-    lessor.attach(2, key.clone()).unwrap();
+    for id in [1, 2, 2] {
+        lessor.attach(id, key.clone()).unwrap();
+    }
     assert_eq!(lessor.keys(1).unwrap(), Vec::<Bytes>::new());
     assert_eq!(lessor.keys(2).unwrap(), vec![key]);
     lessor.remove(2).unwrap();
