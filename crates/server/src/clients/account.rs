@@ -198,6 +198,12 @@ impl Drop for Charge {
     }
 }
 
+impl WatcherCount {
+    pub fn account(&self) -> &Arc<Account> {
+        &self.account
+    }
+}
+
 impl Drop for WatcherCount {
     fn drop(&mut self) {
         self.account.watchers.fetch_sub(self.count, Ordering::Relaxed);

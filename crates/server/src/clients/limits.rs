@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,7 @@ pub struct Limits {
     /// What the file contains. Held while it is written.
     stored: Mutex<Option<pb::Limits>>,
     clients: RwLock<HashMap<String, Arc<Account>>>,
+    generation: AtomicU64,
     /// There is consumption to share.
     used: Arc<Notify>,
 }
@@ -51,6 +53,7 @@ impl Limits {
             path,
             stored: Mutex::new(stored.clone()),
             clients: RwLock::default(),
+            generation: AtomicU64::default(),
             used: Arc::default(),
         };
         limits.enforce(&stored.unwrap_or_default());
@@ -88,6 +91,12 @@ impl Limits {
         for account in before.values() {
             account.configure(&pb::ClientLimits::default());
         }
+        self.generation.fetch_add(1, Ordering::Release);
+    }
+
+    /// Changes whenever the limits do. A result of [`Limits::of`] is valid until then.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
     }
 
     /// `None` if the client has no limits.

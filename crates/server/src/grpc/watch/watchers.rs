@@ -14,7 +14,7 @@ use replica::state_machine::{AuthInfo, Error as Refusal};
 
 use crate::auth::Caller;
 use crate::clients::ClientName;
-use crate::clients::account::WatcherCount;
+use crate::clients::account::{Account, WatcherCount};
 use crate::clients::demand::Demand;
 use crate::grpc::Api;
 use crate::handle::{Error, Limit};
@@ -32,6 +32,8 @@ pub(in crate::grpc) struct ClientWatchers {
     checked_at: Option<u64>,
     /// `None` if the client has no limits.
     count: Option<WatcherCount>,
+    /// The generation of the limits that `count` was made for.
+    limits_generation: u64,
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +62,7 @@ impl ClientWatchers {
             client: api.client.clone(),
             checked_at: member.auth.table.enforced_revision(),
             count: None,
+            limits_generation: 0,
         }
     }
 
@@ -72,6 +75,7 @@ impl ClientWatchers {
 
     fn set_caller(&mut self, caller: Caller) {
         (self.client, self.caller) = (self.api.client(&caller), caller);
+        self.update_count();
     }
 
     /// Creates a watcher. One that reads history may have to wait for the read limit.
@@ -93,31 +97,39 @@ impl ClientWatchers {
     }
 
     async fn admit(&mut self, caller: Caller, request: &WatchCreateRequest) -> Result<(), Error> {
-        let key = if request.key.is_empty() {
-            b"\0"
-        } else {
-            &request.key[..]
-        };
-        self.api
-            .member
-            .auth
-            .table
-            .check_read(&caller.info()?, key, &request.range_end)?;
+        self.check_read(&caller, request)?;
         self.set_caller(caller);
-        self.api
-            .admit(&self.caller, Demand::Watcher(request), Duration::MAX)
-            .await?;
-        let member = &self.api.member;
-        if member
-            .clients
-            .limits
-            .of(self.client.as_str())
-            .is_some_and(|account| !account.has_room_for_watcher())
+        self.wait_for_limits(Demand::Watcher(request)).await?;
+        self.check_watcher_limit()
+    }
+
+    fn check_read(&self, caller: &Caller, request: &WatchCreateRequest) -> Result<(), Error> {
+        // An empty key means the smallest key.
+        let key: &[u8] = if request.key.is_empty() { b"\0" } else { &request.key };
+        let table = &self.api.member.auth.table;
+        Ok(table.check_read(&caller.info()?, key, &request.range_end)?)
+    }
+
+    async fn wait_for_limits(&self, demand: Demand<'_>) -> Result<(), Error> {
+        if let Some(account) = self.account()
+            && account.try_admit(&self.api.member, demand).is_none()
         {
-            member.metrics.limited_requests.with(&[Limit::Watchers.name()]).inc();
-            return Err(Error::Limited(Limit::Watchers));
+            self.api.admit(&self.caller, demand, Duration::MAX).await?;
         }
         Ok(())
+    }
+
+    fn check_watcher_limit(&self) -> Result<(), Error> {
+        if self.account().is_none_or(|account| account.has_room_for_watcher()) {
+            return Ok(());
+        }
+        let metrics = &self.api.member.metrics;
+        metrics.limited_requests.with(&[Limit::Watchers.name()]).inc();
+        Err(Error::Limited(Limit::Watchers))
+    }
+
+    fn account(&self) -> Option<&Arc<Account>> {
+        self.count.as_ref().map(WatcherCount::account)
     }
 
     pub fn cancel(&mut self, watch_id: i64) {
@@ -126,7 +138,9 @@ impl ClientWatchers {
     }
 
     fn update_count(&mut self) {
-        let account = self.api.member.clients.limits.of(self.client.as_str());
+        let limits = &self.api.member.clients.limits;
+        self.limits_generation = limits.generation();
+        let account = limits.of(self.client.as_str());
         self.count = account.map(|account| account.count_watchers(self.stream.watchers()));
     }
 
@@ -149,13 +163,11 @@ impl ClientWatchers {
     }
 
     /// Waits until the client may receive events of this size.
-    pub async fn pace(&self, bytes: usize) -> Result<(), Error> {
-        if self.api.member.clients.limits.of(self.client.as_str()).is_some() {
-            self.api
-                .admit(&self.caller, Demand::Events(bytes as u64), Duration::MAX)
-                .await?;
+    pub async fn pace(&mut self, bytes: usize) -> Result<(), Error> {
+        if self.limits_generation != self.api.member.clients.limits.generation() {
+            self.update_count();
         }
-        Ok(())
+        self.wait_for_limits(Demand::Events(bytes as u64)).await
     }
 
     /// Cancels the watchers that are no longer permitted. Returns whether users or roles have changed.
