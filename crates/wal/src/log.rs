@@ -35,6 +35,8 @@ const STATE_BYTES: usize = 72;
 /// Capacity of the write buffer that is kept between writes. Batches under load vary below this size, and each change of
 /// the capacity costs page faults.
 const MIN_PENDING_CAPACITY: usize = 1 << 20;
+/// Synced records leave the page cache in aligned pieces of this size.
+const EVICTION_BYTES: u64 = 2 << 20;
 
 /// Whether a directory contains a log.
 pub fn exists<D: Disk>(disk: &D, dir: &Path) -> Result<bool, Error> {
@@ -54,6 +56,8 @@ pub struct Wal<D: Disk> {
     pending: Vec<u8>,
     /// Offset of `pending` in the last segment.
     offset: u64,
+    /// The last segment was evicted from the page cache up to this offset.
+    evicted: u64,
     /// End of the header of the last segment; 0 if unknown.
     header_end: u64,
     last_entry: u64,
@@ -122,6 +126,7 @@ impl<D: Disk> Wal<D> {
             encoder: Encoder::default(),
             pending: Vec::new(),
             offset: 0,
+            evicted: 0,
             header_end: 0,
             last_entry: 0,
             last_snapshot: 0,
@@ -203,6 +208,7 @@ impl<D: Disk> Wal<D> {
             encoder: Encoder::after(scan.crc),
             pending: Vec::new(),
             offset: scan.end,
+            evicted: 0,
             header_end: 0,
             last_entry: scan.last_entry,
             last_snapshot: scan.snapshots.iter().map(walpb::Snapshot::index).max().unwrap_or(0),
@@ -275,7 +281,14 @@ impl<D: Disk> Wal<D> {
         tail.file.sync_data().map_err(|error| {
             self.poisoned = true;
             Error::io("syncing", &tail.path)(error)
-        })
+        })?;
+        // Only a restart reads the log, so its pages would displace those of the database for nothing.
+        let end = self.offset - self.offset % EVICTION_BYTES;
+        if end > self.evicted {
+            tail.file.evict(self.evicted, end - self.evicted);
+            self.evicted = end;
+        }
+        Ok(())
     }
 
     /// [`Wal::append`], followed by [`Wal::sync`] if required.
@@ -441,7 +454,7 @@ impl<D: Disk> Wal<D> {
         let path = self.dir.join(pair_name(sequence + 1, first, ".wal"));
         self.sync()?;
         self.segments.push(next);
-        (self.offset, self.header_end) = (header_len, header_len);
+        (self.offset, self.header_end, self.evicted) = (header_len, header_len, 0);
         self.sync()?;
         let next = self.segments.last_mut().expect("pushed above");
         self.disk
