@@ -17,6 +17,9 @@ const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 /// RFC 8446, section 5.1.
 const HANDSHAKE_RECORD: u8 = 22;
 
+/// The most encrypted output that waits for the socket. With rustls's default, a batch of responses takes several system calls.
+const TLS_WRITE_BYTES: usize = 320 << 10;
+
 /// The client of a connection.
 #[derive(Debug, Clone, Default)]
 pub struct Connection {
@@ -96,7 +99,8 @@ async fn tls_handshake(
     tls: &Tls,
 ) -> Result<Option<(MaybeTlsStream, Connection)>, String> {
     let config = tls.server_config().map_err(|error| error.to_string())?;
-    let handshake = tokio_rustls::TlsAcceptor::from(config).accept(stream);
+    let handshake = tokio_rustls::TlsAcceptor::from(config)
+        .accept_with(stream, |session| session.set_buffer_limit(Some(TLS_WRITE_BYTES)));
     let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok(stream)) => stream,
         // TCP health checks connect and disconnect without a handshake; they are not logged.

@@ -17,6 +17,7 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use replica::Incarnation;
 use rustls_pki_types::ServerName;
+use tokio::io::BufReader;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
@@ -33,6 +34,8 @@ use crate::tls::Tls;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// Without a buffer, rustls makes a system call for every 4 KiB.
+const TLS_READ_BYTES: usize = 64 << 10;
 
 /// The member that sends the requests.
 #[derive(Clone)]
@@ -123,6 +126,7 @@ impl PeerClient {
             })?;
             let name = ServerName::try_from(dial::server_name(&parsed).to_owned()).map_err(io::Error::other)?;
             let config = tls.client_config().map_err(io::Error::other)?;
+            let stream = BufReader::with_capacity(TLS_READ_BYTES, stream);
             Ok(Either::Right(TlsConnector::from(config).connect(name, stream).await?))
         };
         let io = timeout(self.timeout, connect())

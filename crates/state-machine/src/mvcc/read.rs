@@ -235,6 +235,15 @@ impl<D: Disk> ReadView<D> {
             .transpose()
     }
 
+    /// The revisions and the version of a key. The other fields are empty.
+    pub(crate) fn revisions_of(&self, key: &[u8]) -> Option<KeyValue> {
+        let modification = self.index.get(key, self.current)?;
+        Some(key_only(IndexEntry {
+            key: Bytes::new(),
+            modification,
+        }))
+    }
+
     /// All keys in a range, in order.
     ///
     /// # Errors

@@ -25,6 +25,13 @@ pub(super) fn evaluate<D: Disk>(
     budget: &mut Budget,
 ) -> Result<Option<bool>, Error> {
     let range = KeyRange::new(&compare.key, &compare.range_end);
+    // Kubernetes guards every write with such a compare, so it does not allocate.
+    if let KeyRange::Key(key) = range
+        && !needs_records(compare)
+    {
+        budget.spend(1);
+        return Ok(Some(holds_for(compare, &view.revisions_of(key).unwrap_or_default())));
+    }
     let page = view.page(range, needs_records(compare), budget.left())?;
     budget.spend(page.work.max(1));
     if page.kvs.is_empty() {
