@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use user_text::Nanos;
+
 /// Quotes a string like Go's `%q`; invalid UTF-8 becomes `\x..`.
 pub(crate) fn quote(bytes: &[u8]) -> String {
     let mut out = String::from("\"");
@@ -81,32 +83,7 @@ pub(crate) fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
 
 /// Formats a duration like Go's `String`: `1m30s`, `2.5ms`, `0s`.
 pub(crate) fn duration(duration: Duration) -> String {
-    let nanos = duration.as_nanos();
-    let fraction = |value: u128, unit: u128, name: &str| {
-        let digits = format!("{:0width$}", value % unit, width = unit.ilog10() as usize);
-        let digits = digits.trim_end_matches('0');
-        let whole = value / unit;
-        if digits.is_empty() {
-            format!("{whole}{name}")
-        } else {
-            format!("{whole}.{digits}{name}")
-        }
-    };
-    match nanos {
-        0 => "0s".into(),
-        1..=999 => format!("{nanos}ns"),
-        1_000..=999_999 => fraction(nanos, 1_000, "µs"),
-        1_000_000..=999_999_999 => fraction(nanos, 1_000_000, "ms"),
-        _ => {
-            let minutes = nanos / 60_000_000_000;
-            let seconds = fraction(nanos % 60_000_000_000, 1_000_000_000, "s");
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => seconds,
-                (0, minutes) => format!("{minutes}m{seconds}"),
-                (hours, minutes) => format!("{hours}h{minutes}m{seconds}"),
-            }
-        }
-    }
+    Nanos(duration.as_nanos().try_into().unwrap_or(i64::MAX)).to_string()
 }
 
 /// Parses a duration such as `1m30s` or `500ms`. Negative durations become zero.
@@ -114,46 +91,7 @@ pub(crate) fn duration(duration: Duration) -> String {
 /// # Errors
 /// Go's error message.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("time: invalid duration {}", quote(text.as_bytes()));
-    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if unsigned == "0" {
-        return Ok(Duration::ZERO);
-    }
-    if unsigned.is_empty() {
-        return Err(invalid());
-    }
-    let mut rest = unsigned;
-    let mut seconds = 0.0;
-    while !rest.is_empty() {
-        let end = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(rest.len());
-        let number: f64 = rest[..end].parse().map_err(|_| invalid())?;
-        rest = &rest[end..];
-        let end = rest
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(rest.len());
-        let (unit, after) = rest.split_at(end);
-        let factor = match unit {
-            "" => return Err(format!("time: missing unit in duration {}", quote(text.as_bytes()))),
-            "ns" => 1e-9,
-            "us" | "µs" | "μs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => {
-                let (unit, all) = (quote(unit.as_bytes()), quote(text.as_bytes()));
-                return Err(format!("time: unknown unit {unit} in duration {all}"));
-            }
-        };
-        seconds += number * factor;
-        rest = after;
-    }
-    if text.starts_with('-') {
-        return Ok(Duration::ZERO);
-    }
-    Duration::try_from_secs_f64(seconds).map_err(|_| invalid())
+    Ok(Nanos::parse(text)?.positive().unwrap_or_default())
 }
 
 fn number_error(function: &str, text: &str, reason: &str) -> String {

@@ -4,7 +4,6 @@
 //! Invariants: a [`Config`] returned by [`load`] is valid, so other modules do not check its values again.
 
 mod defaults;
-mod duration;
 mod features;
 mod file;
 mod flag;
@@ -22,7 +21,6 @@ use std::time::Duration;
 
 use replica::AutoCompaction;
 
-pub use duration::Nanos;
 pub use features::{Features, Stage};
 pub use help::{USAGE, help, version};
 pub use load::{Error, Invocation, Notice, load};
@@ -30,6 +28,7 @@ pub use replica::state_machine::OnDamage;
 pub use rotation::Rotation;
 pub use thread_layout::ThreadLayout;
 pub use url::{Scheme, Url, join_urls, parse_members, split_host_port, url_strings};
+pub use user_text::Nanos;
 
 /// The etcd version that this server reports to clients and peers.
 pub const VERSION: &str = "3.7.3";

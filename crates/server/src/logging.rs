@@ -13,8 +13,8 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::Timestamp;
 use serde_json::Value;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -122,7 +122,7 @@ struct LogLayer {
 
 impl<S: Subscriber> Layer<S> for LogLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let line = line(self.format, event, SystemTime::now());
+        let line = line(self.format, event, Timestamp::now());
         for target in self.targets.lock().unwrap_or_else(PoisonError::into_inner).iter_mut() {
             // There is nowhere to report a failure of the log itself.
             let _ignored = match target {
@@ -184,7 +184,7 @@ impl Visit for Fields {
     }
 }
 
-fn line(format: Format, event: &Event<'_>, now: SystemTime) -> String {
+fn line(format: Format, event: &Event<'_>, now: Timestamp) -> String {
     let mut fields = Fields::default();
     event.record(&mut fields);
     // The operator relies on this field in every fatal line.
@@ -204,7 +204,7 @@ fn line(format: Format, event: &Event<'_>, now: SystemTime) -> String {
         caller(metadata.file().unwrap_or("unknown")),
         metadata.line().unwrap_or(0)
     );
-    let ts = timestamp(now.duration_since(UNIX_EPOCH).unwrap_or_default());
+    let ts = format!("{now:.6}");
     let json = |text: &str| Value::from(text).to_string();
     let mut rest = String::new();
     for (name, value) in &fields.rest {
@@ -234,47 +234,11 @@ fn caller(file: &str) -> String {
     file.replacen("/src/", "/", 1)
 }
 
-/// Formats a time in RFC 3339, in UTC with microseconds.
-fn timestamp(since_epoch: Duration) -> String {
-    let seconds = since_epoch.as_secs();
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
-    // Days since 0000-03-01, which puts leap days at the end of the year (Hinnant, "chrono-compatible date
-    // algorithms").
-    let days = days + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:06}Z",
-        second / 3600,
-        second / 60 % 60,
-        second % 60,
-        since_epoch.subsec_micros()
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use super::*;
-
-    #[test]
-    fn formats_timestamps_like_zap() {
-        assert_eq!(timestamp(Duration::ZERO), "1970-01-01T00:00:00.000000Z");
-        assert_eq!(
-            timestamp(Duration::new(951_826_154, 7_000)),
-            "2000-02-29T12:09:14.000007Z"
-        );
-        assert_eq!(
-            timestamp(Duration::from_secs(1_795_365_131)),
-            "2026-11-22T16:32:11.000000Z"
-        );
-    }
 
     #[test]
     fn shortens_source_paths() {
@@ -287,7 +251,10 @@ mod tests {
 
     impl<S: Subscriber> Layer<S> for CapturedLines {
         fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-            self.0.lock().unwrap().push(line(Format::Json, event, UNIX_EPOCH));
+            self.0
+                .lock()
+                .unwrap()
+                .push(line(Format::Json, event, Timestamp::UNIX_EPOCH));
         }
     }
 

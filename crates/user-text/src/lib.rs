@@ -1,4 +1,8 @@
-//! Reads the text files that users write: manifests, and the configuration of a member. Pure.
+//! Reads the text that users write: manifests, the configuration of a member, and durations. Pure.
+
+mod duration;
+
+pub use duration::Nanos;
 
 /// Decodes a text, with `\n` at the end of each line. Editors on other systems write byte-order marks, UTF-16 or CR.
 pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {

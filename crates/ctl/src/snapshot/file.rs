@@ -103,7 +103,7 @@ pub(crate) fn copy_verified(path: &Path, layout: Layout, out: &mut impl Write) -
         file.read_exact(&mut expected).map_err(error)?;
         let actual = hash.finalize();
         if actual[..] != expected {
-            let (expected, actual) = (hex(&expected), hex(&actual));
+            let (expected, actual) = (hex::encode(expected), hex::encode(actual));
             return Err(FileError::ChecksumMismatch {
                 path: path.to_owned(),
                 expected,
@@ -121,10 +121,6 @@ pub(crate) fn verify(path: &Path) -> Result<(), FileError> {
         copy_verified(path, layout, &mut io::sink())?;
     }
     Ok(())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

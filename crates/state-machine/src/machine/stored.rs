@@ -119,7 +119,7 @@ impl Tables {
 fn record(bucket: &'static str, key: &[u8], reason: String) -> OpenError {
     let key = match std::str::from_utf8(key) {
         Ok(text) if text.chars().all(|c| !c.is_control()) => text.to_owned(),
-        _ => key.iter().map(|byte| format!("{byte:02x}")).collect(),
+        _ => hex::encode(key),
     };
     OpenError::Record { bucket, key, reason }
 }
