@@ -4,9 +4,12 @@
 //! - Directories have mode 0700 and files 0600, so that other users cannot read keys.
 //! - The empty path, which is the parent of a bare name, is the working directory.
 
+#[cfg_attr(target_os = "linux", path = "real/linux.rs")]
+#[cfg_attr(not(target_os = "linux"), path = "real/portable.rs")]
+mod system;
+
 use std::fs;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,11 +19,6 @@ use crate::{Disk, File, LockKind, Open};
 /// The file system of the operating system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
-
-/// Direct I/O needs buffers, offsets and lengths that are multiples of the device's block size.
-const DIRECT_ALIGNMENT: usize = 4096;
-/// The page cache drops only whole folios, which have up to this size.
-const FOLIO_BYTES_MAX: u64 = 2 << 20;
 
 static SYNC_DISABLED: AtomicBool = AtomicBool::new(false);
 
@@ -115,29 +113,9 @@ impl Disk for RealDisk {
     }
 }
 
-impl RealFile {
-    /// Reads with `O_DIRECT`, which neither uses nor fills the page cache. A short read is an error.
-    fn read_direct(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        // The flag applies to an open file as a whole, and the name may belong to another file by now.
-        let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
-        let direct = fs::OpenOptions::new()
-            .read(true)
-            .custom_flags(nix::libc::O_DIRECT)
-            .open(path)?;
-        let skipped = (offset % DIRECT_ALIGNMENT as u64) as usize;
-        let len = (skipped + buf.len()).next_multiple_of(DIRECT_ALIGNMENT);
-        let mut space = vec![0; len + DIRECT_ALIGNMENT];
-        let address = space.as_ptr().addr();
-        let aligned = &mut space[address.next_multiple_of(DIRECT_ALIGNMENT) - address..][..len];
-        direct.read_exact_at(aligned, offset - skipped as u64)?;
-        buf.copy_from_slice(&aligned[skipped..][..buf.len()]);
-        Ok(())
-    }
-}
-
 impl File for RealFile {
     fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        if self.read_direct(buf, offset).is_ok() {
+        if system::read_direct(&self.file, buf, offset).is_ok() {
             return Ok(buf.len());
         }
         // Not every file system supports direct I/O. An error of the device occurs again here.
@@ -146,12 +124,7 @@ impl File for RealFile {
     }
 
     fn evict(&self, offset: u64, len: u64) {
-        use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-        let start = offset - offset % FOLIO_BYTES_MAX;
-        let len = (offset + len).next_multiple_of(FOLIO_BYTES_MAX) - start;
-        if let (Ok(start), Ok(len)) = (start.try_into(), len.try_into()) {
-            posix_fadvise(&self.file, start, len, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok();
-        }
+        system::evict(&self.file, offset, len);
     }
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -176,31 +149,20 @@ impl File for RealFile {
     }
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
-        use nix::errno::Errno;
-        use nix::fcntl::{FallocateFlags, fallocate};
-        let len_i64 = i64::try_from(len).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
-        match fallocate(&self.file, FallocateFlags::empty(), 0, len_i64) {
-            Ok(()) => Ok(()),
+        match system::allocate(&self.file, len) {
             // Like etcd, only set the length if the file system does not support fallocate.
-            Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 if self.file.metadata()?.len() < len {
                     self.file.set_len(len)?;
                 }
                 Ok(())
             }
-            Err(error) => Err(error.into()),
+            result => result,
         }
     }
 
     fn zero(&self, from: u64, to: u64) -> io::Result<()> {
-        use nix::fcntl::{FallocateFlags, fallocate};
-        let range = i64::try_from(from)
-            .ok()
-            .zip(i64::try_from(to.saturating_sub(from)).ok());
-        let zeroed = range.filter(|(_, len)| *len > 0).is_some_and(|(start, len)| {
-            fallocate(&self.file, FallocateFlags::FALLOC_FL_ZERO_RANGE, start, len).is_ok()
-        });
-        if !zeroed {
+        if from >= to || system::zero(&self.file, from, to - from).is_err() {
             self.set_len(from)?;
             self.preallocate(to)?;
         }
@@ -217,26 +179,8 @@ impl File for RealFile {
 
     fn try_lock(&self, kind: LockKind) -> io::Result<()> {
         match kind {
-            LockKind::Flock => self.file.try_lock().map_err(|error| match error {
-                fs::TryLockError::WouldBlock => io::ErrorKind::WouldBlock.into(),
-                fs::TryLockError::Error(error) => error,
-            }),
-            LockKind::OpenFileDescription => {
-                use nix::fcntl::{FcntlArg, fcntl};
-                let lock = nix::libc::flock {
-                    l_type: nix::libc::F_WRLCK as i16,
-                    l_whence: nix::libc::SEEK_SET as i16,
-                    l_start: 0,
-                    l_len: 0,
-                    l_pid: 0,
-                };
-                fcntl(&self.file, FcntlArg::F_OFD_SETLK(&lock))
-                    .map(|_| ())
-                    .map_err(|error| match error {
-                        nix::errno::Errno::EAGAIN | nix::errno::Errno::EACCES => io::ErrorKind::WouldBlock.into(),
-                        other => other.into(),
-                    })
-            }
+            LockKind::Flock => Ok(self.file.try_lock()?),
+            LockKind::OpenFileDescription => system::try_lock_description(&self.file),
         }
     }
 }

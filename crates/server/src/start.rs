@@ -11,6 +11,7 @@ mod corruption;
 mod defragment;
 mod leaderless;
 mod limits;
+#[cfg(target_os = "linux")]
 mod notify;
 mod replica_config;
 mod resolve;

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::server::GRACE_PERIOD;
 use super::sockets::ClientProtocols;
-use super::{limits, notify};
+use super::limits;
 use crate::grpc::{Grpc, debug_authority, is_grpc};
 use crate::handle::Handle;
 use crate::http::{Gateway, handle_metrics_request, handle_request};
@@ -103,7 +103,8 @@ pub(super) async fn serve_clients(
             stop.clone(),
         ));
     }
-    notify::ready();
+    #[cfg(target_os = "linux")]
+    super::notify::ready();
     ready.send_replace(true);
     while servers.join_next().await.is_some() {}
 }

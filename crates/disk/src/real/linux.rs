@@ -1,0 +1,73 @@
+//! File operations that only Linux has.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+
+use nix::errno::Errno;
+use nix::fcntl::{FallocateFlags, FcntlArg, PosixFadviseAdvice, fcntl, posix_fadvise};
+
+/// Direct I/O needs buffers, offsets and lengths that are multiples of the device's block size.
+const DIRECT_ALIGNMENT: usize = 4096;
+/// The page cache drops only whole folios, which have up to this size.
+const FOLIO_BYTES_MAX: u64 = 2 << 20;
+
+/// Reads with `O_DIRECT`, which neither uses nor fills the page cache. A short read is an error.
+pub fn read_direct(file: &File, buf: &mut [u8], offset: u64) -> io::Result<()> {
+    // The flag applies to an open file as a whole, and the name may belong to another file by now.
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let direct = OpenOptions::new()
+        .read(true)
+        .custom_flags(nix::libc::O_DIRECT)
+        .open(path)?;
+    let skipped = (offset % DIRECT_ALIGNMENT as u64) as usize;
+    let len = (skipped + buf.len()).next_multiple_of(DIRECT_ALIGNMENT);
+    let mut space = vec![0; len + DIRECT_ALIGNMENT];
+    let address = space.as_ptr().addr();
+    let aligned = &mut space[address.next_multiple_of(DIRECT_ALIGNMENT) - address..][..len];
+    direct.read_exact_at(aligned, offset - skipped as u64)?;
+    buf.copy_from_slice(&aligned[skipped..][..buf.len()]);
+    Ok(())
+}
+
+pub fn evict(file: &File, offset: u64, len: u64) {
+    let start = offset - offset % FOLIO_BYTES_MAX;
+    let len = (offset + len).next_multiple_of(FOLIO_BYTES_MAX) - start;
+    if let (Ok(start), Ok(len)) = (start.try_into(), len.try_into()) {
+        posix_fadvise(file, start, len, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok();
+    }
+}
+
+pub fn allocate(file: &File, len: u64) -> io::Result<()> {
+    fallocate(file, FallocateFlags::empty(), 0, len)
+}
+
+pub fn zero(file: &File, offset: u64, len: u64) -> io::Result<()> {
+    fallocate(file, FallocateFlags::FALLOC_FL_ZERO_RANGE, offset, len)
+}
+
+fn fallocate(file: &File, flags: FallocateFlags, offset: u64, len: u64) -> io::Result<()> {
+    let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    nix::fcntl::fallocate(file, flags, offset, len).map_err(|error| match error {
+        Errno::EOPNOTSUPP | Errno::ENOSYS => io::ErrorKind::Unsupported.into(),
+        other => other.into(),
+    })
+}
+
+pub fn try_lock_description(file: &File) -> io::Result<()> {
+    let lock = nix::libc::flock {
+        l_type: nix::libc::F_WRLCK as i16,
+        l_whence: nix::libc::SEEK_SET as i16,
+        l_start: 0,
+        l_len: 0,
+        l_pid: 0,
+    };
+    match fcntl(file, FcntlArg::F_OFD_SETLK(&lock)) {
+        Ok(_) => Ok(()),
+        Err(Errno::EAGAIN | Errno::EACCES) => Err(io::ErrorKind::WouldBlock.into()),
+        Err(other) => Err(other.into()),
+    }
+}

@@ -1,0 +1,23 @@
+//! Replaces `linux.rs` on other Unix systems. No space is reserved there, and a scrub may read from the page cache.
+
+use std::fs::File;
+use std::io;
+
+pub fn read_direct(_file: &File, _buf: &mut [u8], _offset: u64) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+pub fn evict(_file: &File, _offset: u64, _len: u64) {}
+
+pub fn allocate(_file: &File, _len: u64) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+pub fn zero(_file: &File, _offset: u64, _len: u64) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// etcd also uses flock on these systems.
+pub fn try_lock_description(file: &File) -> io::Result<()> {
+    Ok(file.try_lock()?)
+}
