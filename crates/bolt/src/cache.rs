@@ -10,7 +10,8 @@
 //! does not evict the branch pages.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::page::Page;
 
@@ -53,9 +54,7 @@ impl Cache {
     }
 
     fn shard(&self, id: u64) -> MutexGuard<'_, Shard> {
-        self.shards[(id % SHARDS as u64) as usize]
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.shards[(id % SHARDS as u64) as usize].lock()
     }
 
     pub fn get(&self, id: u64) -> Option<Page> {
@@ -97,7 +96,7 @@ impl Cache {
 
     #[cfg(test)]
     fn bytes(&self) -> usize {
-        self.shards.iter().map(|shard| shard.lock().unwrap().bytes).sum()
+        self.shards.iter().map(|shard| shard.lock().bytes).sum()
     }
 }
 

@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use disk::{Disk, File, LockKind, Open};
 use mutant::Bug;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::cache::Cache;
 use crate::check::Problem;
@@ -216,13 +217,12 @@ impl<D: Disk> Shared<D> {
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
-        // Every change of the state is a single step, so a panic cannot leave it inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn writer(&self) -> MutexGuard<'_, Writer> {
         // A write transaction returns its pages when it is dropped during a panic.
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 
     pub fn io(&self, verb: &'static str) -> impl Fn(io::Error) -> Error + '_ {

@@ -6,10 +6,11 @@
 //! - The base snapshot has checksums. If another program wrote it, a separate commit adds them first.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
+use parking_lot::MutexGuard;
 
 use crate::bucket::{BUCKET_HEADER, Bucket, BucketHeader, Overlay, Root, Tree, find_bucket, with_root};
 use crate::commit::CommitBuilder;

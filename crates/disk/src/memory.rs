@@ -19,11 +19,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use crate::{Disk, File, LockKind, Open};
 use content::{Change, Content, WriteOutcome};
 use names::{Entry, NameChange, Names};
+use parking_lot::{Mutex, MutexGuard};
 
 /// An in-memory disk. Clones share the same disk.
 #[derive(Clone)]
@@ -126,7 +127,7 @@ impl MemoryDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Number of calls so far that change contents, lengths or names, or sync, including failed ones.
@@ -529,7 +530,7 @@ impl Disk for MemoryDisk {
 impl MemoryFile {
     /// The state of the disk, if this file is still open.
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         match state.powered && state.handles.contains_key(&self.handle) {
             true => Ok(state),
             false => Err(power_is_off()),
@@ -648,7 +649,7 @@ impl File for MemoryFile {
 
 impl Drop for MemoryFile {
     fn drop(&mut self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if !state.powered {
             // The power failed before the file was closed.
             return;

@@ -2,10 +2,11 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
+use parking_lot::Mutex;
 use proto::raftpb::{ConfChange, Message};
 use state_machine::machine::{LoadJob, LoadedDatabase};
 use state_machine::membership::Member;
@@ -153,7 +154,7 @@ impl<D: Disk> DatabaseJob<D> {
             }
             JobKind::Compact { job, observer } => {
                 observer.iter().for_each(|observer| observer.started(Work::Compact));
-                let job = job.lock().unwrap_or_else(PoisonError::into_inner).take();
+                let job = job.lock().take();
                 let result = job.map(CompactJob::run).transpose();
                 observer.iter().for_each(|observer| observer.finished(Work::Compact));
                 JobResult::Compacted(result?.map(Box::new))

@@ -10,9 +10,10 @@
 //!   [`STALL_TIMEOUT`] at most.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::handle::Error;
@@ -127,7 +128,7 @@ impl Admission {
 
     /// Creates the queue of a new connection.
     pub fn connection(self: &Arc<Self>) -> ConnectionQueue {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.next_connection += 1;
         ConnectionQueue {
             admission: self.clone(),
@@ -138,7 +139,7 @@ impl Admission {
     /// Replaces all permits if none was released since the counter was at `released`. Returns the counter for the next
     /// check.
     fn replace_stalled(self: &Arc<Self>, released: u64) -> u64 {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.released != released {
             return state.released;
         }
@@ -155,7 +156,7 @@ impl Admission {
     fn admit_waiting(self: &Arc<Self>) {
         loop {
             let (next, generation) = {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 (state.next(), state.generation)
             };
             let Some(QueuedRequest { bytes, admit }) = next else {
@@ -172,17 +173,13 @@ impl Admission {
                 .ok();
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl ConnectionQueue {
     /// A permit for a request of this size, if one is free and nobody waits.
     pub fn try_acquire(&self, bytes: usize) -> Option<Permit> {
         let bytes = bytes + OVERHEAD_BYTES;
-        let mut state = self.admission.lock();
+        let mut state = self.admission.state.lock();
         state.update_limits(Instant::now());
         if !state.has_room() || !state.queues.is_empty() {
             return None;
@@ -206,7 +203,7 @@ impl ConnectionQueue {
         }
         let started = Instant::now();
         let (mut admitted, mut released, limit) = {
-            let mut state = self.admission.lock();
+            let mut state = self.admission.state.lock();
             let admitted = state.enqueue(self.connection, bytes + OVERHEAD_BYTES, started)?;
             (admitted, state.released, wait_limit(state.busy_since, started))
         };
@@ -302,7 +299,7 @@ impl State {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut state = self.admission.lock();
+        let mut state = self.admission.state.lock();
         if state.generation != self.generation {
             return;
         }
@@ -331,7 +328,7 @@ mod tests {
         let (queue, admitted) = (queue.clone(), admitted.clone());
         tokio::spawn(async move {
             let _permit = queue.acquire(0).await.expect("within its share");
-            admitted.lock().expect("no panics").push(name);
+            admitted.lock().push(name);
         })
     }
 
@@ -352,7 +349,7 @@ mod tests {
         for request in requests {
             request.await.expect("no panics");
         }
-        let admitted = admitted.lock().expect("no panics");
+        let admitted = admitted.lock();
         assert_eq!(*admitted, ["greedy 1", "modest", "greedy 2", "greedy 3"]);
     }
 
@@ -369,7 +366,7 @@ mod tests {
             assert!(waiter.await.is_err(), "it waits until it is aborted");
         }
         drop(permits);
-        let state = admission.lock();
+        let state = admission.state.lock();
         assert_eq!((state.in_use, state.queues.len(), state.turns.len()), (0, 0, 0));
     }
 
@@ -380,15 +377,15 @@ mod tests {
         let stalled = queue.acquire(0).await.expect("the only permit is free");
         let next = queue.acquire(0).await.expect("replaced after the stall timeout");
         drop(stalled);
-        assert_eq!(admission.lock().in_use, 1, "a void permit is not released again");
+        assert_eq!(admission.state.lock().in_use, 1, "a void permit is not released again");
         drop(next);
-        assert_eq!(admission.lock().in_use, 0);
+        assert_eq!(admission.state.lock().in_use, 0);
     }
 
     #[test]
     fn limits_scale_with_throughput() {
         let admission = Admission::with_permits(1000);
-        let mut state = admission.lock();
+        let mut state = admission.state.lock();
         let start = state.window.0;
         state.in_use = 1000;
         let waiter = state.enqueue(1, 0, start).expect("the queue is empty");
@@ -420,7 +417,7 @@ mod tests {
     #[test]
     fn queues_a_burst_and_rejects_sustained_overload() {
         let admission = Admission::default();
-        let mut state = admission.lock();
+        let mut state = admission.state.lock();
         // The idle time before the burst is not taken for a low throughput.
         let start = state.window.0 + 10 * BURST_DURATION;
         state.released += 1;

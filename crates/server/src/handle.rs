@@ -14,12 +14,13 @@ mod status;
 mod transport;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use disk::RealDisk;
+use parking_lot::RwLock;
 use prost::Message as _;
 use proto::etcdserverpb::{AlarmMember, InternalRaftRequest, Member, RequestHeader};
 use proto::raftpb::{ConfChange, Message};
@@ -294,11 +295,7 @@ impl Handle {
     }
 
     pub fn membership(&self) -> Arc<Membership> {
-        self.shared
-            .membership
-            .read()
-            .expect("no holder of this lock panics")
-            .clone()
+        self.shared.membership.read().clone()
     }
 
     /// All members, sorted by id.

@@ -1,7 +1,8 @@
 //! A queue from any thread to one task.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
+
+use parking_lot::Mutex;
 
 /// Items that arrive before the task runs again wake it once.
 #[derive(Debug)]
@@ -39,23 +40,19 @@ impl<T> Inbox<T> {
     /// Adds an item without waking the task, so that the caller can add more before it runs. The first call returns the waker.
     #[must_use = "the task may sleep until it is woken"]
     pub fn push(&self, item: T) -> Option<Waker> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.items.push(item);
         state.waker.take()
     }
 
     /// Moves all items to `items`, which must be empty. The task is woken by the next one.
     pub fn poll(&self, cx: &Context<'_>, items: &mut Vec<T>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         std::mem::swap(&mut state.items, items);
         match &mut state.waker {
             Some(waker) => waker.clone_from(cx.waker()),
             waker => *waker = Some(cx.waker().clone()),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

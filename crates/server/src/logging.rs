@@ -12,9 +12,9 @@ use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -123,7 +123,7 @@ struct LogLayer {
 impl<S: Subscriber> Layer<S> for LogLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let line = line(self.format, event, Timestamp::now());
-        for target in self.targets.lock().unwrap_or_else(PoisonError::into_inner).iter_mut() {
+        for target in self.targets.lock().iter_mut() {
             // There is nowhere to report a failure of the log itself.
             let _ignored = match target {
                 Target::Stderr => io::stderr().write_all(line.as_bytes()),
@@ -251,10 +251,7 @@ mod tests {
 
     impl<S: Subscriber> Layer<S> for CapturedLines {
         fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-            self.0
-                .lock()
-                .unwrap()
-                .push(line(Format::Json, event, Timestamp::UNIX_EPOCH));
+            self.0.lock().push(line(Format::Json, event, Timestamp::UNIX_EPOCH));
         }
     }
 
@@ -268,7 +265,7 @@ mod tests {
             let fields = json_fields(&[("urls", vec!["a", "b"].into()), ("count", 2.into())]);
             tracing::info!(fields, "started");
         });
-        let lines = captured.0.lock().unwrap();
+        let lines = captured.0.lock();
         let first: Value = serde_json::from_str(&lines[0]).unwrap();
         assert_eq!(first["level"], "info");
         assert_eq!(first["msg"], "ready to serve client requests");

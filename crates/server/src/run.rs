@@ -17,12 +17,13 @@ mod threads;
 mod waiters;
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
-use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use disk::RealDisk;
+use parking_lot::RwLock;
 use replica::state_machine::quota::Quota;
 use replica::{DatabaseJob, Fatal, Input, LogWriter, PersistJob, Replica};
 use tokio::sync::oneshot;

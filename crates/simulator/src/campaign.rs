@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::script::Script;
 use crate::stats::Stats;
@@ -49,7 +50,7 @@ impl Campaign {
         let started = Instant::now();
         let (next, last_interval) = (AtomicU64::new(0), AtomicU64::new(0));
         let report = Mutex::new(Report::default());
-        let lock = || report.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || report.lock();
         let is_over = || {
             let timed_out = self.time_limit.is_some_and(|limit| started.elapsed() > limit);
             timed_out || lock().failures.len() >= self.failures_max
@@ -87,7 +88,7 @@ impl Campaign {
                 });
             }
         });
-        let mut report = report.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut report = report.into_inner();
         report.elapsed = started.elapsed();
         report
     }

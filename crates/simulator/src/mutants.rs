@@ -5,10 +5,10 @@
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use mutant::Bug;
+use parking_lot::Mutex;
 
 use crate::world;
 
@@ -80,14 +80,14 @@ pub fn run(only: &[Bug], budget: u64, searches: u64, jobs: usize) -> ExitCode {
                         }
                         None => {
                             println!("{name:<38} {budget:>6}         -  NOT DETECTED");
-                            missed.lock().unwrap_or_else(PoisonError::into_inner).push(name);
+                            missed.lock().push(name);
                         }
                     }
                 }
             });
         }
     });
-    let missed = missed.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let missed = missed.into_inner();
     println!(
         "{} of {} detected; missed: {missed:?}",
         bugs.len() - missed.len(),

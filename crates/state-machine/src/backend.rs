@@ -17,10 +17,11 @@ mod snapshot;
 mod table;
 
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use disk::Disk;
+use parking_lot::RwLock;
 
 pub use commit::{CommitJob, CommitResult};
 pub use snapshot::{Lookup, Snapshot};
@@ -378,13 +379,12 @@ fn mix(hash: u64, bytes: &[u8]) -> u64 {
 }
 
 impl<D: Disk> Reader<D> {
-    // A panic cannot leave the layers in an inconsistent state, so a poisoned lock can be used.
     fn with<R>(&self, read: impl FnOnce(&Layers<D>) -> R) -> R {
-        read(&self.layers.read().unwrap_or_else(PoisonError::into_inner))
+        read(&self.layers.read())
     }
 
     fn with_mut<R>(&self, write: impl FnOnce(&mut Layers<D>) -> R) -> R {
-        write(&mut self.layers.write().unwrap_or_else(PoisonError::into_inner))
+        write(&mut self.layers.write())
     }
 
     /// Returns a consistent view of one bucket.

@@ -10,9 +10,10 @@ mod failure;
 mod stream;
 mod tls;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
@@ -187,18 +188,12 @@ impl Client {
         Ok(())
     }
 
-    fn token(&self) -> std::sync::MutexGuard<'_, String> {
-        self.shared
-            .token
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+    fn token(&self) -> MutexGuard<'_, String> {
+        self.shared.token.lock()
     }
 
-    fn current(&self) -> std::sync::MutexGuard<'_, Option<(usize, Connection)>> {
-        self.shared
-            .connection
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+    fn current(&self) -> MutexGuard<'_, Option<(usize, Connection)>> {
+        self.shared.connection.lock()
     }
 
     /// Returns the current connection, or connects to the first endpoint that responds. It starts at a random endpoint

@@ -4,9 +4,8 @@
 //! - At most one step runs at a time, and none while a received database is loaded.
 //! - While entries are applied, a compaction reads no more than [`BUSY_BYTES_PER_SECOND`], unless the next one is waiting already.
 
-use std::sync::Mutex;
-
 use disk::Disk;
+use parking_lot::Mutex;
 use state_machine::Uptime;
 use state_machine::mvcc::{CompactResult, CompactionStatus};
 

@@ -7,11 +7,12 @@
 //! - Hashes are bcrypt's `$2a$`, as written by Go, so etcd and this server can verify each other's.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bcrypt::Version;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::handle::Error;
@@ -85,7 +86,7 @@ impl Passwords {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
         let queue = {
-            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut turns = self.turns.lock();
             turns.retain(|_, queue| Arc::strong_count(queue) > 1);
             turns.entry(user).or_default().clone()
         };

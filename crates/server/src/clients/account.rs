@@ -4,10 +4,11 @@
 //! - A request that is rejected or cancelled before its admission costs nothing.
 //! - The bounds for entries, events, logins and watchers are derived from the configured limits, and apply to each member.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use proto::quoratepb::ClientLimits;
 use tokio::sync::Notify;
 
@@ -86,7 +87,7 @@ impl Account {
     }
 
     pub(super) fn storage(&self) -> MutexGuard<'_, Storage> {
-        self.storage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.storage.lock()
     }
 
     /// The rates that a request needs, and its amount of each. The order is fixed, so requests do not deadlock.

@@ -14,10 +14,11 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use prost::Message as _;
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::range::prefix_end;
@@ -94,7 +95,7 @@ impl AuditLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, Buffer> {
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffer.lock()
     }
 
     fn add(&self, origin: Option<&Origin>, line: &Line<'_>) {
@@ -114,7 +115,7 @@ impl AuditLog {
         let (mut lines, mut missing, mut has_failed) = (Vec::new(), 0, false);
         loop {
             let is_idle = |buffer: &mut Buffer| buffer.lines.is_empty() && !buffer.is_closing;
-            drop(self.changed.wait_while(self.lock(), is_idle));
+            self.changed.wait_while(&mut self.lock(), is_idle);
             std::thread::sleep(WRITE_INTERVAL);
             let mut buffer = self.lock();
             std::mem::swap(&mut lines, &mut buffer.lines);
@@ -142,7 +143,8 @@ impl AuditLog {
             lines.shrink_to(BUFFER_BYTES_MAX / 32);
             if is_last {
                 self.lock().is_closed = true;
-                return self.changed.notify_all();
+                self.changed.notify_all();
+                return;
             }
         }
     }
@@ -153,10 +155,8 @@ impl AuditLog {
         let mut buffer = self.lock();
         buffer.is_closing = true;
         self.changed.notify_all();
-        drop(
-            self.changed
-                .wait_timeout_while(buffer, CLOSE_TIMEOUT, |buffer| !buffer.is_closed),
-        );
+        self.changed
+            .wait_while_for(&mut buffer, |buffer| !buffer.is_closed, CLOSE_TIMEOUT);
     }
 
     /// Whether reads of this range are logged: it overlaps a configured prefix.

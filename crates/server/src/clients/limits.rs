@@ -8,10 +8,11 @@
 use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use proto::quoratepb as pb;
 use tokio::sync::Notify;
@@ -65,7 +66,7 @@ impl Limits {
     /// # Errors
     /// They cannot be stored. They apply nevertheless, until the member restarts.
     pub fn set(&self, limits: pb::Limits) -> io::Result<bool> {
-        let mut stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stored = self.stored.lock();
         if stored.as_ref() == Some(&limits) {
             return Ok(false);
         }
@@ -78,7 +79,7 @@ impl Limits {
     }
 
     fn enforce(&self, limits: &pb::Limits) {
-        let mut clients = self.clients.write().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.write();
         let mut before = std::mem::take(&mut *clients);
         for client in &limits.clients {
             let account = before
@@ -101,15 +102,11 @@ impl Limits {
 
     /// `None` if the client has no limits.
     pub fn of(&self, name: &str) -> Option<Arc<Account>> {
-        self.clients
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(name)
-            .cloned()
+        self.clients.read().get(name).cloned()
     }
 
     fn all(&self) -> Vec<(String, Arc<Account>)> {
-        let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
+        let clients = self.clients.read();
         clients.clone().into_iter().collect()
     }
 

@@ -3,11 +3,12 @@
 //! Invariant: memory is bounded by two windows of three [`Table`]s, and one entry for each open watch stream.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use load::Table;
+use parking_lot::{Mutex, MutexGuard};
 use proto::quoratepb::{Counts, StatisticsResponse};
 
 use super::ClientName;
@@ -104,7 +105,7 @@ impl Statistics {
             slow_watchers: 1,
             ..Counts::default()
         };
-        for stream in lock(&self.behind).values() {
+        for stream in self.behind.lock().values() {
             if now.saturating_duration_since(stream.since) >= SLOW_AFTER {
                 all.count(&stream.client, &stream.key, &slow);
             }
@@ -118,7 +119,7 @@ impl Statistics {
     }
 
     fn windows(&self, now: Instant) -> MutexGuard<'_, Windows> {
-        let mut windows = lock(&self.windows);
+        let mut windows = self.windows.lock();
         if now >= windows.started + WINDOW {
             let passed = ((now - windows.started).as_secs() / WINDOW.as_secs()) as u32;
             let ended = std::mem::take(&mut windows.current);
@@ -161,14 +162,14 @@ impl WatchLag {
                 key: Bytes::copy_from_slice(&key[..key.len().min(load::NAME_BYTES_MAX)]),
                 since: now,
             };
-            lock(&self.statistics.behind).insert(self.stream, behind);
+            self.statistics.behind.lock().insert(self.stream, behind);
         }
     }
 
     /// The connection has room, and no events are waiting.
     pub fn caught_up(&mut self) {
         if std::mem::take(&mut self.is_behind) {
-            lock(&self.statistics.behind).remove(&self.stream);
+            self.statistics.behind.lock().remove(&self.stream);
         }
     }
 }
@@ -179,10 +180,6 @@ impl Drop for WatchLag {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -190,7 +187,7 @@ mod tests {
     #[test]
     fn reports_the_last_two_windows_and_forgets_earlier_ones() {
         let statistics = Arc::new(Statistics::default());
-        let start = lock(&statistics.windows).started;
+        let start = statistics.windows.lock().started;
         let at = |seconds| start + Duration::from_secs(seconds);
         let request = Counts {
             requests: 1,

@@ -4,9 +4,10 @@
 //! - Requests are admitted in order. Each reserves its expected cost, so concurrent ones cannot spend the same tokens.
 //! - A request that would wait for longer than its patience is rejected immediately. The memory of the others is limited.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::bucket::Bucket;
@@ -66,7 +67,7 @@ impl Default for Throttle {
 
 impl Throttle {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn with_bucket<R>(&self, access: impl FnOnce(&mut Bucket) -> R) -> R {

@@ -5,9 +5,10 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use parking_lot::Mutex;
 use tokio_stream::Stream;
 
 /// The sending side, for the async block.
@@ -17,9 +18,9 @@ pub(super) struct Items<T>(Arc<Mutex<Option<T>>>);
 impl<T> Items<T> {
     /// Returns once the item was taken from the stream.
     pub async fn send(&self, item: T) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(item);
+        *self.0.lock() = Some(item);
         std::future::poll_fn(|_| {
-            let taken = self.0.lock().unwrap_or_else(PoisonError::into_inner).is_none();
+            let taken = self.0.lock().is_none();
             // No waker is needed: the stream polls the block again when it is polled for the next item.
             if taken { Poll::Ready(()) } else { Poll::Pending }
         })
@@ -54,7 +55,7 @@ impl<T: Send + 'static> Generator<T> {
     pub(super) async fn wait_for_first_item(mut self) -> Generator<T> {
         std::future::poll_fn(|cx| {
             let finished = self.poll_block(cx);
-            let has_item = self.item.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+            let has_item = self.item.lock().is_some();
             if has_item || finished {
                 Poll::Ready(())
             } else {
@@ -84,7 +85,7 @@ impl<T> Stream for Generator<T> {
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
         let this = self.get_mut();
         let finished = this.poll_block(cx);
-        match this.item.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        match this.item.lock().take() {
             Some(item) => Poll::Ready(Some(item)),
             None if finished => Poll::Ready(None),
             None => Poll::Pending,

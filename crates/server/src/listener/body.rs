@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::http2::Mail;
 use crate::inbox::Inbox;
@@ -46,7 +47,7 @@ enum End {
 
 impl BodyQueue {
     pub fn push(&self, data: Bytes, is_last: bool) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if !data.is_empty() {
             state.data.push_back(data);
         }
@@ -57,13 +58,9 @@ impl BodyQueue {
     }
 
     pub fn cancel(&self) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.end = Some(End::Cancelled);
         wake(state);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -77,7 +74,7 @@ fn wake(mut state: MutexGuard<'_, QueueState>) {
 
 impl StreamBody {
     fn poll_data(&self, cx: &Context<'_>) -> Poll<Option<Result<Bytes, Cancelled>>> {
-        let mut state = self.queue.lock();
+        let mut state = self.queue.0.lock();
         if let Some(data) = state.data.pop_front() {
             drop(state);
             self.inbox.send(Mail::Consumed {

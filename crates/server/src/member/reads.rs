@@ -2,10 +2,11 @@
 //!
 //! Invariant: reads that may take long run on threads of their own, never on the async threads.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use disk::RealDisk;
+use parking_lot::Mutex;
 use proto::etcdserverpb::{
     AlarmMember, AlarmType, HashKvResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
@@ -248,7 +249,7 @@ impl LongReads {
     /// Waits for a thread, by the rules of admission control for bursts and sustained overload.
     async fn acquire(&self, now: Instant) -> Result<OwnedSemaphorePermit, Error> {
         let limit = {
-            let mut busy_since = self.busy_since.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut busy_since = self.busy_since.lock();
             if let Ok(permit) = self.threads.clone().try_acquire_owned() {
                 *busy_since = now;
                 return Ok(permit);

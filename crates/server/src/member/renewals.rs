@@ -3,8 +3,9 @@
 //! Invariant: only the plain case is handled here. Unknown leases, errors, and leaders that do not know such requests are left to a
 //! request for each lease, as etcd makes it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::Member;
@@ -39,7 +40,7 @@ impl Member {
     pub(super) async fn renew_with_others(self: &Arc<Self>, id: i64) -> Option<i64> {
         let (sender, ttl) = oneshot::channel();
         {
-            let mut state = self.renewals.lock();
+            let mut state = self.renewals.state.lock();
             if state.unsupported_term == Some(self.handle.term()) {
                 return None;
             }
@@ -76,7 +77,7 @@ async fn send(member: Arc<Member>) {
                     }
                 }
             }
-            Ok(None) => member.renewals.lock().unsupported_term = Some(term),
+            Ok(None) => member.renewals.state.lock().unsupported_term = Some(term),
             Err(error) => tracing::debug!(%error, "failed to forward lease renewals to the leader"),
         }
     }
@@ -84,15 +85,11 @@ async fn send(member: Arc<Member>) {
 
 impl ForwardedRenewals {
     fn take(&self) -> Vec<Waiting> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let len = state.waiting.len().min(RENEWALS_MAX);
         let later = state.waiting.split_off(len);
         let waiting = std::mem::replace(&mut state.waiting, later);
         state.is_sending = !waiting.is_empty();
         waiting
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -15,9 +15,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use http::HeaderMap;
+use parking_lot::Mutex;
 use replica::Incarnation;
 
 use super::protocol::{EXPECTED_INCARNATION_HEADER, set_header};
@@ -125,7 +125,7 @@ impl Incarnations {
     /// Checks a peer's incarnation and saves it if it is new.
     pub fn register(&self, member_id: u64, header: &str) -> Result<(), String> {
         let Some(actual) = parse(header) else { return Ok(()) };
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.check(member_id, actual)?;
         match state.known.insert(member_id, actual.name) {
             Some(known) if known == actual.name => return Ok(()),
@@ -140,12 +140,12 @@ impl Incarnations {
 
     /// Like [`Incarnations::register`], for a member that does not use its directory yet: nothing is saved.
     pub fn check(&self, member_id: u64, header: &str) -> Result<(), String> {
-        parse(header).map_or(Ok(()), |actual| self.lock().check(member_id, actual))
+        parse(header).map_or(Ok(()), |actual| self.state.lock().check(member_id, actual))
     }
 
     /// Adds the incarnation that this member expects a peer to have, so that the peer can reject a wrong one.
     pub fn set_expected(&self, member_id: u64, headers: &mut HeaderMap) -> io::Result<()> {
-        match self.lock().known.get(&member_id) {
+        match self.state.lock().known.get(&member_id) {
             Some(name) => set_header(headers, EXPECTED_INCARNATION_HEADER, &format!("{name:032x}")),
             None => Ok(()),
         }
@@ -153,7 +153,7 @@ impl Incarnations {
 
     /// Logs a mismatch that a peer reported.
     pub fn log_rejection(&self, member_id: u64, error: &str) {
-        if self.lock().is_new(member_id, error) {
+        if self.state.lock().is_new(member_id, error) {
             tracing::error!(peer = format!("{member_id:x}"), "rejected by a peer: {error}");
         }
     }
@@ -161,7 +161,7 @@ impl Incarnations {
     /// Forgets removed members. The file is not written here, because the caller must not wait for the disk; it is
     /// updated when the next peer is registered, and removed members are rejected anyway.
     pub fn forget(&self, removed: &[u64]) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.known.retain(|id, _| removed.binary_search(id).is_err());
         state.logged.retain(|id, _| removed.binary_search(id).is_err());
     }
@@ -172,10 +172,6 @@ impl Incarnations {
         // Blocks an async thread, which is acceptable a few times in the life of a cluster.
         crate::files::replace_file(path, text.as_bytes())
             .map_err(|error| format!("saving peers to {}: {error}", path.display()))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

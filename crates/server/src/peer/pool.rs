@@ -6,10 +6,11 @@
 //! - Connections that were idle for longer than [`IDLE_MAX`] are not reused: a Go member closes them after 5 s.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hyper::client::conn::http1::SendRequest;
+use parking_lot::Mutex;
 
 use super::protocol::PeerBody;
 
@@ -32,7 +33,7 @@ pub struct ConnectionPool {
 impl ConnectionPool {
     /// Returns the open connection to this URL that was used last.
     pub fn take(&self, url: &str) -> Option<SendRequest<PeerBody>> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         let connections = idle.get_mut(url)?;
         while let Some(IdleConnection { connection, since }) = connections.pop() {
             if since.elapsed() > IDLE_MAX {
@@ -51,7 +52,7 @@ impl ConnectionPool {
         if connection.is_closed() {
             return;
         }
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         let connections = match idle.get_mut(url) {
             Some(connections) => connections,
             None => idle.entry(url.to_owned()).or_default(),

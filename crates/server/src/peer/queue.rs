@@ -10,12 +10,13 @@
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http_body::{Body, Frame};
+use parking_lot::Mutex;
 use proto::raftpb::Message;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
@@ -63,14 +64,14 @@ impl SendQueue {
 
     /// Whether a connection drains this queue.
     pub fn is_attached(&self) -> bool {
-        self.lock().attached
+        self.state.lock().attached
     }
 
     /// Queues a message, or returns it if no connection is attached or the queue is full.
     // The error is as large as a message, but it is rare and the message is moved on from there.
     #[allow(clippy::result_large_err)]
     pub fn push(&self, message: Message) -> Result<(), Message> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.attached || state.messages.len() >= MESSAGES_MAX {
             return Err(message);
         }
@@ -85,7 +86,7 @@ impl SendQueue {
 
     /// Returns the body for a new connection, and ends the body of the previous one.
     pub fn attach(&self) -> StreamBody {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.generation += 1;
         state.attached = true;
         let generation = state.generation;
@@ -107,16 +108,11 @@ impl SendQueue {
 
     /// Ends the attached connection, because the peer was removed. Queued messages are sent first: they inform it of that.
     pub fn close(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.attached = false;
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No code panics between two related changes, so the state behind a poisoned lock is consistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -136,7 +132,7 @@ impl Body for StreamBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         let this = self.get_mut();
         {
-            let mut state = this.queue.lock();
+            let mut state = this.queue.state.lock();
             let is_closed = !state.attached && state.messages.is_empty();
             if is_closed || state.generation != this.generation {
                 return Poll::Ready(None);
@@ -167,7 +163,7 @@ impl Body for StreamBody {
 
 impl Drop for StreamBody {
     fn drop(&mut self) {
-        let mut state = self.queue.lock();
+        let mut state = self.queue.state.lock();
         if state.generation != self.generation {
             return;
         }

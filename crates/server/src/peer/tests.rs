@@ -1,6 +1,6 @@
 //! Two transports that talk over loopback. Each test reads the commands for the run loops from their channels.
 
-use std::sync::{Arc, RwLock, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use http::{Method, StatusCode};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::RwLock;
 use proto::etcdserverpb::{HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, Member};
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use proto::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};

@@ -1,10 +1,11 @@
 //! The links to all other members.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use http::HeaderMap;
+use parking_lot::{RwLock, RwLockReadGuard};
 use proto::etcdserverpb::Member;
 use proto::raftpb::Message;
 
@@ -80,7 +81,7 @@ impl Transport {
     /// Closes the connections to all peers, after the run loop has ended. Dropping the transport does not: it and the run loop's
     /// handle hold references to each other.
     pub fn stop(&self) {
-        *self.peers.write().unwrap_or_else(PoisonError::into_inner) = Peers::default();
+        *self.peers.write() = Peers::default();
     }
 
     pub fn client(&self) -> &PeerClient {
@@ -125,7 +126,7 @@ impl Transport {
         if from == self.client().identity().member_id || !urls.iter().all(is_valid) {
             return;
         }
-        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.write();
         if peers.link(from).is_none() && !peers.removed.contains(&from) && peers.unknown.len() < UNKNOWN_SENDERS_MAX {
             let link = Link::without_streams(self.shared.clone(), from, urls);
             peers.unknown.insert(from, Arc::new(link));
@@ -133,7 +134,7 @@ impl Transport {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Peers> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner)
+        self.peers.read()
     }
 }
 
@@ -159,7 +160,7 @@ impl PeerSender for Transport {
 
     fn set_peers(&self, members: &[Member], removed: &[u64]) {
         let _runtime = self.runtime.enter();
-        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.write();
         let own_id = self.client().identity().member_id;
         let others = || members.iter().filter(|member| member.id != own_id);
         peers.members.retain(|id, _| others().any(|member| member.id == *id));

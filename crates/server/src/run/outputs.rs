@@ -1,8 +1,8 @@
 //! Handles the replica's outputs and publishes its state.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use disk::RealDisk;
@@ -115,7 +115,7 @@ impl RunLoop {
         });
         self.peers.set_peers(&membership.members, &membership.removed);
         let previous = {
-            let mut shared = self.shared.membership.write().unwrap_or_else(PoisonError::into_inner);
+            let mut shared = self.shared.membership.write();
             std::mem::replace(&mut *shared, membership.clone())
         };
         log_messages::membership_changed(&self.replica, &previous, &membership);

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use disk::RealDisk;
+use parking_lot::RwLock;
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, Member, PutRequest, RangeRequest};
 use proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use replica::state_machine::mvcc::KvReader;
@@ -32,7 +33,7 @@ struct DirectSender {
 
 impl PeerSender for DirectSender {
     fn send(&self, messages: Vec<Message>) {
-        let handles = self.net.handles.read().unwrap();
+        let handles = self.net.handles.read();
         for message in messages {
             match handles.get(&message.to) {
                 Some(handle) => handle.deliver(message).ok(),
@@ -42,7 +43,7 @@ impl PeerSender for DirectSender {
     }
 
     fn send_snapshot(&self, snapshot: OutgoingSnapshot) {
-        let handles = self.net.handles.read().unwrap();
+        let handles = self.net.handles.read();
         let (me, to) = (
             handles.get(&self.me).cloned(),
             handles.get(&snapshot.message.to).cloned(),
@@ -59,12 +60,7 @@ impl PeerSender for DirectSender {
     fn set_peers(&self, _: &[Member], _: &[u64]) {}
 
     fn active_since(&self, member_id: u64) -> Option<Instant> {
-        self.net
-            .handles
-            .read()
-            .unwrap()
-            .contains_key(&member_id)
-            .then(Instant::now)
+        self.net.handles.read().contains_key(&member_id).then(Instant::now)
     }
 }
 
@@ -77,7 +73,7 @@ struct TestMember {
 
 impl TestMember {
     async fn stop(self, net: &Network) {
-        net.handles.write().unwrap().remove(&self.id);
+        net.handles.write().remove(&self.id);
         self.handle.stop();
         assert!(matches!(self.exited.await, Ok(ExitReason::Stopped)));
     }
@@ -158,7 +154,7 @@ fn start_member(
         net: net.clone(),
     });
     let (handle, exited) = start(replica, writer, peers, settings).unwrap();
-    net.handles.write().unwrap().insert(id, handle.clone());
+    net.handles.write().insert(id, handle.clone());
     TestMember { id, handle, exited, kv }
 }
 

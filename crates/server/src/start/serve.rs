@@ -7,9 +7,9 @@ use hyper::service::service_fn;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::limits;
 use super::server::GRACE_PERIOD;
 use super::sockets::ClientProtocols;
-use super::limits;
 use crate::grpc::{Grpc, debug_authority, is_grpc};
 use crate::handle::Handle;
 use crate::http::{Gateway, handle_metrics_request, handle_request};

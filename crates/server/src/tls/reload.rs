@@ -1,7 +1,9 @@
 //! Rebuilds a TLS configuration when one of its files has changed.
 
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::Error;
 
@@ -55,7 +57,7 @@ impl<T> Reloading<T> {
         let files: Vec<&&String> = files.iter().filter(|path| !path.is_empty()).collect();
         // Taken before the files are read, so that a change in the meantime is noticed by the next call.
         let stamps: Vec<_> = files.iter().map(|path| FileStamp::read(path)).collect();
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         let current = cached.config.clone();
         if let Some(config) = &current
             && cached.stamps == stamps

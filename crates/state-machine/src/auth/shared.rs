@@ -1,12 +1,13 @@
 //! Shares users and roles between threads: entries change them, and requests are checked against them.
 
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::permissions::Access;
 use super::{AuthInfo, AuthTable};
 use crate::error::Error;
 use crate::lease::{Leases, Uptime};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use proto::authpb::User;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 
@@ -102,13 +103,13 @@ impl Auth {
         self.read().check_txn(info, &self.leases.read(), request)
     }
 
-    // A panic cannot leave the tables in an inconsistent state, so a poisoned lock can be used. Lock order: this lock
+    // Lock order: this lock
     // before that of the leases.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, AuthTable> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+        self.table.read()
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, AuthTable> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
+        self.table.write()
     }
 }

@@ -3,9 +3,10 @@
 //! Invariant: no method calls other components or returns while holding the lock.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use proto::leasepb;
 
 use crate::mvcc::Change;
@@ -97,11 +98,10 @@ impl Leases {
 
     /// Locks the lessor for reading. Keep it short: keep-alives wait for it.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Lessor> {
-        // A panic cannot leave the table in an inconsistent state, so a poisoned lock can be used.
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+        self.table.read()
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Lessor> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
+        self.table.write()
     }
 }

@@ -10,7 +10,7 @@
 
 use std::fmt;
 use std::ops::ControlFlow;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
@@ -179,11 +179,7 @@ impl<D: Disk> Store<D> {
         if let Phase::Records(_, hasher) = &piece.compaction.phase
             && piece.compaction.hash_complete
         {
-            self.shared
-                .hashes
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .insert(hasher.hash());
+            self.shared.hashes.lock().insert(hasher.hash());
         }
         CompactionStatus::Finished(revision)
     }

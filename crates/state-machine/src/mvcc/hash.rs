@@ -6,7 +6,6 @@
 //! - A deletion exactly at the compacted revision is excluded: older etcd versions remove it, newer ones keep it.
 
 use std::ops::ControlFlow;
-use std::sync::PoisonError;
 
 use disk::Disk;
 
@@ -117,12 +116,7 @@ impl<D: Disk> KvReader<D> {
 
     /// The hashes of the latest compactions, oldest first. Interrupted compactions are missing.
     pub fn compaction_hashes(&self) -> Vec<HashKv> {
-        self.shared
-            .hashes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .newest
-            .clone()
+        self.shared.hashes.lock().newest.clone()
     }
 
     /// Returns the hash of the whole database (`Maintenance.Hash`) and the current revision. It depends on compactions,

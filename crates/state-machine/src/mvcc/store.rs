@@ -9,12 +9,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use bytes::Bytes;
 use disk::Disk;
 use mutant::Bug;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
@@ -72,17 +73,16 @@ pub(super) struct StoreState<D: Disk> {
 pub type LeasedKeys = BTreeMap<Bytes, i64>;
 
 impl<D: Disk> Shared<D> {
-    // A panic cannot leave the state inconsistent for readers, so poisoned locks can be used.
     pub(super) fn with<R>(&self, read: impl FnOnce(&StoreState<D>) -> R) -> R {
-        read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+        read(&self.state.read())
     }
 
     pub(super) fn with_mut<R>(&self, write: impl FnOnce(&mut StoreState<D>) -> R) -> R {
-        write(&mut self.state.write().unwrap_or_else(PoisonError::into_inner))
+        write(&mut self.state.write())
     }
 
     pub(super) fn watchers(&self) -> MutexGuard<'_, Watchers> {
-        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watchers.lock()
     }
 }
 
@@ -124,7 +124,7 @@ impl<D: Disk> Store<D> {
         self.shared.backlog.clear();
         self.shared.with_mut(|state| *state = loaded.state);
         self.shared.watchers().restore(current);
-        *self.shared.hashes.lock().unwrap_or_else(PoisonError::into_inner) = CompactionHashes::default();
+        *self.shared.hashes.lock() = CompactionHashes::default();
         self.compactions = loaded.compaction.into_iter().collect();
         self.compact_job_running = false;
         self.epoch += 1;

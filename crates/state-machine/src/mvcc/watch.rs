@@ -25,7 +25,7 @@ mod queue;
 mod watchers;
 mod window;
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
@@ -101,7 +101,7 @@ impl<D: Disk> WatchHub<D> {
     /// [`Error::Storage`]: the member must stop.
     pub fn step(&self, now: Uptime, budget: StepBudget) -> Result<CatchUpStatus, Error> {
         self.shared.watchers().send_progress(now);
-        let _one_at_a_time = self.shared.catching_up.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.shared.catching_up.lock();
         dispatch::drain(&self.shared, budget)?;
         let status = catch_up::step(&self.shared, budget)?;
         Ok(if self.shared.backlog.is_empty() {

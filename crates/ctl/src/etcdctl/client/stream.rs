@@ -1,8 +1,9 @@
 //! Streaming calls: snapshots, ranges, watches and lease keep-alives.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -163,7 +164,7 @@ impl WatchHandle {
     /// Requests a progress notification, which is returned as one of the watch's responses.
     pub fn request_progress(&self) {
         let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
-        let sender = self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let sender = self.0.lock();
         if let Some(sender) = &*sender {
             // If the stream has just broken, the request is lost.
             let _broken = sender.send(pb::WatchRequest { request_union });
@@ -203,7 +204,7 @@ impl WatchStream {
             let request_union = Some(RequestUnion::CreateRequest(create));
             // Sending cannot fail, because the receiver exists.
             let _open = sender.send(pb::WatchRequest { request_union });
-            *self.requests.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(sender);
+            *self.requests.0.lock() = Some(sender);
             match self
                 .client
                 .bidi_stream("/etcdserverpb.Watch/Watch", receiver, true)

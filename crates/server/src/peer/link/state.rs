@@ -1,9 +1,11 @@
 //! What a link's tasks share: the peer's URLs, whether it is reachable, and reports to raft.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, RwLock};
 
 use super::Shared;
 use crate::peer::statistics::Statistics;
@@ -61,25 +63,25 @@ impl LinkState {
     }
 
     pub fn url(&self) -> Option<String> {
-        let urls = self.urls.read().unwrap_or_else(PoisonError::into_inner);
+        let urls = self.urls.read();
         let index = self.url_index.load(Ordering::Relaxed);
         (!urls.is_empty()).then(|| urls[index % urls.len()].clone())
     }
 
     pub fn set_urls(&self, urls: Vec<String>) {
-        let mut current = self.urls.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.urls.write();
         if current.as_ref() != urls.as_slice() {
             *current = urls.into();
         }
     }
 
     pub fn active_since(&self) -> Option<Instant> {
-        *self.active_since.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.active_since.lock()
     }
 
     pub fn set_active(&self) {
-        *self.outage.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        let mut since = self.active_since.lock().unwrap_or_else(PoisonError::into_inner);
+        *self.outage.lock() = None;
+        let mut since = self.active_since.lock();
         if since.is_none() {
             tracing::info!(peer = format!("{:x}", self.peer_id), "peer became active");
             *since = Some(Instant::now());
@@ -92,7 +94,7 @@ impl LinkState {
         let url = self.url();
         self.url_index.fetch_add(1, Ordering::Relaxed);
         self.report_outage(url.as_deref(), &error);
-        let since = self.active_since.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let since = self.active_since.lock().take();
         if since.is_some() {
             tracing::warn!(peer = format!("{:x}", self.peer_id), error, "peer became inactive");
             self.statistics.disconnected();
@@ -102,7 +104,7 @@ impl LinkState {
     /// Logs why the peer cannot be reached, but not every attempt.
     fn report_outage(&self, url: Option<&str>, error: &str) {
         let now = Instant::now();
-        let mut outage = self.outage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outage = self.outage.lock();
         let due = outage.get_or_insert_with(|| Outage::new(now)).due(now);
         drop(outage);
         if let Some(unreachable_for) = due {

@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use disk::Disk;
+use parking_lot::Mutex;
 use proto::mvccpb::KeyValue;
 
 use super::super::cost;
@@ -56,7 +57,7 @@ struct Batch<D: Disk> {
 
 impl<D: Disk> Backlog<D> {
     pub(super) fn set_driver(&self, driver: Arc<dyn Notify>) {
-        *lock(&self.driver) = Some(driver);
+        *self.driver.lock() = Some(driver);
     }
 
     pub(super) fn wake_consumers(&self) {
@@ -64,19 +65,19 @@ impl<D: Disk> Backlog<D> {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        let queue = lock(&self.queue);
+        let queue = self.queue.lock();
         queue.sealed.is_empty() && queue.open.is_empty()
     }
 
     pub(crate) fn clear(&self) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         queue.sealed.clear();
         queue.open.clear();
     }
 
     /// Protects the waiting transactions from compactions that are accepted later.
     pub(crate) fn seal(&self, shared: &Shared<D>) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if !queue.open.is_empty() {
             let batch = Batch {
                 transactions: std::mem::take(&mut queue.open),
@@ -87,8 +88,8 @@ impl<D: Disk> Backlog<D> {
     }
 
     fn push(&self, changes: Changes) {
-        lock(&self.queue).open.push(changes);
-        if let Some(driver) = &*lock(&self.driver) {
+        self.queue.lock().open.push(changes);
+        if let Some(driver) = &*self.driver.lock() {
             driver.notify();
         }
     }
@@ -97,7 +98,7 @@ impl<D: Disk> Backlog<D> {
 /// Called by the writer after the store's revision has been updated.
 pub(crate) fn notify<D: Disk>(shared: &Shared<D>, changes: Changes) {
     let mut view = None;
-    if let Ok(mut watchers) = shared.watchers.try_lock()
+    if let Some(mut watchers) = shared.watchers.try_lock()
         && !watchers.is_paused
         && watchers.current + 1 == changes.revision
     {
@@ -116,7 +117,7 @@ pub(super) fn drain<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<(
         shared.watchers().wake_consumers();
     }
     shared.backlog.seal(shared);
-    let batches = std::mem::take(&mut lock(&shared.backlog.queue).sealed);
+    let batches = std::mem::take(&mut shared.backlog.queue.lock().sealed);
     let mut result = Ok(());
     for Batch { transactions, view } in batches {
         let work = DRIVER_WORK / transactions.len();
@@ -238,10 +239,6 @@ fn until_spent(budget: &Budget) -> ControlFlow<()> {
         true => ControlFlow::Break(()),
         false => ControlFlow::Continue(()),
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<D: Disk> Default for Backlog<D> {
