@@ -7,7 +7,8 @@ use std::path::PathBuf;
 
 use fixture::process::{quorate, start_member};
 use proto::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, HashKvRequest, PutRequest, RangeRequest};
 use test_support::{Identity, Process, eventually, initial_cluster};
 use tonic::transport::Channel;
 
@@ -142,5 +143,50 @@ async fn damage_at_run_time_is_corrupt() {
     let file = fs::OpenOptions::new().write(true).open(member.path(DATABASE)).unwrap();
     file.set_len(8192).unwrap();
     kv.delete_range(delete).await.ok();
+    assert_eq!(member.fatal().await, ["fatal error, shutting down", "corrupt"]);
+}
+
+#[tokio::test]
+async fn hash_kv_finds_damage_in_a_cached_page() {
+    let member = Member::with_data().await;
+    let _process = member.start(&[]);
+    let mut kv = member.connect().await;
+    // This is the only key that survives the compaction, so the hash does not read its page ahead, past the cache.
+    let all = DeleteRangeRequest {
+        key: "key".into(),
+        range_end: "kez".into(),
+        prev_kv: false,
+    };
+    kv.delete_range(all).await.unwrap();
+    let value = [b'c'; 2000];
+    let written = kv
+        .put(PutRequest {
+            value: value.to_vec().into(),
+            ..put(0)
+        })
+        .await;
+    let revision = written.unwrap().into_inner().header.unwrap().revision;
+    kv.compact(CompactionRequest {
+        revision,
+        physical: true,
+    })
+    .await
+    .unwrap();
+    let read = RangeRequest {
+        key: put(0).key,
+        ..RangeRequest::default()
+    };
+    kv.range(read.clone()).await.unwrap();
+
+    let file = fs::read(member.path(DATABASE)).unwrap();
+    for offset in (0..file.len()).filter(|offset| file[*offset..].starts_with(&value)) {
+        member.overwrite(DATABASE, offset as u64, b"damage");
+    }
+    let cached = kv.range(read).await.unwrap().into_inner();
+    assert_eq!(cached.kvs[0].value, value[..]);
+
+    let channel = Channel::from_shared(member.identity.client.url()).unwrap();
+    let mut maintenance = MaintenanceClient::new(channel.connect().await.unwrap());
+    maintenance.hash_kv(HashKvRequest { revision: 0 }).await.unwrap_err();
     assert_eq!(member.fatal().await, ["fatal error, shutting down", "corrupt"]);
 }
