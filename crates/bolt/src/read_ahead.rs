@@ -21,6 +21,8 @@ pub(crate) struct ReadAhead {
     /// The id of the first page in `piece`.
     first: u64,
     piece: Bytes,
+    /// The piece before `piece`. The scan has usually dropped its values by the next read.
+    previous: Bytes,
     /// Pages that the scan has visited.
     visited: u64,
 }
@@ -75,9 +77,20 @@ impl ReadAhead {
             return false;
         }
         self.first = first;
-        // Release the previous piece before the next one is allocated.
-        self.piece = Bytes::new();
-        self.piece = shared.read_pages(first, end - first).unwrap_or_default().into();
+        let mut buffer = self.take_buffer((end - first) as usize * shared.page_size);
+        if shared.fill(first, &mut buffer, shared.offset(first)).is_ok() {
+            self.piece = buffer.into();
+        }
         !self.piece.is_empty()
+    }
+
+    /// Empties `piece`, and returns a buffer for the next one. It reuses memory if possible, because the allocator returns blocks of
+    /// this size to the system, and a new block causes a page fault for every page.
+    fn take_buffer(&mut self, len: usize) -> Vec<u8> {
+        let oldest = std::mem::replace(&mut self.previous, std::mem::take(&mut self.piece));
+        let mut buffer = oldest.try_into_mut().map(Vec::from).unwrap_or_default();
+        buffer.reserve_exact(len.saturating_sub(buffer.len()));
+        buffer.resize(len, 0);
+        buffer
     }
 }

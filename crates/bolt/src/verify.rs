@@ -133,7 +133,8 @@ impl<D: Disk> Shared<D> {
         Ok(data)
     }
 
-    fn fill(&self, id: u64, buf: &mut [u8], offset: u64) -> Result<(), Error> {
+    /// Reads bytes of the page `id`, or of the pages after it, without verifying them.
+    pub fn fill(&self, id: u64, buf: &mut [u8], offset: u64) -> Result<(), Error> {
         self.file
             .read_exact_at(buf, offset)
             .map_err(|source| match source.kind() {
