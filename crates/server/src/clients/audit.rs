@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use prost::Message as _;
-use proto::etcdserverpb::InternalRaftRequest;
+use proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
 use proto::range::prefix_end;
 use replica::state_machine::{Error as Refusal, Response};
 
@@ -196,13 +196,24 @@ impl Origin {
         }
     }
 
-    /// The same for all ranges of a request that has not changed anything.
+    /// The same for all ranges and compares of a request that has not changed anything.
     pub fn reads(&self, request: Operation<'_>) {
-        request.for_each(&mut |op| {
-            if let Operation::Range(range) = op {
-                self.read("Range", &range.key, &range.range_end);
+        match request {
+            Operation::Range(range) => self.read("Range", &range.key, &range.range_end),
+            Operation::Txn(txn) => {
+                self.compares(txn);
+                let ops = txn.success.iter().chain(&txn.failure).filter_map(Operation::of);
+                ops.for_each(|op| self.reads(op));
             }
-        });
+            Operation::Put(_) | Operation::Delete(_) => {}
+        }
+    }
+
+    /// A compare is a read, because its result can reveal a value.
+    fn compares(&self, txn: &TxnRequest) {
+        for compare in &txn.compare {
+            self.read("Compare", &compare.key, &compare.range_end);
+        }
     }
 
     /// Logs a change that is no normal entry, such as one of the membership.
@@ -270,7 +281,42 @@ impl Drop for Ticket {
 mod tests {
     use std::sync::mpsc;
 
+    use proto::etcdserverpb::{Compare, TxnResponse};
+
     use super::*;
+
+    #[test]
+    fn logs_compares_of_audited_keys() {
+        let (written, received) = mpsc::channel();
+        let output = move |lines: &[u8]| written.send(lines.to_vec()).map_err(io::Error::other);
+        let metrics = Arc::new(Metrics::new(false));
+        let log = AuditLog::start(Box::new(output), &["/secret/".into()], &metrics).unwrap();
+        let origin = Origin {
+            log: log.clone(),
+            client: ClientName("app".into()),
+            address: None,
+            record: Arc::default(),
+        };
+        let compare = |key: &'static str| Compare {
+            key: key.into(),
+            ..Compare::default()
+        };
+        let txn = TxnRequest {
+            compare: vec![compare("/secret/a"), compare("/public/a")],
+            ..TxnRequest::default()
+        };
+        origin.reads(Operation::Txn(&txn));
+        let entry = InternalRaftRequest {
+            txn: Some(txn),
+            ..InternalRaftRequest::default()
+        };
+        let ticket = origin.ticket(entry.encode_to_vec().into());
+        ticket.applied(&Ok(Response::Txn(TxnResponse::default())));
+        log.close();
+        let text = String::from_utf8(received.iter().flatten().collect()).unwrap();
+        assert_eq!(text.matches(r#""Compare","key":"/secret/a""#).count(), 2, "{text}");
+        assert!(!text.contains("/public/"), "{text}");
+    }
 
     #[test]
     fn counts_and_marks_the_lines_that_a_blocked_or_failing_output_loses() {

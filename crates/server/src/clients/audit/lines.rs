@@ -183,8 +183,9 @@ pub(super) fn log_entry(
     }
 }
 
-/// Logs the branch that was executed.
+/// Logs the compares, and the branch that was executed.
 fn log_txn(origin: &Origin, txn: &TxnRequest, result: &TxnResponse, revision: Option<i64>) {
+    origin.compares(txn);
     let ops = if result.succeeded { &txn.success } else { &txn.failure };
     for (op, response) in ops.iter().zip(&result.responses) {
         match (Operation::of(op), &response.response) {
