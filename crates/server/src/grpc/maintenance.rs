@@ -140,8 +140,11 @@ impl Maintenance for Api {
                 Ok(false) => Code::Cancelled,
                 Err(error) => {
                     tracing::warn!(error, "failed to send database snapshot to client");
-                    responses.blocking_send(Err(Status::unknown(error))).ok();
-                    Code::Unknown
+                    // Another member can serve the snapshot if this one is damaged.
+                    let is_damaged = member.kv.file().damage().is_some();
+                    let code = if is_damaged { Code::Unavailable } else { Code::Unknown };
+                    responses.blocking_send(Err(Status::new(code, error))).ok();
+                    code
                 }
             };
             call.finish(code);
