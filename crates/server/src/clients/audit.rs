@@ -14,12 +14,13 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use prost::Message as _;
-use proto::etcdserverpb::InternalRaftRequest;
+use proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
 use proto::range::prefix_end;
 use replica::state_machine::{Error as Refusal, Response};
 
@@ -94,7 +95,7 @@ impl AuditLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, Buffer> {
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffer.lock()
     }
 
     fn add(&self, origin: Option<&Origin>, line: &Line<'_>) {
@@ -114,7 +115,7 @@ impl AuditLog {
         let (mut lines, mut missing, mut has_failed) = (Vec::new(), 0, false);
         loop {
             let is_idle = |buffer: &mut Buffer| buffer.lines.is_empty() && !buffer.is_closing;
-            drop(self.changed.wait_while(self.lock(), is_idle));
+            self.changed.wait_while(&mut self.lock(), is_idle);
             std::thread::sleep(WRITE_INTERVAL);
             let mut buffer = self.lock();
             std::mem::swap(&mut lines, &mut buffer.lines);
@@ -142,7 +143,8 @@ impl AuditLog {
             lines.shrink_to(BUFFER_BYTES_MAX / 32);
             if is_last {
                 self.lock().is_closed = true;
-                return self.changed.notify_all();
+                self.changed.notify_all();
+                return;
             }
         }
     }
@@ -153,10 +155,8 @@ impl AuditLog {
         let mut buffer = self.lock();
         buffer.is_closing = true;
         self.changed.notify_all();
-        drop(
-            self.changed
-                .wait_timeout_while(buffer, CLOSE_TIMEOUT, |buffer| !buffer.is_closed),
-        );
+        self.changed
+            .wait_while_for(&mut buffer, |buffer| !buffer.is_closed, CLOSE_TIMEOUT);
     }
 
     /// Whether reads of this range are logged: it overlaps a configured prefix.
@@ -196,13 +196,24 @@ impl Origin {
         }
     }
 
-    /// The same for all ranges of a request that has not changed anything.
+    /// The same for all ranges and compares of a request that has not changed anything.
     pub fn reads(&self, request: Operation<'_>) {
-        request.for_each(&mut |op| {
-            if let Operation::Range(range) = op {
-                self.read("Range", &range.key, &range.range_end);
+        match request {
+            Operation::Range(range) => self.read("Range", &range.key, &range.range_end),
+            Operation::Txn(txn) => {
+                self.compares(txn);
+                let ops = txn.success.iter().chain(&txn.failure).filter_map(Operation::of);
+                ops.for_each(|op| self.reads(op));
             }
-        });
+            Operation::Put(_) | Operation::Delete(_) => {}
+        }
+    }
+
+    /// A compare is a read, because its result can reveal a value.
+    fn compares(&self, txn: &TxnRequest) {
+        for compare in &txn.compare {
+            self.read("Compare", &compare.key, &compare.range_end);
+        }
     }
 
     /// Logs a change that is no normal entry, such as one of the membership.
@@ -270,7 +281,42 @@ impl Drop for Ticket {
 mod tests {
     use std::sync::mpsc;
 
+    use proto::etcdserverpb::{Compare, TxnResponse};
+
     use super::*;
+
+    #[test]
+    fn logs_compares_of_audited_keys() {
+        let (written, received) = mpsc::channel();
+        let output = move |lines: &[u8]| written.send(lines.to_vec()).map_err(io::Error::other);
+        let metrics = Arc::new(Metrics::new(false));
+        let log = AuditLog::start(Box::new(output), &["/secret/".into()], &metrics).unwrap();
+        let origin = Origin {
+            log: log.clone(),
+            client: ClientName("app".into()),
+            address: None,
+            record: Arc::default(),
+        };
+        let compare = |key: &'static str| Compare {
+            key: key.into(),
+            ..Compare::default()
+        };
+        let txn = TxnRequest {
+            compare: vec![compare("/secret/a"), compare("/public/a")],
+            ..TxnRequest::default()
+        };
+        origin.reads(Operation::Txn(&txn));
+        let entry = InternalRaftRequest {
+            txn: Some(txn),
+            ..InternalRaftRequest::default()
+        };
+        let ticket = origin.ticket(entry.encode_to_vec().into());
+        ticket.applied(&Ok(Response::Txn(TxnResponse::default())));
+        log.close();
+        let text = String::from_utf8(received.iter().flatten().collect()).unwrap();
+        assert_eq!(text.matches(r#""Compare","key":"/secret/a""#).count(), 2, "{text}");
+        assert!(!text.contains("/public/"), "{text}");
+    }
 
     #[test]
     fn counts_and_marks_the_lines_that_a_blocked_or_failing_output_loses() {

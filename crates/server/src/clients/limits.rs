@@ -8,9 +8,11 @@
 use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use proto::quoratepb as pb;
 use tokio::sync::Notify;
@@ -29,6 +31,7 @@ pub struct Limits {
     /// What the file contains. Held while it is written.
     stored: Mutex<Option<pb::Limits>>,
     clients: RwLock<HashMap<String, Arc<Account>>>,
+    generation: AtomicU64,
     /// There is consumption to share.
     used: Arc<Notify>,
 }
@@ -51,6 +54,7 @@ impl Limits {
             path,
             stored: Mutex::new(stored.clone()),
             clients: RwLock::default(),
+            generation: AtomicU64::default(),
             used: Arc::default(),
         };
         limits.enforce(&stored.unwrap_or_default());
@@ -62,7 +66,7 @@ impl Limits {
     /// # Errors
     /// They cannot be stored. They apply nevertheless, until the member restarts.
     pub fn set(&self, limits: pb::Limits) -> io::Result<bool> {
-        let mut stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stored = self.stored.lock();
         if stored.as_ref() == Some(&limits) {
             return Ok(false);
         }
@@ -75,7 +79,7 @@ impl Limits {
     }
 
     fn enforce(&self, limits: &pb::Limits) {
-        let mut clients = self.clients.write().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.write();
         let mut before = std::mem::take(&mut *clients);
         for client in &limits.clients {
             let account = before
@@ -88,19 +92,21 @@ impl Limits {
         for account in before.values() {
             account.configure(&pb::ClientLimits::default());
         }
+        self.generation.fetch_add(1, Ordering::Release);
+    }
+
+    /// Changes whenever the limits do. A result of [`Limits::of`] is valid until then.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
     }
 
     /// `None` if the client has no limits.
     pub fn of(&self, name: &str) -> Option<Arc<Account>> {
-        self.clients
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(name)
-            .cloned()
+        self.clients.read().get(name).cloned()
     }
 
     fn all(&self) -> Vec<(String, Arc<Account>)> {
-        let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
+        let clients = self.clients.read();
         clients.clone().into_iter().collect()
     }
 

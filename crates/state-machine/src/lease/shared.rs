@@ -3,10 +3,10 @@
 //! Invariant: no method calls other components or returns while holding the lock.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use mutant::Bug;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use proto::leasepb;
 
 use crate::mvcc::Change;
@@ -87,13 +87,9 @@ impl Leases {
         }
         let mut table = self.write();
         for change in changes {
-            if table.lease_of(&change.kv.key) == change.kv.lease {
-                continue;
-            }
-            if !mutant::planted(Bug::DeleteDetachedKeysWithLease) {
+            if change.deleted || change.kv.lease == 0 {
                 table.detach(&change.kv.key);
-            }
-            if !change.deleted && change.kv.lease != 0 {
+            } else {
                 // The transaction has been checked, so the lease exists.
                 let _missing_lease = table.attach(change.kv.lease, change.kv.key.clone());
             }
@@ -102,11 +98,10 @@ impl Leases {
 
     /// Locks the lessor for reading. Keep it short: keep-alives wait for it.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Lessor> {
-        // A panic cannot leave the table in an inconsistent state, so a poisoned lock can be used.
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+        self.table.read()
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Lessor> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
+        self.table.write()
     }
 }
