@@ -3198,6 +3198,8 @@ spec:
                         type: integer
                       previous:
                         type: string
+                      previousImage:
+                        type: string
                       probation:
                         description: How the cluster has fared with a change of the operator.
                         properties:
