@@ -27,7 +27,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("archive", &["bolt", "disk", "proto"]),
     ("history", &["archive"]),
     ("load", &["proto"]),
-    ("ctl", &["proto", "tls", "bolt", "wal", "state-machine", "disk"]),
+    (
+        "ctl",
+        &["proto", "tls", "bolt", "wal", "state-machine", "disk", "user-text"],
+    ),
     (
         "quorate",
         &[
