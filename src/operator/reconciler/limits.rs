@@ -147,8 +147,8 @@ mod tests {
 
     #[test]
     fn history_is_compared_with_the_lowest_limit_that_a_member_reports() {
-        let manifest =
-            "metadata: {name: db}\nspec: {auth: {enabled: true}, clients: [{name: a, limits: {writesPerSecond: 5}}]}";
+        let manifest = "metadata: {name: db}\nspec: {auth: {enabled: true}, clients: [{name: a, \
+            permissions: [{prefix: /a/}], limits: {writesPerSecond: 5}}]}";
         let spec = crate::api::convert::cluster_spec(&serde_yaml::from_str(manifest).unwrap(), &[], Default::default())
             .unwrap();
         let reports = [0, 100, 400].map(|history_bytes_max| pb::ClientUsage {
