@@ -166,6 +166,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     runtime.persist(&plan.journal).await?;
     memory.comparer.note_persisted();
     if observed.journal.verification.difference.is_none()
+        && plan.journal.verification.difference.is_some()
         && let Some(found) = plan
             .status
             .conditions

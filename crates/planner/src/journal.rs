@@ -125,6 +125,7 @@ impl Journal {
 #[derive(Clone, Debug, PartialEq)]
 pub struct LastLeader {
     pub leader: MemberId,
+    /// When the leader last reported, or when it was seen to lead without a report.
     pub at: Timestamp,
     /// Voters that were already proven lost at that time.
     pub gone: Vec<MemberId>,

@@ -223,8 +223,12 @@ impl<'a> ClusterView<'a> {
             journal.cluster_id = Some(report.cluster_id);
             journal.provenance = self.state.provenance(report.cluster_id);
         }
-        journal.members = self.known_members();
-        if let Some(leader) = self.leader {
+        let before = core::mem::replace(&mut journal.members, self.known_members());
+        // The end of a silent leader's log is unknown, so the previous record proves more while the voters are the same.
+        let voters_before = before.iter().filter(|known| !known.learner).map(|known| known.id);
+        let has_same_voters = voters_before.eq(self.voters().map(|listed| listed.id));
+        let report = reports(self.state).find(|report| Some(report.member_id) == self.leader);
+        if let Some(leader) = self.leader.filter(|_| report.is_some() || !has_same_voters) {
             let gone = self
                 .voters()
                 .filter(|l| self.proof_of_loss(l).is_some())
@@ -232,7 +236,7 @@ impl<'a> ClusterView<'a> {
                 .collect();
             journal.last_leader = Some(LastLeader {
                 leader,
-                at: self.now,
+                at: report.map_or(self.now, |report| report.at),
                 gone,
             });
         }

@@ -157,7 +157,8 @@ impl World {
             status: m.health.0,
             message: if responds { "" } else { "connection refused" }.into(),
             since: m.health.1,
-            at: self.now,
+            // Members are queried before the plan is made.
+            at: crate::Timestamp(self.now.0 - 1),
         };
         member.report = report;
         member
