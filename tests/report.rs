@@ -45,7 +45,7 @@ fn has_everything_but_secrets_and_values() {
     assert!(written, "{output}");
     let (again, output) = cluster.quorate(&arguments);
     assert!(
-        !again && output.contains("--file"),
+        !again && output.contains("--output-file"),
         "an archive was overwritten: {output}"
     );
 
