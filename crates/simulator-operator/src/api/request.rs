@@ -163,7 +163,8 @@ impl ApiRequest {
         let position = |key: &Key| format!("{}:{}", key.namespace, key.name);
         let namespace = self.path.namespace.as_deref();
         let mut objects: Vec<(Key, Arc<Value>)> = state.store.list_at(self.kind.plural, namespace, revision);
-        objects.retain(|(key, object)| matches_selector(object, selector) && position(key) > after);
+        let after = after.split_once(':').unwrap_or_default();
+        objects.retain(|(key, object)| matches_selector(object, selector) && (&*key.namespace, &*key.name) > after);
         let more = objects.len() > limit;
         objects.truncate(limit);
         let mut metadata = json!({"resourceVersion": revision.to_string()});

@@ -53,8 +53,10 @@ pub fn upgrade(clusters: usize) -> Result<Upgrade, Vec<Violation>> {
         convergence::wait(&world, CONVERGENCE_TIMEOUT).await?;
         let mut harmed = Vec::new();
         for image in BAD_IMAGES {
+            eprintln!("trying {image}");
             harmed.push(try_bad_image(&world, &operators, image).await?);
         }
+        eprintln!("trying {GOOD_IMAGE}");
         let start = clock::now();
         operators.restart(Some(GOOD_IMAGE));
         clock::sleep(MINUTE * 7).await;
