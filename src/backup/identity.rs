@@ -14,17 +14,20 @@ use aws_credential_types::Credentials;
 use aws_credential_types::provider::error::CredentialsError;
 use aws_credential_types::provider::{self, ProvideCredentials, future};
 use aws_sdk_s3::primitives::ByteStream;
-use aws_smithy_runtime_api::client::http::HttpConnector;
+use aws_sdk_sts::config::retry::RetryConfig;
+use aws_sdk_sts::config::{BehaviorVersion, Region};
+use aws_sdk_sts::error::ProvideErrorMetadata;
+use aws_smithy_runtime_api::client::http::{HttpConnector, SharedHttpConnector, http_client_fn};
 use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
-use aws_smithy_types::body::SdkBody;
 
 use super::connector::StoreConnector;
 use super::s3;
+use super::store::root_cause;
 use crate::system::proxy::Proxies;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Errors that pass by themselves, although the security token service reports them with status 400. The AWS SDKs repeat the same.
+/// Errors that are temporary, although the security token service reports them with status 400. The AWS SDKs retry the same.
 const TEMPORARY: [&str; 6] = [
     "IDPCommunicationError",
     "InvalidIdentityToken",
@@ -43,22 +46,27 @@ pub struct CloudIdentity {
 #[derive(Clone)]
 enum Endpoint {
     /// A security token service that issues credentials for a role.
-    Sts {
-        endpoint: String,
-        role: String,
-        session: String,
-        token: PathBuf,
-    },
+    Sts(WebIdentity),
     Agent {
         uri: String,
         token: Option<PathBuf>,
     },
 }
 
+#[derive(Clone)]
+struct WebIdentity {
+    region: String,
+    /// Replaces the endpoint of the region.
+    endpoint: Option<String>,
+    role: String,
+    session: String,
+    token: PathBuf,
+}
+
 impl fmt::Debug for CloudIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match &self.endpoint {
-            Endpoint::Sts { role, .. } => role,
+            Endpoint::Sts(identity) => &identity.role,
             Endpoint::Agent { uri, .. } => uri,
         })
     }
@@ -73,17 +81,13 @@ impl CloudIdentity {
     ) -> Option<CloudIdentity> {
         let variable = |name: &str| environment(name).filter(|value| !value.is_empty());
         let service = || {
-            let region = variable("AWS_REGION").unwrap_or_else(|| region.to_owned());
-            let domain = match region.starts_with("cn-") {
-                true => "amazonaws.com.cn",
-                false => "amazonaws.com",
-            };
-            Some(Endpoint::Sts {
+            Some(Endpoint::Sts(WebIdentity {
+                region: variable("AWS_REGION").unwrap_or_else(|| region.to_owned()),
                 token: variable("AWS_WEB_IDENTITY_TOKEN_FILE")?.into(),
                 role: variable("AWS_ROLE_ARN")?,
                 session: variable("AWS_ROLE_SESSION_NAME").unwrap_or_else(|| "quorate-backup".into()),
-                endpoint: variable("AWS_ENDPOINT_URL_STS").unwrap_or_else(|| format!("https://sts.{region}.{domain}")),
-            })
+                endpoint: variable("AWS_ENDPOINT_URL_STS"),
+            }))
         };
         let agent = || {
             Some(Endpoint::Agent {
@@ -97,107 +101,107 @@ impl CloudIdentity {
         })
     }
 
-    fn request(&self) -> Result<HttpRequest, CredentialsError> {
-        let read = |path: &Path| {
-            let token =
-                std::fs::read_to_string(path).map_err(|error| refused(format!("{}: {error}", path.display())))?;
-            Ok(token.trim().to_owned())
+    async fn credentials(&self) -> provider::Result {
+        let call = async {
+            match &self.endpoint {
+                Endpoint::Sts(identity) => self.assume_role(identity).await,
+                Endpoint::Agent { uri, token } => self.query_agent(uri, token.as_deref()).await,
+            }
         };
-        let unusable =
-            |uri: &str, reason: &dyn fmt::Display| refused(format!("{uri:?} is not a valid address: {reason}"));
-        match &self.endpoint {
-            Endpoint::Sts {
-                endpoint,
-                role,
-                session,
-                token,
-            } => {
-                let form = form_urlencoded::Serializer::new(String::new())
-                    .append_pair("Action", "AssumeRoleWithWebIdentity")
-                    .append_pair("Version", "2011-06-15")
-                    .append_pair("RoleArn", role)
-                    .append_pair("RoleSessionName", session)
-                    .append_pair("WebIdentityToken", &read(token)?)
-                    .finish();
-                let mut request = HttpRequest::new(SdkBody::from(form));
-                let uri = format!("{}/", endpoint.trim_end_matches('/'));
-                request.set_uri(uri).map_err(|error| unusable(endpoint, &error))?;
-                request.set_method("POST").map_err(|error| unusable(endpoint, &error))?;
-                let headers = request.headers_mut();
-                headers.insert("content-type", "application/x-www-form-urlencoded");
-                Ok(request)
-            }
-            Endpoint::Agent { uri, token } => {
-                let mut request = HttpRequest::get(uri).map_err(|error| unusable(uri, &error))?;
-                if let Some(token) = token {
-                    let token = read(token)?;
-                    let set = request.headers_mut().try_insert("authorization", token);
-                    set.map_err(|_| refused("the token for the agent is not a single line of text".into()))?;
-                }
-                Ok(request)
-            }
-        }
+        tokio::time::timeout(TIMEOUT, call)
+            .await
+            .map_err(|_| self.unavailable(format!("no response within {TIMEOUT:?}")))?
     }
 
-    async fn credentials(&self) -> provider::Result {
-        let unavailable = |reason: String| CredentialsError::provider_error(format!("{self:?}: {reason}"));
-        let request = self.request()?;
-        let proxies = match self.endpoint {
-            Endpoint::Sts { .. } => Proxies::from_env(),
-            // The agent runs on the pod's node.
-            Endpoint::Agent { .. } => Proxies::default(),
-        };
-        let http = StoreConnector::new(s3::CA_FIELD, self.ca_pem.as_deref(), false, proxies)
-            .map_err(|error| refused(error.to_string()))?;
-        let call = async {
-            let response = http
-                .call(request)
-                .await
-                .map_err(|error| unavailable(super::store::root_cause(&error).to_string()))?;
-            let status = response.status().as_u16();
-            let body = ByteStream::new(response.into_body()).collect().await;
-            let body = body.map_err(|error| unavailable(error.to_string()))?.to_vec();
-            Ok::<_, CredentialsError>((status, String::from_utf8_lossy(&body).into_owned()))
-        };
-        let (status, text) = tokio::time::timeout(TIMEOUT, call)
-            .await
-            .map_err(|_| unavailable(format!("no response within {TIMEOUT:?}")))??;
-        let field = |names: &[&str]| names.iter().find_map(|name| value(&text, name));
-        match status {
-            200 => {}
-            400..500 => {
-                let reason = field(&["Message", "message"]).unwrap_or_else(|| "no reason given".into());
-                let code = field(&["Code", "code"]).unwrap_or_default();
-                if status == 429 || TEMPORARY.contains(&code.as_str()) {
-                    return Err(unavailable(format!("{code}: {reason}")));
-                }
-                return Err(refused(format!("{self:?} was refused ({status}): {reason}")));
-            }
-            _ => return Err(unavailable(format!("unexpected status {status}"))),
-        }
-        let part =
-            |names: &[&str]| field(names).ok_or_else(|| unavailable(format!("the response has no {}", names[0])));
-        let until = part(&["Expiration"])?.parse::<jiff::Timestamp>();
+    async fn assume_role(&self, identity: &WebIdentity) -> provider::Result {
+        let connector = self.connector(Proxies::from_env())?;
+        let mut config = aws_sdk_sts::Config::builder()
+            .behavior_version(BehaviorVersion::latest())
+            .http_client(http_client_fn(move |_, _| connector.clone()))
+            .region(Region::new(identity.region.clone()))
+            // The backup is retried as a whole.
+            .retry_config(RetryConfig::disabled());
+        config.set_endpoint_url(identity.endpoint.clone());
+        let request = aws_sdk_sts::Client::from_conf(config.build())
+            .assume_role_with_web_identity()
+            .role_arn(&identity.role)
+            .role_session_name(&identity.session)
+            .web_identity_token(read_token(&identity.token)?);
+        let response = request.send().await.map_err(|error| match error.raw_response() {
+            Some(response) => self.rejection(response.status().as_u16(), error.code(), error.message()),
+            None => self.unavailable(root_cause(&error)),
+        })?;
+        let issued = response
+            .credentials
+            .ok_or_else(|| self.unavailable("the response has no credentials"))?;
         Ok(Credentials::new(
-            part(&["AccessKeyId"])?,
-            part(&["SecretAccessKey"])?,
-            Some(part(&["SessionToken", "Token"])?),
+            issued.access_key_id,
+            issued.secret_access_key,
+            Some(issued.session_token),
+            issued.expiration.try_into().ok(),
+            "EtcdBackup",
+        ))
+    }
+
+    async fn query_agent(&self, uri: &str, token: Option<&Path>) -> provider::Result {
+        let mut request =
+            HttpRequest::get(uri).map_err(|error| refused(format!("{uri:?} is not a valid address: {error}")))?;
+        if let Some(token) = token {
+            let set = request.headers_mut().try_insert("authorization", read_token(token)?);
+            set.map_err(|_| refused("the token for the agent is not a single line of text".into()))?;
+        }
+        // The agent runs on the pod's node.
+        let response = self.connector(Proxies::default())?.call(request).await;
+        let response = response.map_err(|error| self.unavailable(root_cause(&error)))?;
+        let status = response.status().as_u16();
+        let body = ByteStream::new(response.into_body()).collect().await;
+        let body = body.map_err(|error| self.unavailable(error))?.to_vec();
+        let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+        let field = |names: &[&str]| names.iter().find_map(|name| json[name].as_str());
+        if status != 200 {
+            return Err(self.rejection(status, field(&["Code", "code"]), field(&["Message", "message"])));
+        }
+        let required =
+            |names: &[&str]| field(names).ok_or_else(|| self.unavailable(format!("the response has no {}", names[0])));
+        let until = required(&["Expiration"])?.parse::<jiff::Timestamp>();
+        Ok(Credentials::new(
+            required(&["AccessKeyId"])?,
+            required(&["SecretAccessKey"])?,
+            Some(required(&["SessionToken", "Token"])?.to_owned()),
             until.ok().map(SystemTime::from),
             "EtcdBackup",
         ))
     }
+
+    fn connector(&self, proxies: Proxies) -> Result<SharedHttpConnector, CredentialsError> {
+        let connector = StoreConnector::new(s3::CA_FIELD, self.ca_pem.as_deref(), false, proxies);
+        connector
+            .map(SharedHttpConnector::new)
+            .map_err(|error| refused(error.to_string()))
+    }
+
+    fn rejection(&self, status: u16, code: Option<&str>, message: Option<&str>) -> CredentialsError {
+        let code = code.unwrap_or_default();
+        let reason = message.unwrap_or("no reason given");
+        match status {
+            _ if status == 429 || TEMPORARY.contains(&code) => self.unavailable(format!("{code}: {reason}")),
+            400..500 => refused(format!("{self:?} was refused ({status}): {reason}")),
+            _ => self.unavailable(format!("unexpected response with status {status}")),
+        }
+    }
+
+    fn unavailable(&self, reason: impl fmt::Display) -> CredentialsError {
+        CredentialsError::provider_error(format!("{self:?}: {reason}"))
+    }
+}
+
+fn read_token(path: &Path) -> Result<String, CredentialsError> {
+    let token = std::fs::read_to_string(path).map_err(|error| refused(format!("{}: {error}", path.display())))?;
+    Ok(token.trim().to_owned())
 }
 
 fn refused(reason: String) -> CredentialsError {
     CredentialsError::invalid_configuration(reason)
-}
-
-/// Extracts a JSON field or an XML element.
-fn value(text: &str, name: &str) -> Option<String> {
-    if let Ok(json) = serde_json::from_str::<serde_json::Value>(text) {
-        return json[name].as_str().map(str::to_owned);
-    }
-    super::xml::element(text, name)
 }
 
 impl ProvideCredentials for CloudIdentity {

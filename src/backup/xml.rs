@@ -1,4 +1,4 @@
-//! Reads values from the XML responses of object stores and token services.
+//! Reads values from the XML responses of object stores.
 
 use quick_xml::Reader;
 use quick_xml::events::Event;
