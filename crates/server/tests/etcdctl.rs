@@ -563,29 +563,6 @@ fn split_words(line: &str) -> Vec<String> {
 
 /// Replaces what differs between runs.
 fn normalize(text: &str) -> String {
-    let mut text = text.to_owned();
-    // The size of a new database depends on the time of its commits. A member that is added twice within a second gets
-    // the same ID.
-    for (variable, replacement) in [
-        ("25 kB", "SIZE"),
-        ("20 kB", "SIZE"),
-        ("16 kB", "SIZE"),
-        ("12 kB", "SIZE"),
-        ("24576", "SIZE"),
-        ("20480", "SIZE"),
-        ("16384", "SIZE"),
-        ("12288", "SIZE"),
-        ("34%", "SHARE"),
-        ("33%", "SHARE"),
-        ("20%", "SHARE"),
-        ("40%", "SHARE"),
-        ("50%", "SHARE"),
-        ("17%", "SHARE"),
-        ("0%", "SHARE"),
-        ("member ID already exist", "Peer URLs already exists"),
-    ] {
-        text = text.replace(variable, replacement);
-    }
     let lines = text.lines().map(|line| {
         if let Ok(serde_json::Value::Object(mut log)) = serde_json::from_str(line)
             && log.contains_key("level")
@@ -635,7 +612,39 @@ fn normalize(text: &str) -> String {
             .collect::<Vec<_>>()
             .join(" ")
     });
-    lines.collect::<Vec<_>>().join("\n")
+    // Durations and IDs are replaced first, because their digits can contain one of the sizes.
+    let mut text = lines.collect::<Vec<_>>().join("\n");
+    // The size of a new database depends on the time of its commits. A member that is added twice within a second gets
+    // the same ID.
+    for (variable, replacement) in [
+        ("25 kB", "SIZE"),
+        ("20 kB", "SIZE"),
+        ("16 kB", "SIZE"),
+        ("12 kB", "SIZE"),
+        ("24576", "SIZE"),
+        ("20480", "SIZE"),
+        ("16384", "SIZE"),
+        ("12288", "SIZE"),
+        ("34%", "SHARE"),
+        ("33%", "SHARE"),
+        ("20%", "SHARE"),
+        ("40%", "SHARE"),
+        ("50%", "SHARE"),
+        ("17%", "SHARE"),
+        ("0%", "SHARE"),
+        ("member ID already exist", "Peer URLs already exists"),
+    ] {
+        text = text.replace(variable, replacement);
+    }
+    text
+}
+
+#[test]
+fn sizes_inside_durations_and_ids_are_not_replaced() {
+    assert_eq!(
+        normalize("took = 4.163847ms, id 8e9e20480164694d, 16384 bytes"),
+        "took = N, id N, SIZE bytes"
+    );
 }
 
 /// Changes the storage version of a restored snapshot. Returns the messages, for which scripts wait, without time and caller.
