@@ -8,9 +8,10 @@ use crate::prelude::*;
 const LENGTH_MAX: usize = 160;
 
 /// Parts of the messages of etcd, our server and the system, in lower case. The first match counts.
-const KNOWN: [(&str, &str); 11] = [
+const KNOWN: [(&str, &str); 12] = [
     ("no space left on device", "disk full"),
     ("disk quota exceeded", "disk full"),
+    ("does not match its checksum", "damaged database"),
     ("oomkilled", "out of memory: raise its memory limit"),
     ("certificate has expired", "expired certificate"),
     ("certificate expired", "expired certificate"),
@@ -98,6 +99,10 @@ mod tests {
                 "damaged log",
             ),
             ("corrupt data: walpb: crc mismatch", "damaged log"),
+            (
+                "exited with code 1; last log lines: fatal error, shutting down: database page 7 is corrupt: it does not match its checksum",
+                "damaged database",
+            ),
             (
                 "corrupt data: member/snap/db is not a readable bbolt file",
                 "damaged database",

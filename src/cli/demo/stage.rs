@@ -9,6 +9,7 @@ use crate::cli::s3_server::{self, ObjectStore};
 use crate::etcd_client::{Access, Connections};
 use crate::operator::runtime::local::records::Layout;
 use crate::operator::runtime::local::{arguments, backups, up};
+use crate::planner::cause;
 use crate::system::process::{self, Process, Programs};
 use crate::system::stdout::print_line;
 use anyhow::{Context, bail, ensure};
@@ -255,8 +256,8 @@ impl Stage {
         let text = std::fs::read_to_string(layout.file("events.log")).unwrap_or_default();
         for line in text.lines().skip(self.printed[which]) {
             self.printed[which] += 1;
-            // Without the date and the cluster name, and truncated.
-            let line: String = line.splitn(3, ' ').nth(2).unwrap_or(line).chars().take(140).collect();
+            // Without the date and the cluster name.
+            let line = cause::truncate(line.splitn(3, ' ').nth(2).unwrap_or(line));
             print_line(format_args!("    {line}"));
         }
     }
