@@ -613,7 +613,7 @@ spec:
                       description: Limits that protect the other clients from this one. A change needs no restart. Only with engine `quorate`.
                       properties:
                         readBytesPerSecond:
-                          description: Size of its responses per second, e.g. `20Mi`. Events of watches do not count.
+                          description: Size of its responses per second, e.g. `20Mi`. Watch events have a separate limit of ten times this rate, and at least 10Mi.
                           maxLength: 32
                           pattern: ^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                           x-kubernetes-int-or-string: true
@@ -623,7 +623,7 @@ spec:
                           - message: 'a limit must be more than 0: raise it, or remove it for no limit'
                             rule: 'type(self) in [int] ? self > 0 : [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31].exists(i, i < size(self) && self.charAt(i) >= ''1'' && self.charAt(i) <= ''9'')'
                         storage:
-                          description: Size of the current keys and values under the prefixes that it may write, e.g. `1Gi`. Their history does not count.
+                          description: Size of the current keys and values under the prefixes that it may write, e.g. `1Gi`. Their history has a separate limit, which follows the free space.
                           maxLength: 32
                           pattern: ^[0-9]+([.][0-9]+)?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                           x-kubernetes-int-or-string: true

@@ -121,7 +121,7 @@ pub struct ClusterClient {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClientLimits {
-    /// Size of the current keys and values under the prefixes that it may write, e.g. `1Gi`. Their history does not count.
+    /// Size of the current keys and values under the prefixes that it may write, e.g. `1Gi`. Their history has a separate limit, which follows the free space.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "super::schema::client_limit")]
     pub storage: Option<Quantity>,
@@ -129,7 +129,7 @@ pub struct ClientLimits {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub writes_per_second: Option<i64>,
-    /// Size of its responses per second, e.g. `20Mi`. Events of watches do not count.
+    /// Size of its responses per second, e.g. `20Mi`. Watch events have a separate limit of ten times this rate, and at least 10Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "super::schema::client_limit")]
     pub read_bytes_per_second: Option<Quantity>,
