@@ -20,7 +20,7 @@ pub enum FileError {
     Io { path: PathBuf, source: io::Error },
     #[error("snapshot {} is truncated: {len} bytes are neither a database nor a database with its checksum; take the snapshot again or use another copy", path.display())]
     Truncated { path: PathBuf, len: u64 },
-    #[error("snapshot {} is compressed: unpack it with {tool}, or restore it with quorate restore", path.display())]
+    #[error("snapshot {} is compressed: unpack it with {tool}, or with quorate download --source FILE --output-file snapshot.db", path.display())]
     Compressed { path: PathBuf, tool: &'static str },
     #[error("expected sha256 {expected}, got {actual}: snapshot {} is damaged; use another copy of it", path.display())]
     ChecksumMismatch {
