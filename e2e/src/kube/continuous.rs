@@ -107,10 +107,14 @@ pub async fn restores(k8s: &Kubernetes) -> anyhow::Result<String> {
         }
     };
     let loss = async {
-        tokio::time::sleep(Duration::from_secs(8)).await;
-        delete_all_members(&cluster).await
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let response = cluster.access().await?.client().await?.get("key", None).await?;
+        let written = response.kvs().first().context("the key is missing")?;
+        wait_for_archive(&cluster, written.mod_revision()).await?;
+        delete_all_members(&cluster).await?;
+        anyhow::Ok(written.value_str()?.parse::<usize>()?)
     };
-    tokio::join!(writes, loss).1?;
+    let archived = tokio::join!(writes, loss).1?;
     let is_recovered = || async {
         (cluster.object().await?["status"]["clusterID"] != before)
             .then_some(())
@@ -122,6 +126,10 @@ pub async fn restores(k8s: &Kubernetes) -> anyhow::Result<String> {
     let last = acknowledged.len() - 1;
     let lost = acknowledged[last] - acknowledged[kept.min(last)];
     ensure!(kept > 0, "no write of the last seconds was restored");
+    ensure!(
+        kept >= archived,
+        "write {archived} was reported as archived, but the restored data ends with write {kept}"
+    );
     k8s.delete_namespace(&cluster.namespace).await?;
     s3.stop().await?;
     Ok(format!(
