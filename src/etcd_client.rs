@@ -153,19 +153,18 @@ pub struct Access {
     pub identity: Identity,
 }
 
+/// The message completes a sentence about the Secret.
+#[derive(Debug, thiserror::Error)]
+#[error("has no {0}: it needs ca.crt, and tls.crt and tls.key if the members require a client certificate")]
+pub struct MissingEntry(&'static str);
+
 impl Access {
-    /// Reads the entries of a Secret for clients: `ca.crt`, and optionally `tls.crt` with `tls.key`. The error completes a sentence about
-    /// the Secret.
-    pub fn from_entries(entry: impl Fn(&str) -> Option<String>) -> Result<Access, String> {
-        let missing = |name| {
-            format!(
-                "has no {name}: it needs ca.crt, and tls.crt and tls.key if the members require a client certificate"
-            )
-        };
-        let ca_bundle = entry("ca.crt").ok_or_else(|| missing("ca.crt"))?;
+    /// Reads the entries of a Secret for clients: `ca.crt`, and optionally `tls.crt` with `tls.key`.
+    pub fn from_entries(entry: impl Fn(&str) -> Option<String>) -> Result<Access, MissingEntry> {
+        let ca_bundle = entry("ca.crt").ok_or(MissingEntry("ca.crt"))?;
         let (certificate, key) = match (entry("tls.crt"), entry("tls.key")) {
-            (Some(_), None) => return Err(missing("tls.key")),
-            (None, Some(_)) => return Err(missing("tls.crt")),
+            (Some(_), None) => return Err(MissingEntry("tls.key")),
+            (None, Some(_)) => return Err(MissingEntry("tls.crt")),
             (certificate, key) => (certificate.unwrap_or_default(), key.unwrap_or_default()),
         };
         Ok(Access {

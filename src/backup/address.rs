@@ -3,15 +3,24 @@
 use crate::api::parts::Store;
 use serde_json::json;
 
-const FORMS: &str = "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path, or the JSON of spec.destination";
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidLocation {
+    #[error(
+        "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path, or the JSON of spec.destination"
+    )]
+    UnknownForm,
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+}
+
 /// A URL with such an end names one snapshot, and not a prefix.
 const FILE_ENDS: [&str; 5] = [".db", ".zst", ".sealed", ".gz", ".zip"];
 
 /// Parses a URL, a path, or the JSON of a destination. A URL has no Secrets, so the credentials come from the environment, as
 /// does the endpoint of S3.
-pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Store, String> {
+pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Store, InvalidLocation> {
     if text.trim_start().starts_with('{') {
-        return serde_json::from_str(text).map_err(|error| error.to_string());
+        return Ok(serde_json::from_str(text)?);
     }
     let (scheme, rest) = text.split_once("://").unwrap_or(("file", text));
     let (first, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -22,7 +31,7 @@ pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<St
         ("az", (container, path)) if !first.is_empty() && !container.is_empty() => {
             ("azure", json!({ "account": first, "container": container }), Some(path))
         }
-        _ => return Err(FORMS.to_owned()),
+        _ => return Err(InvalidLocation::UnknownForm),
     };
     let endpoint = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]
         .into_iter()
@@ -35,7 +44,7 @@ pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<St
         let is_file = FILE_ENDS.iter().any(|end| path.ends_with(end));
         store[if is_file { "key" } else { "prefix" }] = path.into();
     }
-    serde_json::from_value(json!({ field: store })).map_err(|error| error.to_string())
+    Ok(serde_json::from_value(json!({ field: store }))?)
 }
 
 #[cfg(test)]
@@ -68,14 +77,17 @@ mod tests {
             assert_eq!((s3.allow_http, s3.force_path_style), (allow_http, true));
         }
         for text in ["gs://b", r#"{"s3": {"bucket": "b"}}"#] {
-            assert_eq!(Ok(with(text, "http://s3:9000")), parse(text, |_| None));
+            assert_eq!(with(text, "http://s3:9000"), parse(text, |_| None).unwrap());
         }
     }
 
     #[test]
     fn an_invalid_location_is_refused_with_the_valid_forms() {
         for text in ["", "s3://", "az://a", "https://example.org/b"] {
-            assert_eq!(parse(text, |_| None), Err(FORMS.to_owned()));
+            assert!(
+                matches!(parse(text, |_| None), Err(InvalidLocation::UnknownForm)),
+                "{text}"
+            );
         }
     }
 }

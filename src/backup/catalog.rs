@@ -4,6 +4,7 @@
 //! lineage     which backups belong together, and which branch is current
 //! points      the snapshot and the segments that lead to a target
 //! predecessor the backups of an earlier cluster that a new one does not descend from
+//! refusal     the reasons why a target cannot be reached
 //! retention   the snapshots that a policy can rely on, and the segments that have expired
 //! ```
 //! Invariants:
@@ -14,10 +15,12 @@
 pub mod lineage;
 mod points;
 mod predecessor;
+mod refusal;
 mod retention;
 
 pub use points::{Point, Resolution};
 pub use predecessor::predecessor;
+pub use refusal::Refusal;
 
 use super::Manifest;
 use super::source::BackupFilter;
@@ -177,7 +180,7 @@ pub struct Catalog<'a> {
 
 impl<'a> Catalog<'a> {
     /// The lineage that a selection means. The error says what to choose from.
-    pub fn select(contents: &'a Contents, selection: &BackupFilter, now: Timestamp) -> Result<Catalog<'a>, String> {
+    pub fn select(contents: &'a Contents, selection: &BackupFilter, now: Timestamp) -> Result<Catalog<'a>, Refusal> {
         let is_pinned = selection.is_pinned();
         let pinned = contents.manifests.values();
         let pinned = pinned.filter(|manifest| is_pinned && selection.matches(manifest));

@@ -37,6 +37,15 @@ impl std::fmt::Debug for StoreConnector {
     }
 }
 
+/// Each variant has the proxy's URL without its credentials.
+#[derive(Debug, thiserror::Error)]
+enum UnusableProxy {
+    #[error("proxy {0}: {1}")]
+    Host(String, address::RefusedHost),
+    #[error("proxy {0} is not supported for stores: use http:// or https://")]
+    Scheme(String),
+}
+
 impl StoreConnector {
     /// `ca_field` is the field of the spec that `ca_pem` comes from.
     pub fn new(
@@ -53,16 +62,15 @@ impl StoreConnector {
         })
     }
 
-    fn pool(&self, proxy: Option<&Uri>) -> Result<Connector, String> {
+    fn pool(&self, proxy: Option<&Uri>) -> Result<Connector, UnusableProxy> {
         let (mut config, mut checks_addresses) = (ProxyConfig::disabled(), self.refuse_node_addresses);
         if let Some(url) = proxy {
             let (host, shown) = (proxy::host(url), proxy::without_credentials(url));
             checks_addresses &= !proxy::is_loopback(host);
             if checks_addresses {
-                address::check_host(host).map_err(|why| format!("proxy {shown}: {why}"))?;
+                address::check_host(host).map_err(|why| UnusableProxy::Host(shown.clone(), why))?;
             }
-            config = ProxyConfig::all(url.clone())
-                .map_err(|_| format!("proxy {shown} is not supported for stores: use http:// or https://"))?;
+            config = ProxyConfig::all(url.clone()).map_err(|_| UnusableProxy::Scheme(shown))?;
         }
         let settings = HttpConnectorSettings::builder()
             .connect_timeout(CONNECT_TIMEOUT)
@@ -123,7 +131,7 @@ mod tests {
             ("http://user:secret@[fe80::1]", "link-local"),
         ] {
             // Building a pool does not connect.
-            let why = connector.pool(Some(&url.parse().unwrap())).unwrap_err();
+            let why = connector.pool(Some(&url.parse().unwrap())).unwrap_err().to_string();
             assert!(why.contains(expected) && !why.contains("secret"), "{why}");
         }
     }

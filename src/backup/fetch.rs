@@ -32,9 +32,9 @@ pub async fn read_manifest(store: &Store, artifact: &str) -> Result<Manifest, Er
         .get_small(&key)
         .await?
         .ok_or_else(|| Error::Missing { uri: store.uri(&key) })?;
-    let mut manifest = Manifest::parse(&bytes).map_err(|reason| Error::Manifest {
+    let mut manifest = Manifest::parse(&bytes).map_err(|invalid| Error::Manifest {
         uri: store.uri(&key),
-        reason,
+        reason: invalid.to_string(),
     })?;
     // The artifact may have been moved together with its manifest.
     artifact.clone_into(&mut manifest.artifact);

@@ -92,7 +92,8 @@ impl Listing {
     }
 
     /// A refusal of the catalog, with the objects that may have caused it.
-    pub fn refuse(&self, why: &str) -> Error {
+    pub fn refuse(&self, why: impl std::fmt::Display) -> Error {
+        let why = why.to_string();
         let causes = self.contents.defects.values().chain(self.contents.unreadable.values());
         let causes = causes.filter(|cause| !why.contains(*cause)).take(3);
         let causes: String = causes.map(|cause| format!(". {cause}")).collect();

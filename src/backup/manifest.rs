@@ -105,6 +105,14 @@ pub struct Manifest {
     pub verified: Option<Timestamp>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidManifest {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("its format is {0}, but this binary reads up to {FORMAT}: use a newer one")]
+    NewerFormat(u32),
+}
+
 impl Manifest {
     /// The revision of a member with this snapshot. The field has that of the last record, which a compaction may have removed.
     pub fn current_revision(&self) -> i64 {
@@ -119,13 +127,10 @@ impl Manifest {
         }
     }
 
-    pub fn parse(bytes: &[u8]) -> Result<Manifest, String> {
-        let manifest: Manifest = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+    pub fn parse(bytes: &[u8]) -> Result<Manifest, InvalidManifest> {
+        let manifest: Manifest = serde_json::from_slice(bytes)?;
         if manifest.format > FORMAT {
-            return Err(format!(
-                "its format is {}, but this binary reads up to {FORMAT}: use a newer one",
-                manifest.format
-            ));
+            return Err(InvalidManifest::NewerFormat(manifest.format));
         }
         Ok(manifest)
     }

@@ -20,7 +20,7 @@ use crate::etcd_client::{Access, Connections};
 use crate::planner::cause::abridge;
 use crate::planner::continuous::Target;
 use crate::system::http_server;
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
@@ -202,7 +202,7 @@ pub async fn take(options: &BackupArgs, etcdutl: Etcdutl, server: trial::Server)
     let outcome = match source(options) {
         _ if options.remove => run::remove(&object, location).await,
         _ if options.check => run::check(&object, location).await,
-        Err(error) => Outcome::failure(&error, true),
+        Err(error) => Outcome::failure(&error.to_string(), true),
         Ok(source) => {
             let spool = options.mounts.spool.clone();
             let tools = BackupTools { spool, etcdutl, server };
@@ -279,7 +279,7 @@ pub async fn read_history(options: &ReadArgs) -> anyhow::Result<()> {
 /// Opens the value of `--source` for a user, who may name any directory and any address.
 pub fn open_source(source: &str, secrets: &Path, volume: &Path) -> anyhow::Result<StoreLocation> {
     let store = super::address::parse(source, |name| std::env::var(name).ok())
-        .map_err(|why| anyhow::anyhow!("--source is not a backup location: {why}"))?;
+        .map_err(|why| anyhow!("--source is not a backup location: {why}"))?;
     let context = match store.pvc {
         Some(_) => StoreContext::Pod(volume),
         None => StoreContext::Local(Path::new("")),
@@ -291,7 +291,7 @@ pub fn open_source(source: &str, secrets: &Path, volume: &Path) -> anyhow::Resul
     )?)
 }
 
-fn source(options: &BackupArgs) -> Result<SourceCluster, String> {
+fn source(options: &BackupArgs) -> anyhow::Result<SourceCluster> {
     let connections = Connections::new();
     if options.endpoints.iter().any(|url| url.starts_with("https://")) {
         connections.trust(Some(access(&options.tls)?));
@@ -300,7 +300,7 @@ fn source(options: &BackupArgs) -> Result<SourceCluster, String> {
         user: options.user.clone().unwrap_or(login.user),
         ..login
     }));
-    let parse = |text| u64::from_str_radix(text, 16).map_err(|_| format!("--cluster-id {text:?} is not hexadecimal"));
+    let parse = |text| u64::from_str_radix(text, 16).map_err(|_| anyhow!("--cluster-id {text:?} is not hexadecimal"));
     Ok(SourceCluster {
         cluster: options.cluster.clone(),
         cluster_id: options.cluster_id.as_deref().map(parse).transpose()?,
@@ -320,9 +320,9 @@ fn open(written: &StoreSpec, mounts: &Mounts) -> Result<StoreLocation, store::Er
     )
 }
 
-fn access(directory: &Path) -> Result<Access, String> {
+fn access(directory: &Path) -> anyhow::Result<Access> {
     Access::from_entries(|name| std::fs::read_to_string(directory.join(name)).ok())
-        .map_err(|why| format!("the Secret at {} {why}", directory.display()))
+        .map_err(|why| anyhow!("the Secret at {} {why}", directory.display()))
 }
 
 /// Downloads a backup as a snapshot file, which is removed if it differs from the manifest.

@@ -43,9 +43,15 @@ pub struct SourceCluster {
     pub connections: Arc<Connections>,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("no member can provide a snapshot: {}", .problems.join("; "))]
+pub(super) struct NoSourceMember {
+    problems: Vec<String>,
+}
+
 impl SourceCluster {
     /// The cluster's id, and the members that respond in the order of preference.
-    pub(super) async fn members(&self, preference: spec::Source) -> Result<(u64, Vec<Voter>), String> {
+    pub(super) async fn members(&self, preference: spec::Source) -> Result<(u64, Vec<Voter>), NoSourceMember> {
         let (mut cluster_id, mut problems) = (self.cluster_id, Vec::new());
         let mut members: Vec<(Voter, bool)> = Vec::new();
         for url in &self.endpoints {
@@ -78,7 +84,7 @@ impl SourceCluster {
         });
         match cluster_id.filter(|_| !members.is_empty()) {
             Some(id) => Ok((id, members.into_iter().map(|(member, _)| member).collect())),
-            None => Err(format!("no member can provide a snapshot: {}", problems.join("; "))),
+            None => Err(NoSourceMember { problems }),
         }
     }
 }
@@ -220,7 +226,7 @@ pub async fn take(
     };
     let (cluster_id, members) = match source.members(object.spec.source).await {
         Ok(found) => found,
-        Err(error) => return Outcome::failure(&error, true),
+        Err(error) => return Outcome::failure(&error.to_string(), true),
     };
     let uid = object
         .metadata

@@ -98,7 +98,7 @@ pub(super) fn check_endpoint(
         _ => return invalid(format!("{endpoint:?} is not a URL such as https://s3.example.com:9000")),
     }
     if refuse_node_addresses {
-        address::check_host(address::host(endpoint)).or_else(invalid)?;
+        address::check_host(address::host(endpoint)).or_else(|refused| invalid(refused.to_string()))?;
     }
     Ok(())
 }

@@ -42,15 +42,23 @@ impl std::fmt::Debug for Key {
     }
 }
 
+const KEY_REMEDY: &str =
+    "create one with: kubectl create secret generic NAME --from-literal=key=$(head -c32 /dev/urandom | base64)";
+
+/// The messages complete a sentence about the Secret.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidKey {
+    #[error("has no entry {ENTRY}: {KEY_REMEDY}")]
+    Missing,
+    #[error("entry {ENTRY} is not 32 bytes, nor 32 bytes in base64: {KEY_REMEDY}")]
+    WrongLength,
+}
+
 impl Key {
-    /// Reads the key from a Secret: 32 bytes, raw or in base64. The error contains the remedy.
-    pub fn from_secret(entries: &BTreeMap<String, Vec<u8>>) -> Result<Key, String> {
-        let remedy =
-            "create one with: kubectl create secret generic NAME --from-literal=key=$(head -c32 /dev/urandom | base64)";
-        let value = entries
-            .get(ENTRY)
-            .ok_or_else(|| format!("has no entry {ENTRY}: {remedy}"))?;
-        Key::parse(value).ok_or_else(|| format!("entry {ENTRY} is not 32 bytes, nor 32 bytes in base64: {remedy}"))
+    /// Reads the key from a Secret: 32 bytes, raw or in base64.
+    pub fn from_secret(entries: &BTreeMap<String, Vec<u8>>) -> Result<Key, InvalidKey> {
+        let value = entries.get(ENTRY).ok_or(InvalidKey::Missing)?;
+        Key::parse(value).ok_or(InvalidKey::WrongLength)
     }
 
     /// The keys that earlier backups may be encrypted with: other entries of the Secret whose names start with `key`.
@@ -301,7 +309,17 @@ mod tests {
         assert_eq!(Key::from_secret(&entries(text.as_bytes())).unwrap(), plain);
         assert_eq!(plain.id().len(), 16);
         assert!(!format!("{plain:?}").contains("9, 9"));
-        assert!(Key::from_secret(&entries(b"short")).unwrap_err().contains("32 bytes"));
-        assert!(Key::from_secret(&BTreeMap::new()).unwrap_err().contains("no entry key"));
+        assert!(
+            Key::from_secret(&entries(b"short"))
+                .unwrap_err()
+                .to_string()
+                .contains("32 bytes")
+        );
+        assert!(
+            Key::from_secret(&BTreeMap::new())
+                .unwrap_err()
+                .to_string()
+                .contains("no entry key")
+        );
     }
 }

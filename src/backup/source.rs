@@ -6,7 +6,7 @@
 //! 2. A file with a manifest is checked against it. A file without one, such as a snapshot of `etcdctl snapshot save`,
 //!    is checked by `etcdutl snapshot restore` with the hash at its end.
 
-use super::catalog::{Catalog, milliseconds};
+use super::catalog::{Catalog, Refusal, milliseconds};
 use super::continuous::replay::Replay;
 use super::listing::Listing;
 use super::location::StoreLocation;
@@ -125,6 +125,19 @@ pub struct Candidate<'a> {
     pub object: Option<&'a EtcdBackup>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidRestore {
+    #[error("{0}")]
+    Target(String),
+    #[error("spec.bootstrap.restore.source is not set")]
+    NoSource,
+    #[error(
+        "there is no EtcdBackup {0}: create it with the destination that holds the backup, or set \
+         bootstrap.restore.source"
+    )]
+    UnknownBackup(String),
+}
+
 /// The stores that may hold a backup for `cluster`, the most likely one first. `objects` are all known `EtcdBackup`s;
 /// `found_in` names the one in whose destination a search has found the backup.
 pub fn locate<'a>(
@@ -133,13 +146,14 @@ pub fn locate<'a>(
     (cluster, spec): (&str, &EtcdClusterSpec),
     objects: &[&'a EtcdBackup],
     found_in: Option<&str>,
-) -> Result<Vec<Candidate<'a>>, String> {
+) -> Result<Vec<Candidate<'a>>, InvalidRestore> {
     let restore = spec.bootstrap.as_ref().and_then(|bootstrap| bootstrap.restore.as_ref());
     let requested = restore
         .and_then(|restore| restore.target.as_ref())
         .filter(|_| expected.is_none());
+    let requested = requested.map(convert::restore_target).transpose();
     let mut selection = BackupFilter {
-        target: requested.map(convert::restore_target).transpose()?.or(target),
+        target: requested.map_err(InvalidRestore::Target)?.or(target),
         expected: expected.map(Fingerprint::encode),
         cluster_id: restore
             .and_then(|restore| restore.cluster_id.clone())
@@ -150,7 +164,7 @@ pub fn locate<'a>(
     selection.optional = restore.is_some_and(|restore| restore.optional) && selection == BackupFilter::default();
     let BackupSource::Backup(name) = source else {
         let store = restore.and_then(|restore| restore.source.clone());
-        let store = store.ok_or("spec.bootstrap.restore.source is not set")?;
+        let store = store.ok_or(InvalidRestore::NoSource)?;
         selection.cluster = restore.filter(|restore| restore.optional).map(|_| cluster.to_owned());
         return Ok(vec![Candidate {
             store,
@@ -183,9 +197,7 @@ pub fn locate<'a>(
     };
     candidates.sort_by_key(|object| !is_named(name, object.metadata.name.as_deref().unwrap_or_default()));
     if candidates.is_empty() {
-        return Err(format!(
-            "there is no EtcdBackup {name}: create it with the destination that holds the backup, or set bootstrap.restore.source"
-        ));
+        return Err(InvalidRestore::UnknownBackup(name.clone()));
     }
     // A single backup whose status is lost stays that snapshot. Only a policy stands for the latest state of its lineage.
     let is_policy = named(name).is_some_and(|object| object.spec.schedule.is_some());
@@ -359,7 +371,7 @@ pub async fn download(location: &StoreLocation, selection: &BackupFilter, into: 
                     .catalog()?
                     .bases
                     .pop()
-                    .ok_or_else(|| replay.listing.refuse("there is no usable backup"))?
+                    .ok_or_else(|| replay.listing.refuse(Refusal::NoUsableBackup))?
                     .name
             }
             false => replay.resolve(target.unwrap_or(Target::Latest)).await?.base.name,
@@ -483,7 +495,7 @@ mod tests {
     }
 
     /// The key of the snapshot with the latest state.
-    fn latest(contents: &Contents, cluster_id: Option<&str>) -> Result<String, String> {
+    fn latest(contents: &Contents, cluster_id: Option<&str>) -> Result<String, Refusal> {
         let now = Timestamp(milliseconds("2026-01-01T03:01:00Z".parse().unwrap()));
         let selection = BackupFilter {
             cluster_id: cluster_id.map(str::to_owned),
@@ -491,21 +503,21 @@ mod tests {
         };
         match Catalog::select(contents, &selection, now)?.resolve(Target::Latest, now) {
             Resolution::Point(point) => Ok(point.base.name),
-            other => Err(format!("{other:?}")),
+            other => panic!("{other:?}"),
         }
     }
 
     #[test]
     fn empty_cluster_with_same_name_does_not_shadow_backups() {
         let contents = store(&[("real", "a1", Some("u1"), 700), ("empty", "b2", Some("u2"), 0)]);
-        let list = latest(&contents, None).unwrap_err();
+        let list = latest(&contents, None).unwrap_err().to_string();
         for choice in [
             "clusterID a1 (db): newest backup real, 3 h old, 700 keys, 2 KiB",
             "clusterID b2 (db): newest backup empty, 3 h old, 0 keys",
         ] {
             assert!(list.contains(choice), "{list}");
         }
-        assert_eq!(latest(&contents, Some("a1")).as_deref(), Ok("real"));
+        assert_eq!(latest(&contents, Some("a1")).unwrap(), "real");
     }
 
     #[test]
@@ -516,7 +528,7 @@ mod tests {
             ("recovered", "b2", Some("u"), 1),
         ]);
         for cluster_id in [None, Some("a1"), Some("b2")] {
-            assert_eq!(latest(&contents, cluster_id).as_deref(), Ok("recovered"));
+            assert_eq!(latest(&contents, cluster_id).unwrap(), "recovered");
         }
     }
 

@@ -8,12 +8,24 @@ use crate::system::environment::{Environment, SystemEnvironment};
 
 const FORMS: &str = "use a revision (1234), a time with its zone (2026-03-01T14:30:00Z), a time ago (10m), or latest";
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidTarget {
+    #[error("{} is in the future: check its time zone", .0.exact())]
+    Future(Timestamp),
+    #[error("it has no time zone: {FORMS}")]
+    NoZone,
+    #[error("it needs a date and a time zone: {FORMS}")]
+    NoDateOrZone,
+    #[error("{FORMS}")]
+    UnknownForm,
+}
+
 /// Parses a revision, a time with its zone, or a duration before now, such as `10m` or `2d ago`.
-pub fn parse_when(text: &str) -> Result<Target, String> {
+pub fn parse_when(text: &str) -> Result<Target, InvalidTarget> {
     parse(text.trim(), SystemEnvironment.timestamp())
 }
 
-fn parse(text: &str, now: Timestamp) -> Result<Target, String> {
+fn parse(text: &str, now: Timestamp) -> Result<Target, InvalidTarget> {
     let target = match text.to_ascii_lowercase().as_str() {
         "now" | "latest" => Some(Target::Latest),
         _ => Target::decode(text)
@@ -21,13 +33,11 @@ fn parse(text: &str, now: Timestamp) -> Result<Target, String> {
             .or_else(|| ago(text, now)),
     };
     match target {
-        Some(Target::Time(time)) if time.0 > now.0 + 60_000 => {
-            Err(format!("{} is in the future: check its time zone", time.exact()))
-        }
+        Some(Target::Time(time)) if time.0 > now.0 + 60_000 => Err(InvalidTarget::Future(time)),
         Some(target @ (Target::Latest | Target::Revision(1..) | Target::Time(_))) => Ok(target),
-        _ if text.parse::<jiff::civil::DateTime>().is_ok() => Err(format!("it has no time zone: {FORMS}")),
-        _ if text.contains(':') => Err(format!("it needs a date and a time zone: {FORMS}")),
-        _ => Err(FORMS.to_owned()),
+        _ if text.parse::<jiff::civil::DateTime>().is_ok() => Err(InvalidTarget::NoZone),
+        _ if text.contains(':') => Err(InvalidTarget::NoDateOrZone),
+        _ => Err(InvalidTarget::UnknownForm),
     }
 }
 
@@ -93,7 +103,8 @@ mod tests {
             ("-10m", "use a revision"),
             ("1 month ago", "use a revision"),
         ] {
-            assert!(parsed(text).unwrap_err().contains(why), "{text}: {:?}", parsed(text));
+            let error = parsed(text).unwrap_err().to_string();
+            assert!(error.contains(why), "{text}: {error}");
         }
     }
 }

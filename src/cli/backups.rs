@@ -102,13 +102,13 @@ fn list(contents: &Contents, lineage: &Lineage, now: Timestamp) -> ListedLineage
     let latest =
         catalog
             .as_ref()
-            .map_err(String::clone)
+            .map_err(ToString::to_string)
             .and_then(|catalog| match catalog.resolve(Target::Latest, now) {
                 _ if lineage.fork(&lineage.branches).is_some() => {
                     Err("the lineage has forked: choose a cluster id".to_owned())
                 }
                 Resolution::Point(point) => Ok(point.revision),
-                Resolution::Refused { why, .. } => Err(why),
+                Resolution::Refused { why, .. } => Err(why.to_string()),
                 Resolution::Read { .. } => Err("it is unknown".to_owned()),
             });
     let windows = catalog

@@ -65,23 +65,31 @@ pub struct TokenKey {
     pem: String,
 }
 
+/// The messages complete a sentence about the key.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidTokenKey {
+    #[error("is not a P-256 private key in PKCS#8 PEM, which ES256 needs")]
+    NotP256,
+    #[error("is not an RSA private key of 2048 to 4096 bits in PEM, which {0} needs")]
+    NotRsa(SignMethod),
+}
+
 impl TokenKey {
-    /// The error completes a sentence about the key.
-    pub fn new(method: SignMethod, pem: String) -> Result<TokenKey, String> {
+    pub fn new(method: SignMethod, pem: String) -> Result<TokenKey, InvalidTokenKey> {
         let key = TokenKey { method, pem };
         match (key.signature(b""), method) {
             (Some(_), _) => Ok(key),
-            (None, SignMethod::ES256) => Err("is not a P-256 private key in PKCS#8 PEM, which ES256 needs".to_owned()),
-            (None, _) => Err(format!(
-                "is not an RSA private key of 2048 to 4096 bits in PEM, which {method} needs"
-            )),
+            (None, SignMethod::ES256) => Err(InvalidTokenKey::NotP256),
+            (None, _) => Err(InvalidTokenKey::NotRsa(method)),
         }
     }
 
-    pub fn generate() -> Result<TokenKey, String> {
-        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
-        let pair = pair.map_err(|error| format!("cannot generate the token key: {error}"))?;
-        TokenKey::new(SignMethod::ES256, pair.serialize_pem())
+    pub fn generate() -> Result<TokenKey, rcgen::Error> {
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        Ok(TokenKey {
+            method: SignMethod::ES256,
+            pem: pair.serialize_pem(),
+        })
     }
 
     pub fn method(&self) -> SignMethod {
@@ -247,7 +255,12 @@ mod tests {
     fn rejects_unusable_secrets() {
         assert!(Password::new("").is_err() && Password::new(&"x".repeat(73)).is_err());
         let elliptic = TokenKey::generate().unwrap().pem;
-        assert!(TokenKey::new(SignMethod::RS256, elliptic).unwrap_err().contains("RSA"));
+        assert!(
+            TokenKey::new(SignMethod::RS256, elliptic)
+                .unwrap_err()
+                .to_string()
+                .contains("RSA")
+        );
         assert!(TokenKey::new(SignMethod::ES256, "text".into()).is_err());
     }
 }

@@ -7,6 +7,14 @@
 use aws_smithy_runtime_api::client::dns::{DnsFuture, ResolveDns, ResolveDnsError};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RefusedHost {
+    #[error("{address} is a {kind} address: use the server's address")]
+    Address { address: IpAddr, kind: &'static str },
+    #[error("{0:?} is not a server name: use the server's name or its full address")]
+    Name(String),
+}
+
 /// The kind of a refused address; `None` if the address is allowed.
 pub fn refused(address: IpAddr) -> Option<&'static str> {
     match address {
@@ -59,10 +67,10 @@ pub fn host(url: &str) -> &str {
 }
 
 /// Rejects addresses of the node itself, in any notation. It resolves no name: only store clients do that, with [`Resolver`].
-pub fn check_host(host: &str) -> Result<(), String> {
+pub fn check_host(host: &str) -> Result<(), RefusedHost> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return match refused(address) {
-            Some(kind) => Err(format!("{address} is a {kind} address: use the server's address")),
+            Some(kind) => Err(RefusedHost::Address { address, kind }),
             None => Ok(()),
         };
     }
@@ -70,9 +78,7 @@ pub fn check_host(host: &str) -> Result<(), String> {
     // Resolvers also accept addresses like 127.1 and 0x7f000001.
     let number = |label: &str| label.starts_with("0x") || label.chars().all(|c| c.is_ascii_digit());
     if name == "localhost" || name.ends_with(".localhost") || name.rsplit('.').next().is_some_and(number) {
-        return Err(format!(
-            "{host:?} is not a server name: use the server's name or its full address"
-        ));
+        return Err(RefusedHost::Name(host.to_owned()));
     }
     Ok(())
 }

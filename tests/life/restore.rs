@@ -44,7 +44,7 @@ impl<'a> Reader<'a> {
             cloud,
             access,
             contents,
-            catalog: Catalog::select(contents, selection, Timestamp(now))?,
+            catalog: Catalog::select(contents, selection, Timestamp(now)).map_err(|why| why.to_string())?,
             selection,
             now: Timestamp(now),
         })
@@ -56,7 +56,7 @@ impl<'a> Reader<'a> {
         }
         match (self.catalog.resolve(target, self.now), target) {
             (Resolution::Point(point), _) => self.replay(&point),
-            (Resolution::Refused { why, .. }, _) => Err(why),
+            (Resolution::Refused { why, .. }, _) => Err(why.to_string()),
             (
                 Resolution::Read {
                     timeline,

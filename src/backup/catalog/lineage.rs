@@ -5,7 +5,7 @@
 //!
 //! Invariant: where the user may mean either of two lineages, or either side of a fork, none is chosen.
 
-use super::{Contents, base};
+use super::{Contents, Refusal, base};
 use crate::backup::Manifest;
 use crate::backup::source::BackupFilter;
 use crate::planner::backup::Parent;
@@ -213,7 +213,7 @@ pub(super) fn choose(
     contents: &Contents,
     selection: &BackupFilter,
     now: Timestamp,
-) -> Result<(Lineage, Vec<Branch>), String> {
+) -> Result<(Lineage, Vec<Branch>), Refusal> {
     let id = selection.cluster_id.as_deref().and_then(ClusterId::parse);
     let is_anchor = |branch: &&Branch| {
         Some(ClusterId(branch.cluster_id)) == id || (branch.uid.is_some() && branch.uid == selection.cluster_uid)
@@ -254,19 +254,17 @@ pub(super) fn choose(
             let branch = lineage.branches.iter().rfind(|branch| branch.snapshots > 0)?;
             Some(describe(&lineage.cluster, branch))
         });
-        return Err(format!(
-            "it contains backups of several clusters ({}). Choose one with restore.clusterID, or name its key or path: {}",
-            found.len(),
-            choices.collect::<Vec<_>>().join("; ")
-        ));
+        return Err(Refusal::SeveralClusters {
+            count: found.len(),
+            choices: choices.collect(),
+        });
     }
-    let lineage = found.pop().ok_or("no matching verified backup was found")?;
+    let lineage = found.pop().ok_or(Refusal::NoMatch)?;
     let line = lineage.line(lineage.branches.iter().rfind(is_anchor));
     match lineage.fork(&line).filter(|_| !selection.is_pinned()) {
         None => Ok((lineage, line)),
-        Some(sides) => Err(format!(
-            "the lineage has forked, because two clusters have written to it at the same time. Choose one with restore.clusterID: {}",
-            sides.map(|branch| describe(&lineage.cluster, branch)).join("; ")
-        )),
+        Some(sides) => Err(Refusal::Forked {
+            sides: sides.map(|branch| describe(&lineage.cluster, branch)),
+        }),
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: a point has exactly the requested revision. Only [`Target::AtLeast`] accepts what is left of a damaged archive.
 
 use super::Catalog;
+use super::refusal::{Refusal, Shortfall};
 use crate::planner::Timestamp;
 use crate::planner::backup::Parent;
 use crate::planner::continuous::{self, Target};
@@ -94,7 +95,7 @@ pub enum Resolution<'a> {
     },
     /// With `is_due`, a recorder is about to upload the target.
     Refused {
-        why: String,
+        why: Refusal,
         is_due: bool,
     },
 }
@@ -124,23 +125,23 @@ impl Catalog<'_> {
             _ => matches!(target, Target::Revision(revision) if revision > tip.last) && now.0 < tip.to + HEARTBEAT,
         };
         found.unwrap_or_else(|| Resolution::Refused {
-            why: continuous::refusal(&self.windows(), target),
+            why: Refusal::OutsideWindows(continuous::refusal(&self.windows(), target)),
             is_due: self.timelines.last().and_then(Timeline::tip).is_some_and(is_due),
         })
     }
 
-    fn latest(&self, target: Target) -> Result<Point, String> {
-        let newest = self.line.last().ok_or("there is no usable backup")?;
+    fn latest(&self, target: Target) -> Result<Point, Refusal> {
+        let newest = self.line.last().ok_or(Refusal::NoUsableBackup)?;
         let has_snapshot = |id| self.stored_bases.iter().any(|base| base.cluster_id == id);
         let mut point = match newest.unchanged_parent() {
             _ if self.is_pinned => self.end_of(None, target)?,
             _ if has_snapshot(newest.cluster_id) => self.end_of(Some(newest.cluster_id), target)?,
-            Some(parent) => self.at_revision(parent.cluster_id, parent.revision).ok_or_else(|| {
-                let revision = parent.revision;
-                format!("the cluster was restored to revision {revision}, which the store no longer has: set a target")
-            })?,
+            Some(parent) => self
+                .at_revision(parent.cluster_id, parent.revision)
+                .ok_or(Refusal::ParentMissing {
+                    revision: parent.revision,
+                })?,
             None => {
-                let (time, last) = (Timestamp(newest.from).exact(), newest.last_revision);
                 // A recovery from a surviving member keeps the parent of the branch before it, which has later states.
                 let is_new = |parent: &&Parent| {
                     self.line
@@ -149,19 +150,12 @@ impl Catalog<'_> {
                         .skip(1)
                         .all(|before| before.parent.as_ref() != Some(*parent))
                 };
-                let remedy = newest.parent.as_ref().filter(is_new).map_or_else(
-                    || "Set the target to an earlier time or revision".to_owned(),
-                    |parent| {
-                        format!(
-                            "To accept that loss, set the target to revision {}, from which it was last restored",
-                            parent.revision
-                        )
-                    },
-                );
-                return Err(format!(
-                    "the cluster got the id {:x} by {time}, and has had no verified snapshot since, so its state at revision {last} cannot be reached. {remedy}",
-                    newest.cluster_id
-                ));
+                return Err(Refusal::BranchWithoutSnapshot {
+                    cluster_id: newest.cluster_id,
+                    since: Timestamp(newest.from),
+                    last_revision: newest.last_revision,
+                    restored_from: newest.parent.as_ref().filter(is_new).map(|parent| parent.revision),
+                });
             }
         };
         let reached = self.time_of(&point).max(newest.to);
@@ -170,10 +164,10 @@ impl Catalog<'_> {
             let is_beside = artifact.rsplit_once('/').map_or("", |(directory, _)| directory) == directory;
             match scheduled_at(artifact) {
                 Some(time) if is_beside && time > reached && target == Target::Latest => {
-                    let revision = point.revision;
-                    return Err(format!(
-                        "a newer backup cannot be read: {why}. To do without it, set the target to revision {revision}"
-                    ));
+                    return Err(Refusal::NewerUnreadable {
+                        cause: why.clone(),
+                        reached: point.revision,
+                    });
                 }
                 // A name has only the minute.
                 time if is_beside && time.is_none_or(|time| time + 60_000 > reached) => {
@@ -217,10 +211,10 @@ impl Catalog<'_> {
     }
 
     /// The last state of a branch, or that to which the newest snapshot leads.
-    fn end_of(&self, cluster_id: Option<u64>, target: Target) -> Result<Point, String> {
+    fn end_of(&self, cluster_id: Option<u64>, target: Target) -> Result<Point, Refusal> {
         let is_own = |base: &&Base| cluster_id.is_none_or(|id| id == base.cluster_id);
         let bases: Vec<Base> = self.bases.iter().filter(is_own).cloned().collect();
-        let newest = bases.last().ok_or("there is no usable backup")?;
+        let newest = bases.last().ok_or(Refusal::NoUsableBackup)?;
         let owners = self
             .timelines
             .iter()
@@ -243,25 +237,22 @@ impl Catalog<'_> {
             };
             // A cluster that is restored by hand may keep its id.
             if timeline.id.start > time && tip.last < reached && target == Target::Latest {
-                return Err(format!(
-                    "the cluster went back to revision {} by {}, and has had no verified snapshot since: set a time as the target",
-                    tip.last,
-                    Timestamp(timeline.id.start).exact()
-                ));
+                return Err(Refusal::WentBack {
+                    revision: tip.last,
+                    since: Timestamp(timeline.id.start),
+                });
             }
             stored = stored.max(Some(tip.last));
         }
         let stored = stored.unwrap_or(reached);
-        let incomplete =
-            |needed: i64| format!("revision {needed} was backed up, but only revision {reached} can be reached");
+        let shortfall = |needed| Shortfall { needed, reached };
         match target {
-            Target::AtLeast(needed) if reached < needed => Err(incomplete(needed)),
-            Target::Latest if reached < stored => Err(format!(
-                "{}. To accept that loss, set the target to revision {reached}",
-                incomplete(stored)
-            )),
+            Target::AtLeast(needed) if reached < needed => Err(Refusal::BelowMinimum(shortfall(needed))),
+            Target::Latest if reached < stored => Err(Refusal::LatestIncomplete(shortfall(stored))),
             _ => {
-                point.notes.extend((reached < stored).then(|| incomplete(stored)));
+                point
+                    .notes
+                    .extend((reached < stored).then(|| shortfall(stored).to_string()));
                 Ok(point)
             }
         }

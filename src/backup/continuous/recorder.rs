@@ -49,7 +49,7 @@ pub struct Job {
     pub policy: EtcdBackup,
     /// Name of the cluster in keys.
     pub cluster: String,
-    pub source: Box<dyn Fn() -> Result<SourceCluster, String> + Send + Sync>,
+    pub source: Box<dyn Fn() -> anyhow::Result<SourceCluster> + Send + Sync>,
     pub open: Box<dyn Fn() -> Result<StoreLocation, store::Error> + Send + Sync>,
     /// A directory of its own. Only the backlog in it survives a restart.
     pub spool: PathBuf,
@@ -72,6 +72,10 @@ enum Interruption {
     Member(#[from] crate::etcd_client::Error),
     #[error(transparent)]
     Store(#[from] Error),
+    #[error(transparent)]
+    Source(anyhow::Error),
+    #[error(transparent)]
+    NoMember(#[from] crate::backup::run::NoSourceMember),
     #[error("{0}")]
     Other(String),
 }
@@ -319,11 +323,8 @@ impl Watcher<'_> {
     async fn watch(&mut self, attempt: usize) -> Result<std::convert::Infallible, Interruption> {
         self.must_have_room()?;
         let job = &self.recording.job;
-        let source = (job.source)().map_err(Interruption::Other)?;
-        let (cluster_id, members) = source
-            .members(job.policy.spec.source)
-            .await
-            .map_err(Interruption::Other)?;
+        let source = (job.source)().map_err(Interruption::Source)?;
+        let (cluster_id, members) = source.members(job.policy.spec.source).await?;
         let keys = KeySpace::new(&members[attempt % members.len()].member)?;
         let mut probes = pin!(probes(keys.clone(), cluster_id));
         let Some(first) = probes.try_next().await? else {

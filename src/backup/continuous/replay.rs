@@ -50,7 +50,7 @@ impl Replay {
     }
 
     fn select<'c>(&self, contents: &'c Contents) -> Result<Catalog<'c>, Error> {
-        Catalog::select(contents, &self.selection, Timestamp(now())).map_err(|why| self.listing.refuse(&why))
+        Catalog::select(contents, &self.selection, Timestamp(now())).map_err(|why| self.listing.refuse(why))
     }
 
     /// The catalog of everything in the store, encrypted or not.
@@ -94,11 +94,11 @@ impl Replay {
                     } else {
                         // The snapshot at the start of the window may have a write that the recorder received later.
                         let point = Point::replayed_at(timeline, &catalog.bases, found.revision.max(first), time);
-                        return point.ok_or_else(|| self.listing.refuse(&format!("no snapshot leads to {target}")));
+                        return point.ok_or_else(|| self.listing.refuse(format!("no snapshot leads to {target}")));
                     }
                 }
                 Resolution::Refused { why, is_due } if !is_due || Instant::now() > end => {
-                    return Err(self.listing.refuse(&why));
+                    return Err(self.listing.refuse(why));
                 }
                 Resolution::Refused { .. } => tokio::time::sleep(Duration::from_secs(1)).await,
             }
@@ -119,7 +119,7 @@ impl Replay {
             written?;
             if self.listing.contents.defects.len() == before.0 && self.listing.contents.keys == before.1 {
                 let why = format!("the archive does not continue backup {}", point.base.name);
-                return Err(self.listing.refuse(&why));
+                return Err(self.listing.refuse(why));
             }
         }
     }

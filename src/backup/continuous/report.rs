@@ -7,6 +7,7 @@ use super::now;
 use super::recorder::Recording;
 use crate::api::continuous::{ArchiveActivity, ArchiveDeletion, ArchiveGap, ArchiveStatus};
 use crate::backup::listing::Listing;
+use crate::backup::pod::REPORT_PORT;
 use crate::backup::{Error, Manifest};
 use crate::planner::Timestamp;
 use crate::planner::cause::abridge;
@@ -48,6 +49,23 @@ pub struct Report {
     pub needs_snapshot: bool,
     /// The number of segments that wait for the store, or 0 if the uploads keep up.
     pub backlog: usize,
+}
+
+/// Why the operator has no [`Report`] from a recorder.
+#[derive(Debug, thiserror::Error)]
+pub enum NoReport {
+    #[error("the recorder is not running")]
+    NotRunning,
+    #[error("the recorder has no pod")]
+    NoPod,
+    #[error("the recorder is starting")]
+    Starting,
+    #[error(transparent)]
+    Lookup(anyhow::Error),
+    #[error(
+        "pod {pod} does not respond ({error}): read its log, and allow the operator to reach its port {REPORT_PORT}"
+    )]
+    NoResponse { pod: String, error: anyhow::Error },
 }
 
 /// A timeline, a revision in it, and the last time at which the cluster had that revision.

@@ -28,7 +28,7 @@ use crate::api::decode::{self, Decoded};
 use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, PRUNE};
 use crate::api::schedule::Schedule;
 use crate::api::{EtcdBackup, convert};
-use crate::backup::continuous::report::{Known, Report};
+use crate::backup::continuous::report::{Known, NoReport, Report};
 use crate::backup::location::KEY_FIELD;
 use crate::backup::mounts;
 use crate::operator::reconciler::backups::lifecycle::{self, FINALIZER, Next};
@@ -687,15 +687,15 @@ impl BackupRuntime for KubernetesBackups<'_> {
         )
     }
 
-    async fn report(&self, policy: &EtcdBackup, known: Known) -> Result<Report, String> {
+    async fn report(&self, policy: &EtcdBackup, known: Known) -> Result<Report, NoReport> {
         let pod = self
             .pod(policy, Purpose::Record)
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| NoReport::Lookup(error.into()))?;
         let dialer = self.context.runtime.environment.dialer();
         report::query(
             dialer.as_ref(),
-            &pod.ok_or("the recorder has no pod")?,
+            &pod.ok_or(NoReport::NoPod)?,
             &policy.uid().unwrap_or_default(),
             &known,
         )

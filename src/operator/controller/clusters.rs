@@ -95,7 +95,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
             Some(turn) => turn.run(work).await,
             None => work.await,
         };
-        let result = result.unwrap_or_else(|_| Err(format!("timed out after {RECONCILE_TIMEOUT:?}")));
+        let result = result.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out after {RECONCILE_TIMEOUT:?}")));
         drop(handle);
         let is_elsewhere = context.runtime.managed_elsewhere.contains(&key.namespace, &key.name);
         match &result {
@@ -122,11 +122,12 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
                     Duration::ZERO,
                 )
             }
-            Err(message) => {
+            Err(error) => {
+                let message = error.to_string();
                 let pause = RETRY_BACKOFF.pause(failures);
                 failures += 1;
                 tracing::warn!(cluster = %key, error = message, "reconcile failed, retrying in {pause:?}");
-                Box::pin(current.report(message)).await;
+                Box::pin(current.report(&message)).await;
                 // What a failed reconciliation writes may wake this worker: it must not spin.
                 (pause, RETRY_BACKOFF.min)
             }
@@ -149,7 +150,7 @@ enum Reconciled {
 }
 
 /// The result as a metric label.
-fn label(result: &Result<Reconciled, String>) -> &'static str {
+fn label(result: &anyhow::Result<Reconciled>) -> &'static str {
     match result {
         Err(_) => "failed",
         Ok(Reconciled::Invalid) => "invalid",
@@ -183,9 +184,8 @@ impl ClusterWorker {
     }
 
     /// Reconciles once.
-    async fn reconcile(&mut self, context: &Context, object: Arc<EtcdCluster>) -> Result<Reconciled, String> {
-        let is_reserved = self.runtime.is_reserved_elsewhere(&object).await;
-        if is_reserved.map_err(|error| error.to_string())? {
+    async fn reconcile(&mut self, context: &Context, object: Arc<EtcdCluster>) -> anyhow::Result<Reconciled> {
+        if self.runtime.is_reserved_elsewhere(&object).await? {
             return Ok(Reconciled::Ignored);
         }
         let backups = backups_of(context, &object);
@@ -199,14 +199,12 @@ impl ClusterWorker {
         if let Some(problem) = &problem {
             self.report(problem).await;
         }
-        if let Some(why) = &rejected {
-            let is_kept = self.runtime.keep_accepted(&object, backups, why).await;
-            if !is_kept.map_err(|error| error.to_string())? {
-                return refuse(context, &object, why).await.map(|()| Reconciled::Invalid);
-            }
+        if let Some(why) = &rejected
+            && !self.runtime.keep_accepted(&object, backups, why).await?
+        {
+            return refuse(context, &object, why).await.map(|()| Reconciled::Invalid);
         }
-        let outcome = reconcile(&mut self.runtime, &mut self.memory).await;
-        let outcome = outcome.map_err(|error| error.to_string())?;
+        let outcome = reconcile(&mut self.runtime, &mut self.memory).await?;
         if let Some(step) = &outcome.step {
             context.metrics.step(step.kind, step.succeeded);
         }
@@ -242,7 +240,7 @@ fn backups_of(context: &Context, object: &EtcdCluster) -> Vec<Arc<EtcdBackup>> {
 }
 
 /// Publishes that a cluster has no valid spec.
-async fn refuse(context: &Context, object: &EtcdCluster, why: &str) -> Result<(), String> {
+async fn refuse(context: &Context, object: &EtcdCluster, why: &str) -> anyhow::Result<()> {
     let published = object.status.as_ref().and_then(|status| status.plan.as_ref());
     if published.is_some_and(|plan| plan.blocked_by.as_deref() == Some(why)) {
         return Ok(());
@@ -278,7 +276,7 @@ async fn refuse(context: &Context, object: &EtcdCluster, why: &str) -> Result<()
     );
     status::apply(&context.clients.routine, object, &status)
         .await
-        .map_err(|error| format!("cannot publish that the spec is invalid: {error}"))
+        .map_err(|error| anyhow::anyhow!("cannot publish that the spec is invalid: {error}"))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, POD_BLOCKED, RESTOR
 use crate::api::schedule::rfc3339;
 use crate::api::status::ConditionStatus;
 use crate::api::{EtcdBackup, convert, decode};
-use crate::backup::continuous::report::{Known, Report};
+use crate::backup::continuous::report::{Known, NoReport, Report};
 use crate::backup::run::Outcome;
 use crate::planner::backup::{Provenance, Request};
 use crate::planner::{ClusterId, Timestamp};
@@ -208,7 +208,7 @@ pub trait BackupRuntime: Send + Sync {
     /// What the recorder of a policy gets from the runtime at its start. It is restarted when this changes.
     fn recorder_settings(&self, policy: &EtcdBackup) -> String;
     /// Queries the running recorder of a policy. The error names the remedy.
-    fn report(&self, policy: &EtcdBackup, known: Known) -> impl Future<Output = Result<Report, String>> + Send;
+    fn report(&self, policy: &EtcdBackup, known: Known) -> impl Future<Output = Result<Report, NoReport>> + Send;
 }
 
 /// Takes one action for a backup or a policy. Returns when to call it again at the latest, or `None` if nothing is left to do.

@@ -345,8 +345,16 @@ impl RevisionFloor {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum NotServing {
+    #[error("it exited")]
+    Exited,
+    #[error(transparent)]
+    NoResponse(crate::etcd_client::Error),
+}
+
 /// Waits until the member confirms a read, which it does once it has applied its log.
-async fn serves(process: &process::Process, client: &str, timeout: Duration) -> Result<(), String> {
+async fn serves(process: &process::Process, client: &str, timeout: Duration) -> Result<(), NotServing> {
     let connections = Connections::new();
     let end = tokio::time::Instant::now() + timeout;
     loop {
@@ -362,8 +370,8 @@ async fn serves(process: &process::Process, client: &str, timeout: Duration) -> 
             {
                 return Ok(());
             }
-            Err(_) if !process.alive() => return Err("it exited".to_owned()),
-            Err(error) if tokio::time::Instant::now() > end => return Err(error.to_string()),
+            Err(_) if !process.alive() => return Err(NotServing::Exited),
+            Err(error) if tokio::time::Instant::now() > end => return Err(NotServing::NoResponse(error)),
             Err(_) => {
                 connections.forget(client);
                 tokio::time::sleep(Duration::from_millis(200)).await;

@@ -31,8 +31,8 @@ pub enum Error {
     UnusableRoot { why: &'static str },
     #[error("the root password has not been stored yet")]
     RootNotStored,
-    #[error("{0}")]
-    KeyGeneration(String),
+    #[error("cannot generate the token key: {0}")]
+    KeyGeneration(rcgen::Error),
     #[error(transparent)]
     Read(Box<dyn std::error::Error + Send + Sync>),
 }
@@ -106,7 +106,7 @@ pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords
     match &tokens.key {
         Some(reference) => {
             let key = TokenKey::new(tokens.method, entry(secrets, reference, KEY_FIELD).await?);
-            login.set_key(key.map_err(|why| unusable(reference, KEY_FIELD, &why))?);
+            login.set_key(key.map_err(|why| unusable(reference, KEY_FIELD, &why.to_string()))?);
         }
         None if login.keys.iter().any(|key| key.method() == tokens.method) => {}
         None => login.set_key(TokenKey::generate().map_err(Error::KeyGeneration)?),

@@ -233,7 +233,11 @@ impl MemberRuntime for LocalRuntime {
     }
 
     async fn check_program(&mut self) -> Result<(), Error> {
-        self.observer.server_program().await.map(drop).map_err(Error::refused)
+        self.observer
+            .server_program()
+            .await
+            .map(drop)
+            .map_err(|error| Error::refused(error.to_string()))
     }
 
     async fn ensure(&mut self, ensure: &Ensure) -> Result<(), Error> {

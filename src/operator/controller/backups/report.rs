@@ -1,6 +1,6 @@
 //! Queries the pod of a recorder, which has no access to the API server.
 
-use crate::backup::continuous::report::{Known, Report};
+use crate::backup::continuous::report::{Known, NoReport, Report};
 use crate::backup::pod::REPORT_PORT;
 use crate::etcd_client::api::Dialer;
 use crate::system::{clock, http_client};
@@ -13,19 +13,21 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const BYTES_MAX: usize = 1 << 20;
 
 /// `uid` is that of the policy. The recorder responds only to those who can read it.
-pub(super) async fn query(dialer: &dyn Dialer, pod: &Pod, uid: &str, known: &Known) -> Result<Report, String> {
+pub(super) async fn query(dialer: &dyn Dialer, pod: &Pod, uid: &str, known: &Known) -> Result<Report, NoReport> {
     let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref());
-    let address = address.ok_or("the recorder is starting")?;
+    let address = address.ok_or(NoReport::Starting)?;
     let address = if address.contains(':') {
         format!("[{address}]")
     } else {
         address.to_owned()
     };
     let result = clock::timeout(TIMEOUT, exchange(dialer, &address, uid, known)).await;
-    result.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| {
-        let name = pod.name_any();
-        format!("pod {name} does not respond ({error}): read its log, and allow the operator to reach its port {REPORT_PORT}")
-    })
+    result
+        .unwrap_or_else(|elapsed| Err(elapsed.into()))
+        .map_err(|error| NoReport::NoResponse {
+            pod: pod.name_any(),
+            error,
+        })
 }
 
 async fn exchange(dialer: &dyn Dialer, address: &str, uid: &str, known: &Known) -> anyhow::Result<Report> {

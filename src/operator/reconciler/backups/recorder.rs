@@ -176,7 +176,9 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
         JobState::Running | JobState::Verifying if !job.terminating => {
             let report = runtime.report(object, known(runtime, object, runs)).await;
             if job.attempt.basis == basis {
-                return Ok(report.map(Box::new).map_or_else(Response::Missing, Response::Report));
+                return Ok(report
+                    .map(Box::new)
+                    .map_or_else(|why| Response::Missing(why.to_string()), Response::Report));
             }
             let can_wait = !R::KEEPS_BACKLOG && access(&job.attempt.basis) == access(&basis);
             let had_backlog = object
@@ -185,7 +187,7 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
             match report {
                 Ok(report) if can_wait && report.backlog > 0 => return Ok(postponed(report)),
                 // One missed report does not cost the backlog.
-                Err(why) if can_wait && had_backlog => return Ok(Response::Missing(why)),
+                Err(why) if can_wait && had_backlog => return Ok(Response::Missing(why.to_string())),
                 Ok(report) if !R::KEEPS_BACKLOG && report.backlog > 0 => {
                     let message = format!(
                         "the recorder is replaced while {} segments wait for the store; the next one reads those writes from the \

@@ -126,7 +126,7 @@ impl KubernetesRuntime {
                 found_in(&self.observer.found, expected.as_ref()),
             );
             let mut stores = source::locate(backup, (expected.as_ref(), *target), cluster, &objects, found)
-                .map_err(Error::Unusable)?;
+                .map_err(|invalid| Error::Unusable(invalid.to_string()))?;
             // A pod mounts one store. Which of several holds the backup is known once the search has finished.
             let is_searching =
                 expected.is_some() && found.is_none() && stores.len() > 1 && self.observer.searches.is_empty();

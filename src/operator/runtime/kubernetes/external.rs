@@ -94,11 +94,13 @@ impl KubernetesObserver {
         let Some(name) = &external.secret else { return Ok(None) };
         let field = format!("{field}.clientTLSSecretRef");
         let entries = self.entries(Place::User(name)).await?;
-        let access = match entries {
-            Some(entries) => Access::from_entries(|key| entries.get(key).cloned()),
-            None => Err("does not exist; create it with ca.crt, and tls.crt and tls.key if the members require a client certificate".to_owned()),
-        };
-        access
+        let entries = entries.ok_or_else(|| {
+            Failure::Other(format!(
+                "{field}: Secret {name} does not exist; create it with ca.crt, and tls.crt and tls.key if the members \
+                 require a client certificate"
+            ))
+        })?;
+        Access::from_entries(|key| entries.get(key).cloned())
             .map(Some)
             .map_err(|why| Failure::Other(format!("{field}: Secret {name} {why}")))
     }

@@ -36,7 +36,7 @@ impl LocalObserver {
         let mut failure = None;
         for source::Candidate { store, selection, .. } in
             source::locate(backup, (expected, target), (&self.desired.name, &spec), &objects, found)
-                .map_err(Error::Unusable)?
+                .map_err(|invalid| Error::Unusable(invalid.to_string()))?
         {
             let fetched = async { source::download(&self.manifests.location(&store)?, &selection, into).await };
             match fetched.await {

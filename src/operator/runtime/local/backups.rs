@@ -12,7 +12,7 @@ use super::{Layout, log_event, now, random_uid};
 use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::recorder::{self, Recording};
-use crate::backup::continuous::report::{Known, Report};
+use crate::backup::continuous::report::{Known, NoReport, Report};
 use crate::backup::location::{KEY_FIELD, Secrets};
 use crate::backup::run::{self, BackupTools, Outcome, SourceCluster};
 use crate::backup::seal::Key;
@@ -234,7 +234,7 @@ impl LocalBackups {
                 .as_ref()
                 .map_or_else(|| policy.name_any(), |of| of.name.clone()),
             source: Box::new(move || {
-                source(&manifests.borrow(), &sources, &object).map_err(|why| why.describe().1.to_owned())
+                source(&manifests.borrow(), &sources, &object).map_err(|why| anyhow::anyhow!("{}", why.describe().1))
             }),
             open: Box::new(move || secrets.borrow().location(&destination)),
             spool: self
@@ -256,7 +256,7 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
         }
         if let Some(reference) = &object.spec.password_secret_ref {
             let login = manifests.login(object.spec.user.as_deref(), &reference.into());
-            connections.log_in(Some(login.map_err(Obstacle::SecretMissing)?));
+            connections.log_in(Some(login.map_err(|error| Obstacle::SecretMissing(error.to_string()))?));
         }
         let policy = object.labels().get(convert::SCHEDULED_BY_LABEL).cloned();
         return Ok(SourceCluster {
@@ -439,13 +439,13 @@ impl BackupRuntime for LocalBackups {
         String::new()
     }
 
-    async fn report(&self, policy: &EtcdBackup, known: Known) -> Result<Report, String> {
+    async fn report(&self, policy: &EtcdBackup, known: Known) -> Result<Report, NoReport> {
         let recording = self
             .tasks
             .lock()
             .get(&self.file(policy))
             .and_then(|task| task.recording.clone());
-        Ok(recording.ok_or("the recorder is not running")?.report(known))
+        Ok(recording.ok_or(NoReport::NotRunning)?.report(known))
     }
 
     async fn delete_job(&self, object: &EtcdBackup, _: &Job) -> Result<(), Error> {

@@ -21,8 +21,8 @@ use std::time::SystemTime;
 pub enum Error {
     #[error(transparent)]
     File(#[from] files::Error),
-    #[error("{0}")]
-    Secret(String),
+    #[error(transparent)]
+    Secret(#[from] super::manifests::SecretError),
     #[error("{field}: Secret {secret}: {error}")]
     Ca {
         field: &'static str,
@@ -87,7 +87,7 @@ impl LocalObserver {
         let access = external
             .and_then(|external| external.secret.as_deref())
             .map(|name| self.manifests.access(name));
-        let access = access.transpose().map_err(Error::Secret)?;
+        let access = access.transpose()?;
         let credentials = external.map_or(Credentials::Own, |_| Credentials::Other(access));
         let is_checking = desired.adopts() && own.iter().all(|m| m.id().is_none());
         let source = ExternalCluster {
@@ -106,7 +106,11 @@ impl LocalObserver {
                         access,
                         is_bound_to_members: false,
                     };
-                    Some(self.peer_access(side).map(probe).map_err(PeerProblem::Rejected))
+                    Some(
+                        self.peer_access(side)
+                            .map(probe)
+                            .map_err(|error| PeerProblem::Rejected(error.to_string())),
+                    )
                 }
                 _ => None,
             },
@@ -119,7 +123,7 @@ impl LocalObserver {
     /// The CA that the certificates of one side start with: that of the cluster that is taken over.
     fn first_ca(&self, of: Side, side: &TlsSide) -> Result<Option<CertificateAuthority>, Error> {
         let Some(name) = &side.first_ca else { return Ok(None) };
-        let identity = self.manifests.identity(name).map_err(Error::Secret)?;
+        let identity = self.manifests.identity(name)?;
         let ca = CertificateAuthority::existing(identity, &policy(side), SystemTime::now());
         ca.map(Some).map_err(|error| Error::Ca {
             field: first_ca_field(of),
@@ -129,7 +133,7 @@ impl LocalObserver {
     }
 
     /// A certificate as the members of this directory will present it to their peers.
-    fn peer_access(&self, side: &TlsSide) -> Result<Access, String> {
+    fn peer_access(&self, side: &TlsSide) -> anyhow::Result<Access> {
         let issue = |ca: CertificateAuthority| {
             let names = secure::server_names(&self.desired, PEER);
             let identity = ca.issue(
@@ -142,13 +146,13 @@ impl LocalObserver {
             let ca_bundle = ca.bundle();
             identity.map(|identity| Access { ca_bundle, identity })
         };
-        match (&side.issuer, self.first_ca(PEER, side)) {
-            (_, Err(error)) => Err(error.to_string()),
-            (_, Ok(Some(ca))) => issue(ca).map_err(|error| error.to_string()),
-            (Issuer::Secret { name, .. }, Ok(None)) => {
+        match (&side.issuer, self.first_ca(PEER, side)?) {
+            (_, Some(ca)) => Ok(issue(ca)?),
+            (Issuer::Secret { name, .. }, None) => {
                 let read = |file: &str| {
                     let path = Path::new(name).join(file);
-                    std::fs::read_to_string(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+                    std::fs::read_to_string(&path)
+                        .map_err(|error| anyhow::anyhow!("cannot read {}: {error}", path.display()))
                 };
                 Ok(Access {
                     ca_bundle: read("ca.crt")?,
@@ -158,7 +162,7 @@ impl LocalObserver {
                     },
                 })
             }
-            (_, Ok(None)) => Err("the old members do not trust the new members' CA".to_owned()),
+            (_, None) => anyhow::bail!("the old members do not trust the new members' CA"),
         }
     }
 }

@@ -7,8 +7,8 @@ use crate::api::{self, Document, EtcdBackup, EtcdCluster, convert};
 use crate::backup::location::{Secrets, StoreContext, StoreLocation};
 use crate::backup::store;
 use crate::certificates::Identity;
-use crate::etcd_client::Access;
 use crate::etcd_client::login::Login;
+use crate::etcd_client::{Access, MissingEntry};
 use crate::operator::reconciler::passwords;
 use crate::planner::access::{ROOT, SecretKey};
 use crate::system::files;
@@ -38,6 +38,17 @@ impl Error {
             problems,
         }
     }
+}
+
+/// Each variant has the name of a Secret with certificates.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretError {
+    #[error("the manifest has no Secret {0}: add it, with ca.crt, tls.crt and tls.key")]
+    Missing(String),
+    #[error("Secret {0} has no entry {1}: set ca.crt, tls.crt and tls.key")]
+    MissingEntry(String, &'static str),
+    #[error("Secret {0} {1}")]
+    IncompletePair(String, MissingEntry),
 }
 
 /// The objects of a manifest file.
@@ -110,34 +121,32 @@ impl Manifests {
     }
 
     /// The CA in a Secret, with its client certificate if it has one.
-    pub(super) fn access(&self, name: &str) -> Result<Access, String> {
+    pub(super) fn access(&self, name: &str) -> Result<Access, SecretError> {
         self.entry(name, "ca.crt")?;
-        Access::from_entries(|entry| self.entry(name, entry).ok()).map_err(|why| format!("Secret {name} {why}"))
+        let entries = self.secret(name).unwrap_or_default();
+        let text = |entry: &str| Some(String::from_utf8_lossy(entries.get(entry)?).into_owned());
+        Access::from_entries(text).map_err(|missing| SecretError::IncompletePair(name.to_owned(), missing))
     }
 
     /// The login of a backup by `endpoints`.
-    pub(super) fn login(&self, user: Option<&str>, password: &SecretKey) -> Result<Login, String> {
+    pub(super) fn login(&self, user: Option<&str>, password: &SecretKey) -> Result<Login, passwords::Error> {
         let entries = self.secret(&password.name).map(passwords::text_entries);
-        let password =
-            passwords::password_in(entries, password, "spec.passwordSecretRef").map_err(|error| error.to_string())?;
+        let password = passwords::password_in(entries, password, "spec.passwordSecretRef")?;
         Ok(Login::new(user.unwrap_or(ROOT), password))
     }
 
-    pub(super) fn identity(&self, secret: &str) -> Result<Identity, String> {
+    pub(super) fn identity(&self, secret: &str) -> Result<Identity, SecretError> {
         Ok(Identity {
             certificate: self.entry(secret, "tls.crt")?,
             key: self.entry(secret, "tls.key")?,
         })
     }
 
-    fn entry(&self, name: &str, entry: &str) -> Result<String, String> {
-        let needs = "ca.crt, tls.crt and tls.key";
-        let secret = self
-            .secret(name)
-            .ok_or_else(|| format!("the manifest has no Secret {name}: add it, with {needs}"))?;
+    fn entry(&self, name: &str, entry: &'static str) -> Result<String, SecretError> {
+        let secret = self.secret(name).ok_or_else(|| SecretError::Missing(name.to_owned()))?;
         let bytes = secret
             .get(entry)
-            .ok_or_else(|| format!("Secret {name} has no entry {entry}: set {needs}"))?;
+            .ok_or_else(|| SecretError::MissingEntry(name.to_owned(), entry))?;
         Ok(String::from_utf8_lossy(bytes).into_owned())
     }
 

@@ -171,7 +171,11 @@ impl LocalRuntime {
         if resumes {
             self.check_identity(member).await?;
         }
-        let server = self.observer.server_program().await.map_err(Error::refused)?;
+        let server = self
+            .observer
+            .server_program()
+            .await
+            .map_err(|error| Error::refused(error.to_string()))?;
         self.save_volume(member, state).await?;
         let arguments = arguments::arguments(
             &self.observer.desired,

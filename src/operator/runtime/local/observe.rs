@@ -37,7 +37,9 @@ impl LocalObserver {
         }
 
         observed.problems.extend(self.load_login().await);
-        observed.problems.extend(self.server_program().await.err());
+        observed
+            .problems
+            .extend(self.server_program().await.err().map(|error| error.to_string()));
 
         let names: Vec<String> = self.record.volumes.keys().cloned().collect();
         self.endpoints.clear();

@@ -136,7 +136,7 @@ impl LocalObserver {
     }
 
     /// The program that members run.
-    pub(super) async fn server_program(&mut self) -> Result<process::Program, String> {
+    pub(super) async fn server_program(&mut self) -> Result<process::Program, upstream::EtcdNotFound> {
         let version = match (self.desired.engine, &self.desired.version) {
             (Engine::Etcd, Some(version)) => version.clone(),
             (Engine::Etcd, None) | (Engine::Quorate, _) => return Ok(self.programs.server.clone()),

@@ -257,7 +257,8 @@ async fn manage(
                 serves = settled;
                 pause
             }
-            Err(message) => {
+            Err(error) => {
+                let message = error.to_string();
                 if failed.as_ref() != Some(&message) {
                     runtime.emit(&Event::warning("Reconcile", message.clone())).await;
                     failed = Some(message);
@@ -282,14 +283,11 @@ async fn once(
     cluster: &EtcdCluster,
     manifests: Arc<Manifests>,
     memory: &mut Memory,
-) -> Result<Option<(Duration, bool)>, String> {
-    runtime
-        .observer
-        .update(cluster, manifests)
-        .map_err(|error| error.to_string())?;
-    let outcome = reconcile(runtime, memory).await.map_err(|error| error.to_string())?;
+) -> anyhow::Result<Option<(Duration, bool)>> {
+    runtime.observer.update(cluster, manifests)?;
+    let outcome = reconcile(runtime, memory).await?;
     if outcome.released {
-        forget_deletion(runtime.layout()).map_err(|error| error.to_string())?;
+        forget_deletion(runtime.layout())?;
     }
     Ok((!outcome.released).then_some((outcome.requeue, outcome.settled)))
 }

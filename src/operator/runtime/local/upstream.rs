@@ -9,6 +9,17 @@ use std::time::{Duration, SystemTime};
 
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "etcd {version} is not on PATH{}: add its binary as etcd or etcd-{version}, or change spec.version",
+    if .others.is_empty() { String::new() } else { format!(" ({})", .others.join(", ")) }
+)]
+pub(super) struct EtcdNotFound {
+    version: String,
+    /// The binaries that were found, each with its version.
+    others: Vec<String>,
+}
+
 /// The versions of all programs that were asked.
 #[derive(Debug, Default)]
 pub(super) struct UpstreamEtcd {
@@ -17,13 +28,13 @@ pub(super) struct UpstreamEtcd {
 }
 
 impl UpstreamEtcd {
-    /// The etcd with this version, which may be called `etcd`, `etcd-3.6` or `etcd-v3.6.8`. The error has the remedy.
-    pub async fn find(&mut self, version: &str) -> Result<Program, String> {
+    /// The etcd with this version, which may be called `etcd`, `etcd-3.6` or `etcd-v3.6.8`.
+    pub async fn find(&mut self, version: &str) -> Result<Program, EtcdNotFound> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         self.find_in(&path, version).await
     }
 
-    async fn find_in(&mut self, path: &OsStr, version: &str) -> Result<Program, String> {
+    async fn find_in(&mut self, path: &OsStr, version: &str) -> Result<Program, EtcdNotFound> {
         let minor = version.rsplit_once('.').map_or(version, |(minor, _)| minor);
         let names = [
             format!("etcd-v{version}"),
@@ -47,13 +58,10 @@ impl UpstreamEtcd {
                 }
             }
         }
-        let found = match others.is_empty() {
-            true => String::new(),
-            false => format!(" ({})", others.join(", ")),
-        };
-        Err(format!(
-            "etcd {version} is not on PATH{found}: add its binary as etcd or etcd-{version}, or change spec.version"
-        ))
+        Err(EtcdNotFound {
+            version: version.to_owned(),
+            others,
+        })
     }
 
     async fn version(&mut self, program: &Path) -> Option<String> {
@@ -98,7 +106,7 @@ mod tests {
             let found = upstream.find_in(path, version).await.unwrap();
             assert_eq!(found.path, dir.path().join(name));
         }
-        let error = upstream.find_in(path, "3.6.9").await.unwrap_err();
+        let error = upstream.find_in(path, "3.6.9").await.unwrap_err().to_string();
         assert!(
             error.contains("etcd-3.6 is 3.6.8") && error.contains("spec.version"),
             "{error}"
