@@ -313,6 +313,11 @@ fn requested_leader(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Nex
         return None;
     }
     let name = request.split_whitespace().next().unwrap_or_default();
+    // Names are never reused, so a request for a member that has left can never be fulfilled.
+    if view.state.retired.iter().any(|retired| retired.name == name) {
+        journal.leader_moved = Some(request.clone());
+        return None;
+    }
     let found = view.member(name);
     let Some((member, listed)) = found.and_then(|m| view.listed_for(m).filter(|l| !l.learner).map(|l| (m, l))) else {
         let reason = Reason::NoSuchVoter { member: name.into() };
