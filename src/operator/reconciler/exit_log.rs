@@ -74,18 +74,23 @@ pub fn found_no_data(lines: &str) -> bool {
     lines.contains("cannot fetch cluster info from peer urls")
 }
 
-/// How many lines of a log [`relevant`] needs.
-pub const LINES_READ: usize = 24;
+/// How many lines of a log [`relevant`] needs. The kubelet keeps as many in a termination message.
+pub const LINES_READ: usize = 80;
 /// How many of the last lines explain an exit.
 const LINES_KEPT: usize = 3;
 
-/// The lines that explain an exit: the last ones, or the error that a program prints before its usage.
+/// The lines that explain an exit: the last ones, the error that a binary prints before its usage, or the first line of a Go panic.
 pub fn relevant<T: AsRef<str>>(lines: &[T]) -> &[T] {
-    let usage = lines.iter().rposition(|line| line.as_ref().trim() == "Usage:");
-    match usage {
-        // A log line behind it is of a later start.
-        Some(at) if at > 0 && lines[at..].iter().all(|line| !line.as_ref().starts_with('{')) => &lines[at - 1..at],
-        _ => &lines[lines.len().saturating_sub(LINES_KEPT)..],
+    let numbered = lines.iter().map(AsRef::as_ref).enumerate().rev();
+    // Anything before a JSON log line belongs to an earlier start.
+    let mut last_output = numbered.take_while(|(_, line)| !line.starts_with('{'));
+    let cause = last_output.find_map(|(at, line)| match line.trim() {
+        "Usage:" => at.checked_sub(1),
+        _ => line.starts_with("panic: ").then_some(at),
+    });
+    match cause {
+        Some(at) => &lines[at..=at],
+        None => &lines[lines.len().saturating_sub(LINES_KEPT)..],
     }
 }
 
@@ -167,6 +172,18 @@ mod tests {
         let later: Vec<&str> = rejected.into_iter().chain(["{\"msg\":\"cannot open\"}"]).collect();
         assert_eq!(relevant(&later), &later[3..]);
         assert_eq!(relevant(&["Usage:"]), ["Usage:"]);
+    }
+
+    #[test]
+    fn go_panic_is_explained_by_its_first_line() {
+        let log = [
+            r#"{"level":"panic","msg":"tocommit(9) is out of range"}"#,
+            "panic: tocommit(9) is out of range",
+            "goroutine 1 [running]:",
+            "main.main()",
+            "\tgo.etcd.io/etcd/server/v3/main.go:31 +0x28",
+        ];
+        assert_eq!(relevant(&log), [log[1]]);
     }
 
     #[test]
