@@ -422,7 +422,7 @@ async fn download_snapshot(
     let unreadable = contents.unreadable.keys().next_back();
     let unreadable = unreadable.map(|key| format!("; the manifest of {key} cannot be read"));
     let source = format!(
-        "{uri}, according to its manifest: backup {} of cluster {} (id {}), revision {}, taken {}{}",
+        "{uri}, according to its manifest: backup {} of cluster {} (id {}), revision {}, taken {:.0}{}",
         manifest.backup,
         manifest.cluster,
         manifest.cluster_id,

@@ -34,23 +34,37 @@ pub fn to_the_second(time: &str) -> String {
     parse_rfc3339(time).map_or_else(|| time.to_owned(), rfc3339)
 }
 
-/// An error and its causes in one line. kube prints the API server's response as a structure, whose message alone names the user, the
-/// verb and the resource.
+/// An error and its causes in one line. kube and tonic print responses as structures, so the chain ends with the server's message.
+/// That of the API server names the user, the verb and the resource.
 pub fn error(error: impl Into<anyhow::Error>) -> String {
     let mut parts: Vec<String> = Vec::new();
     for cause in error.into().chain() {
-        let kubernetes = match cause.downcast_ref() {
-            Some(kube::Error::Api(status)) => Some(&status.message),
-            _ => None,
+        let (text, is_complete) = match cause.downcast_ref() {
+            Some(kube::Error::Api(status)) => (status.message.clone(), true),
+            Some(kube::Error::Service(_)) => ("the Kubernetes API server cannot be reached".to_owned(), false),
+            _ => (cause.to_string(), cause.is::<crate::etcd_client::Error>()),
         };
-        let text = kubernetes.cloned().unwrap_or_else(|| cause.to_string());
         // Many errors include the text of their source.
         if !parts.last().is_some_and(|previous| previous.contains(&text)) {
             parts.push(text);
         }
-        if kubernetes.is_some() {
+        if is_complete {
             break;
         }
     }
     parts.join(": ")
+}
+
+#[test]
+fn grpc_status_is_reduced_to_its_message() {
+    let status = tonic::Status::permission_denied("etcdserver: permission denied");
+    let refused = crate::etcd_client::Error::Refused {
+        endpoint: "https://db:2379".to_owned(),
+        what: "range",
+        source: Box::new(etcd_client::Error::GRpcStatus(status)),
+    };
+    assert_eq!(
+        error(anyhow::Error::new(refused).context("reading the keys")),
+        "reading the keys: https://db:2379: range failed: etcdserver: permission denied"
+    );
 }

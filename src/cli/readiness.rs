@@ -60,8 +60,9 @@ impl Probe {
         match self.passed.get_or_try_init(|| self.check()).await {
             Ok(()) => http_server::text(StatusCode::OK, "ok"),
             Err(error) => {
-                tracing::info!("{error:#}");
-                http_server::text(StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}"))
+                let why = super::describe::error(error);
+                tracing::info!("{why}");
+                http_server::text(StatusCode::SERVICE_UNAVAILABLE, why)
             }
         }
     }

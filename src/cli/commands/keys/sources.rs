@@ -226,12 +226,13 @@ impl Sources {
         let file = match live {
             Ok(()) => file,
             Err(error) => {
+                let why = describe::error(error);
                 if target == Target::Latest && !self.prefers_stored {
-                    eprintln!("warning: {error:#}");
+                    eprintln!("warning: {why}");
                 }
                 self.stored(Span::At(target))
                     .await
-                    .with_context(|| format!("{error:#}. Reading the backups failed too"))?
+                    .with_context(|| format!("{why}. Reading the backups failed too"))?
             }
         };
         State::new(Excerpt::open(file)?, 0, None)
@@ -243,18 +244,16 @@ impl Sources {
         is_live_enough: Sufficiency<'_>,
         is_enough: Sufficiency<'_>,
     ) -> anyhow::Result<Excerpt> {
-        let mut found = Err(anyhow!("the backups were requested"));
+        let mut found = Err("the backups were requested".to_owned());
         if !self.prefers_stored {
             let file = scratch()?;
-            found = self
-                .append_live(&file, Some(1), None)
-                .await
-                .and_then(|()| Ok(Excerpt::open(file)?));
-            match &found {
-                Ok(excerpt) if self.stores.is_empty() || is_live_enough(excerpt)? => return found,
-                Ok(_) => {}
-                Err(error) => eprintln!("warning: {error:#}"),
-            }
+            let appended = self.append_live(&file, Some(1), None).await;
+            found = match appended.and_then(|()| Ok(Excerpt::open(file)?)) {
+                Ok(excerpt) if self.stores.is_empty() || is_live_enough(&excerpt)? => return Ok(excerpt),
+                Ok(excerpt) => Ok(excerpt),
+                Err(error) if self.stores.is_empty() => return Err(error),
+                Err(error) => Err(describe::error(error)).inspect_err(|why| eprintln!("warning: {why}")),
+            };
         }
         for since in [SystemEnvironment.timestamp().0.saturating_sub(LOOK_BACK), 0] {
             let file = match self.stored(Span::Since(since)).await {
@@ -283,6 +282,6 @@ impl Sources {
             }
             found = Ok(excerpt);
         }
-        found
+        found.map_err(|why| anyhow!(why))
     }
 }
