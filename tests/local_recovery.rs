@@ -160,6 +160,26 @@ async fn dry_runs_validate_their_request_and_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn dry_runs_fail_when_the_real_run_would() {
+    let mut cluster = LocalCluster::start(&manifest(""));
+    cluster.put("old").await;
+    cluster.back_up("first").await;
+    let assert_refused = |cluster: &LocalCluster, line: &str, cause: &str| {
+        for mode in ["--dry-run", "--timeout=60"] {
+            let (succeeded, output) = cluster.quorate(&line.split(' ').chain([mode, "--dir"]).collect::<Vec<_>>());
+            assert!(!succeeded && output.contains(cause), "{line} {mode}: {output}");
+        }
+    };
+    cluster.kubectl(&["handover", "--join"]);
+    assert_refused(&cluster, "restore --in-place --backup first --yes", "handed over");
+
+    cluster.stop();
+    assert_refused(&cluster, "backup", "no operator manages");
+    let explained = cluster.kubectl(&["explain"]);
+    assert!(explained.starts_with("operator: not running"), "{explained}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_in_place_keeps_the_endpoint_and_can_be_undone() {
     let cluster = LocalCluster::start(&manifest("options: {quotaBackendBytes: 1Gi}"));
     cluster.put("old").await;
@@ -181,6 +201,9 @@ async fn a_restore_in_place_keeps_the_endpoint_and_can_be_undone() {
 
     let status = cluster.wait_for(&["status"], "db-before-").await;
     let before = status.split_whitespace().find(|word| word.starts_with("db-before-"));
+    // The revisions that the rollback has skipped are not lost writes.
+    let plan = cluster.kubectl(&["restore", "--manifest", "--backup", "first"]);
+    assert!(plan.contains("the number of later writes is unknown"), "{plan}");
     cluster.kubectl(&["restore", "db", "--backup", before.unwrap(), "--in-place", "--yes"]);
     cluster.wait_for_keys(&["new", "old"]).await;
 }

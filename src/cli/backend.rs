@@ -27,7 +27,7 @@ pub use members::{MemberConnections, MemberEndpoint};
 pub use operator::Operator;
 
 use crate::api::etcd_cluster::EtcdClusterSpec;
-use crate::api::status::EtcdClusterStatus;
+use crate::api::status::{EtcdClusterStatus, MemberStatus};
 use crate::api::{EtcdBackup, EtcdCluster};
 use crate::backup::continuous::query::{self, Query};
 use crate::backup::location::StoreLocation;
@@ -112,7 +112,8 @@ pub trait Backend: Send + Sync {
     fn require_operator(&self) -> anyhow::Result<()>;
     /// An empty value removes the annotation.
     async fn annotate(&self, cluster: &KnownCluster, annotation: &str, value: &str) -> anyhow::Result<()>;
-    async fn create_backup(&self, cluster: &KnownCluster, backup: EtcdBackup) -> anyhow::Result<()>;
+    /// A dry run fails whenever the creation would, and stores nothing.
+    async fn create_backup(&self, cluster: &KnownCluster, backup: EtcdBackup, dry_run: bool) -> anyhow::Result<()>;
     async fn annotate_backup(
         &self,
         cluster: &KnownCluster,
@@ -179,6 +180,11 @@ impl KnownCluster {
     pub fn is_external(&self) -> bool {
         let members = &self.status.members;
         !members.is_empty() && members.iter().all(|member| member.client_url.is_some())
+    }
+
+    /// The members that run outside the operator.
+    pub fn external_members(&self) -> impl Iterator<Item = &MemberStatus> {
+        self.status.members.iter().filter(|member| member.client_url.is_some())
     }
 
     /// When the operator last observed a member.

@@ -246,7 +246,7 @@ impl Backend for Kubernetes {
 
     async fn operator(&self) -> Operator {
         let found = operator::find(&self.client, self.default_namespace()).await;
-        found.unwrap_or(Operator::Unknown)
+        found.unwrap_or_else(|error| Operator::Unknown(crate::cli::describe::error(error)))
     }
 
     /// The operator writes only changes, so an old status is not a stale one.
@@ -342,10 +342,10 @@ impl Backend for Kubernetes {
         Ok(())
     }
 
-    async fn create_backup(&self, cluster: &KnownCluster, backup: EtcdBackup) -> anyhow::Result<()> {
+    async fn create_backup(&self, cluster: &KnownCluster, backup: EtcdBackup, dry_run: bool) -> anyhow::Result<()> {
         let params = PostParams {
             field_manager: Some("kubectl-quorate".to_owned()),
-            ..PostParams::default()
+            dry_run,
         };
         let created = self.api(cluster).create(&params, &backup).await;
         created.with_context(|| format!("creating EtcdBackup {}", backup.name_any()))?;

@@ -264,10 +264,14 @@ impl Backend for Local {
         Ok(up::request(&self.layout(cluster), annotation, value)?)
     }
 
-    async fn create_backup(&self, cluster: &KnownCluster, backup: EtcdBackup) -> anyhow::Result<()> {
-        let name = backup.name_any();
-        let is_created = backups::create(&self.layout(cluster), backup)?;
-        ensure!(is_created, "EtcdBackup {name} exists: choose another --name");
+    async fn create_backup(&self, cluster: &KnownCluster, backup: EtcdBackup, dry_run: bool) -> anyhow::Result<()> {
+        let (name, layout) = (backup.name_any(), self.layout(cluster));
+        let is_new = if dry_run {
+            backups::objects(&layout)?.iter().all(|known| known.name_any() != name)
+        } else {
+            backups::create(&layout, backup)?
+        };
+        ensure!(is_new, "EtcdBackup {name} exists: choose another --name");
         Ok(())
     }
 

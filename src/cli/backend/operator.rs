@@ -10,34 +10,38 @@ const LEASE_MAX_AGE: Duration = Duration::from_secs(60);
 
 pub enum Operator {
     /// `quorate local up`, which writes every observation.
-    Local {
-        pid: Option<i32>,
-    },
+    Local { pid: Option<i32> },
     /// It only writes changes, so the status of a cluster holds until the last renewal of its Lease.
     Kubernetes {
         renewed: Timestamp,
         /// An operator that shuts down releases its Lease.
         is_held: bool,
     },
-    Unknown,
+    /// With the reason.
+    Unknown(String),
 }
 
 impl Operator {
+    /// Whether it is known that no operator runs.
+    pub fn is_stopped(&self, now: Timestamp) -> bool {
+        match self {
+            Operator::Local { pid } => pid.is_none(),
+            Operator::Kubernetes { renewed, is_held } => !is_held || now.since(*renewed) >= LEASE_MAX_AGE,
+            Operator::Unknown(_) => false,
+        }
+    }
+
     /// The first line of `status`.
     pub fn describe(&self, now: Timestamp) -> String {
         match self {
             Operator::Local { pid: Some(pid) } => format!("operator: pid {pid}"),
             Operator::Local { pid: None } => "operator: not running; showing the last known state".to_owned(),
-            Operator::Kubernetes { renewed, is_held: true } if now.since(*renewed) < LEASE_MAX_AGE => {
-                "operator: running".to_owned()
-            }
+            Operator::Kubernetes { .. } if !self.is_stopped(now) => "operator: running".to_owned(),
             Operator::Kubernetes { renewed, .. } => format!(
                 "operator: not running since {}; showing the last known state",
                 rfc3339(*renewed)
             ),
-            Operator::Unknown => {
-                "operator: unknown, because its Lease cannot be read; the state may be stale".to_owned()
-            }
+            Operator::Unknown(why) => format!("operator: unknown, so the state may be stale: {why}"),
         }
     }
 
@@ -46,7 +50,7 @@ impl Operator {
         let written = known.observed_at().and_then(parse_rfc3339);
         match self {
             Operator::Kubernetes { renewed, .. } => written.map(|written| written.max(*renewed)),
-            Operator::Local { .. } | Operator::Unknown => written,
+            Operator::Local { .. } | Operator::Unknown(_) => written,
         }
     }
 }

@@ -52,13 +52,9 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     };
     let is_plain = name.starts_with(char::is_alphanumeric) && !name.contains('/');
     anyhow::ensure!(is_plain, "--name {name:?} is not an object name: use a-z, 0-9 and -");
-    if options.change.dry_run {
-        anyhow::ensure!(
-            existing.iter().all(|backup| backup.name_any() != name),
-            "EtcdBackup {name} exists: choose another --name"
-        );
-        let action = format!("take the backup {name} with the settings of {}", template.name_any());
-        return dry_run::print(&known, &action, Vec::new(), output);
+    // Without waiting, a backup can be queued for an operator that starts later.
+    if !options.change.no_wait {
+        backend.require_operator()?;
     }
     let moment = Timestamp(u64::try_from(now.as_millisecond()).unwrap_or(0));
     let mut object = convert::child(template, &name, moment);
@@ -67,7 +63,11 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         namespace: object.metadata.namespace,
         ..ObjectMeta::default()
     };
-    backend.create_backup(&known, object).await?;
+    backend.create_backup(&known, object, options.change.dry_run).await?;
+    if options.change.dry_run {
+        let action = format!("take the backup {name} with the settings of {}", template.name_any());
+        return dry_run::print(&*backend, &known, &action, Vec::new(), output).await;
+    }
     eprintln!("{name}: created");
     let status = match options.change.no_wait {
         true => EtcdBackupStatus::default(),

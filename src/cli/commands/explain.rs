@@ -10,6 +10,7 @@ use crate::api::status::{
 use crate::cli::describe::age;
 use crate::cli::describe::conditions::{problem, problems};
 use crate::planner::Timestamp;
+use crate::system::environment::{Environment, SystemEnvironment};
 use serde::Serialize;
 use std::fmt::Write;
 
@@ -71,11 +72,18 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
         name: known.name.clone(),
     };
     let approve = backend.approval(&known);
-    let observed_at = backend.operator().await.observed_at(&known);
+    let operator = backend.operator().await;
+    let observed_at = operator.observed_at(&known);
     let stale = backend.why_stale(&known);
     table::print(&explained, output, |colors| {
         let age = (observed_at, stale.as_deref());
-        text(&explained, &known.status, age, approve.as_deref(), output, colors)
+        let text = text(&explained, &known.status, age, approve.as_deref(), output, colors);
+        let now = SystemEnvironment.timestamp();
+        if operator.is_stopped(now) {
+            format!("{}\n{text}", operator.describe(now))
+        } else {
+            text
+        }
     })
 }
 

@@ -79,8 +79,9 @@ pub(super) async fn follow(
         }
         if Instant::now() > end {
             bail!(
-                "not finished after {} s; the operator continues: kubectl quorate explain {cluster}",
-                wait.timeout
+                "not finished after {} s; the operator continues: {}",
+                wait.timeout,
+                backend.command("explain", &known)
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -10,6 +10,7 @@ use crate::api::convert::HANDOVER_ANNOTATION;
 use crate::api::status::{MemberStatus, MigrationKind, MigrationStage};
 use crate::certificates::{Identity, Policy, Usage};
 use crate::cli::backend::{Backend, KnownCluster};
+use crate::cli::describe;
 use crate::etcd_client::Listed;
 use crate::operator::reconciler::certificates::{CLIENT, PEER, Side};
 use crate::planner::spec::MinorVersion;
@@ -93,12 +94,18 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     if let (Some(directory), Some(new)) = (&options.certificates, &new_member) {
         if options.request.change.dry_run {
             let action = format!("issue the certificates of {} into {}", new.name, directory.display());
-            return dry_run::print(&known, &action, Vec::new(), output);
+            return dry_run::print(&*backend, &known, &action, Vec::new(), output).await;
         }
         issue(&*backend, &known, new, directory).await?;
     }
     let handover = Handover {
-        steps: steps(&known, &members, new_member.as_ref(), options.certificates.as_ref()),
+        steps: steps(
+            &backend.command("handover", &known),
+            &known,
+            &members,
+            new_member.as_ref(),
+            options.certificates.as_ref(),
+        ),
         cluster: known.name.clone(),
     };
     table::print(&handover, output, |colors| handover.text(colors))
@@ -111,12 +118,17 @@ async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options, 
         (_, true) => ("Leave", Some(MigrationStage::Left), "remove the operator's members"),
         _ => ("Cancel", None, "remove the external members"),
     };
-    if options.leave && outside(known).all(|member| !member.is_healthy_voter()) {
-        bail!("no member would remain: {} has no healthy external voter", known.name);
-    }
+    let warning = if options.leave {
+        check_remaining_voters(known)?
+    } else {
+        None
+    };
     backend.require_operator()?;
     if options.request.change.dry_run {
-        return dry_run::print(known, action, Vec::new(), output);
+        return dry_run::print(backend, known, action, Vec::from_iter(warning), output).await;
+    }
+    if let Some(warning) = warning {
+        eprintln!("{warning}");
     }
     request::annotate(backend, known, HANDOVER_ANNOTATION, value).await?;
     let wait: &ChangeOptions = &options.request.change;
@@ -125,18 +137,39 @@ async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options, 
     }
     let is_done = |known: &KnownCluster| match &known.status.migration {
         Some(migration) if stage.is_some() => migration.stage() == stage && settled(known),
-        _ => stage.is_none() && settled(known) && outside(known).next().is_none(),
+        _ => stage.is_none() && settled(known) && known.external_members().next().is_none(),
     };
     follow(backend, &known.name, wait, |_| None, is_done).await?;
     if options.cancel {
         request::annotate(backend, known, HANDOVER_ANNOTATION, "").await?;
     }
-    eprintln!("{}: done; kubectl quorate handover {0} shows the next step", known.name);
+    eprintln!(
+        "{}: done; {} shows the next step",
+        known.name,
+        backend.command("handover", known)
+    );
     Ok(())
 }
 
-fn outside(known: &KnownCluster) -> impl Iterator<Item = &MemberStatus> {
-    known.status.members.iter().filter(|member| member.client_url.is_some())
+/// Fails if no voter would remain after the operator's members have left. Returns a warning if fewer remain than leave.
+fn check_remaining_voters(known: &KnownCluster) -> anyhow::Result<Option<String>> {
+    let leaving = known.status.members.len() - known.external_members().count();
+    let remaining = known
+        .external_members()
+        .filter(|member| member.is_healthy_voter())
+        .count();
+    ensure!(
+        remaining > 0,
+        "no member would remain: {} has no healthy external voter",
+        known.name
+    );
+    Ok((remaining < leaving).then(|| {
+        format!(
+            "warning: {leaving} members leave, but only {remaining} healthy voters remain, so the cluster will tolerate \
+             {} failures",
+            (remaining - 1) / 2
+        )
+    }))
 }
 
 /// The member list with peer URLs, from any member that responds.
@@ -147,7 +180,7 @@ async fn list(backend: &dyn Backend, known: &KnownCluster) -> anyhow::Result<Vec
         let listed = async { Ok::<_, anyhow::Error>(connections.member(endpoint).await?.members().await?) };
         match listed.await {
             Ok(members) => return Ok(members),
-            Err(error) => problems.push(format!("{}: {error:#}", endpoint.name)),
+            Err(error) => problems.push(format!("{}: {}", endpoint.name, describe::error(error))),
         }
     }
     bail!("no member of {} responds: {}", known.name, problems.join("; "))
@@ -254,7 +287,9 @@ fn required_version(known: &KnownCluster) -> String {
     })
 }
 
+/// `command` runs this command for the cluster.
 fn steps(
+    command: &str,
     known: &KnownCluster,
     members: &[Listed],
     new_member: Option<&NewMember>,
@@ -269,14 +304,22 @@ fn steps(
         .map(|m| m.name.as_str())
         .collect();
     let alarms: Vec<&String> = all.iter().flat_map(|m| &m.alarms).collect();
-    let healthy_outside: Vec<&MemberStatus> = outside(known).filter(|m| m.is_healthy_voter()).collect();
-    let own = all.len() - outside(known).count();
+    let healthy_outside: Vec<&MemberStatus> = known.external_members().filter(|m| m.is_healthy_voter()).collect();
+    let own = all.len() - known.external_members().count();
     let left = stage == Some(MigrationStage::Left);
     // As many as will leave.
     let desired = own.max(1);
     let has_joined = new_member.is_none_or(|new| healthy_outside.iter().any(|member| member.name == new.name));
-    let names = |members: &[&MemberStatus]| members.iter().map(|m| m.name.clone()).collect::<Vec<_>>().join(", ");
-    let urls: Vec<&str> = outside(known)
+    let names: Vec<&str> = healthy_outside.iter().map(|member| member.name.as_str()).collect();
+    let list = |items: &[&str], separator| {
+        if items.is_empty() {
+            "none yet".to_owned()
+        } else {
+            items.join(separator)
+        }
+    };
+    let urls: Vec<&str> = known
+        .external_members()
         .filter_map(|member| member.client_url.as_deref())
         .collect();
     let step = |title: &str, done: Option<bool>, state: String, commands: Vec<String>| Step {
@@ -285,9 +328,8 @@ fn steps(
         state,
         commands,
     };
-    let request = |flag: &str| vec![format!("kubectl quorate handover {name} {flag}")];
-    let example =
-        format!("kubectl quorate handover {name} --member NAME --peer-url https://HOST:2380 --certificates DIRECTORY");
+    let request = |flag: &str| vec![format!("{command} {flag}")];
+    let example = format!("{command} --member NAME --peer-url https://HOST:2380 --certificates DIRECTORY");
     vec![
         step(
             "the cluster is healthy",
@@ -311,10 +353,10 @@ fn steps(
             "your members join, one at a time",
             Some(healthy_outside.len() >= desired && has_joined),
             format!(
-                "{} of {desired} are healthy voters {}; the operator promotes each when it has caught up. Between two additions, etcd \
+                "{} of {desired} are healthy voters ({}); the operator promotes each when it has caught up. Between two additions, etcd \
                  returns \"unhealthy cluster\" for a few seconds: retry the command",
                 healthy_outside.len(),
-                names(&healthy_outside)
+                list(&names, ", ")
             ),
             match new_member {
                 Some(new) => new.commands(members, directory),
@@ -324,7 +366,7 @@ fn steps(
         step(
             "all clients use the endpoints of your members",
             None,
-            format!("only you can check this; endpoints: {}", urls.join(",")),
+            format!("only you can check this; endpoints: {}", list(&urls, ",")),
             Vec::new(),
         ),
         step(

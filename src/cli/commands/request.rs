@@ -165,6 +165,11 @@ pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, out
             .context("there is no other healthy voter")?,
     };
     let value = format!("{to} {}", token());
+    let action = if known.status.leader.as_ref() == Some(&to) {
+        format!("change nothing, because {to} is the leader")
+    } else {
+        format!("transfer the leadership to {to}")
+    };
     let done = |known: &KnownCluster| settled(known) && known.status.leader.as_ref() == Some(&to);
     request_and_wait(
         &*backend,
@@ -174,7 +179,7 @@ pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, out
         Change {
             annotation: MOVE_LEADER_ANNOTATION,
             value,
-            action: format!("transfer the leadership to {to}"),
+            action,
         },
         |_| None,
         done,
@@ -184,13 +189,6 @@ pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, out
 
 pub(super) async fn replace(selection: &Selection, options: &Replace, output: Format) -> anyhow::Result<()> {
     let (backend, known) = open(selection, &options.request).await?;
-    if known.is_external() {
-        bail!(
-            "the members of {} are external: replace {} where it runs",
-            known.name,
-            options.member
-        );
-    }
     let names: Vec<&str> = known.status.members.iter().map(|member| member.name.as_str()).collect();
     let member = &options.member;
     if !names.contains(&member.as_str()) {
@@ -198,6 +196,12 @@ pub(super) async fn replace(selection: &Selection, options: &Replace, output: Fo
             "--member {member}: not a member of {}; members: {}",
             known.name,
             names.join(", ")
+        );
+    }
+    if known.external_members().any(|external| external.name == *member) {
+        bail!(
+            "--member {member}: this member of {} is external, so replace it where it runs",
+            known.name
         );
     }
     let gone = |known: &KnownCluster| known.status.members.iter().all(|listed| listed.name != *member);
@@ -224,8 +228,9 @@ pub(super) async fn recover(selection: &Selection, options: &Recover, output: Fo
     let proposed = known.status.recovery.as_ref().map(|recovery| &recovery.hash);
     if proposed != Some(hash) {
         bail!(
-            "--approve {hash}: {} has no such recovery plan now; kubectl quorate explain shows its state",
-            known.name
+            "--approve {hash}: {} has no such recovery plan now; {} shows its state",
+            known.name,
+            backend.command("explain", &known)
         );
     }
     request_and_wait(
@@ -285,7 +290,7 @@ async fn request_and_wait(
         action,
     } = change;
     if request.change.dry_run {
-        return dry_run::print(known, &action, Vec::new(), output);
+        return dry_run::print(backend, known, &action, Vec::new(), output).await;
     }
     annotate(backend, known, annotation, &value).await?;
     // If the approved data is unusable, the operator offers another plan and waits.
@@ -301,12 +306,12 @@ async fn request_and_wait(
             true,
         ),
     };
+    let explain = backend.command("explain", &known);
     if let Some(offer) = other_plan(&known) {
         bail!(
-            "plan {value} was not carried out. The operator offers plan {} instead: {}; kubectl quorate explain {} shows its data loss",
+            "plan {value} was not carried out. The operator offers plan {} instead: {}; {explain} shows its data loss",
             offer.hash,
-            offer.plan,
-            known.name
+            offer.plan
         );
     }
     let outcome = Outcome {
@@ -324,9 +329,6 @@ async fn request_and_wait(
             outcome.members.join(", "),
             outcome.leader.as_deref().unwrap_or("none")
         ),
-        false => format!(
-            "{}: requested; kubectl quorate explain shows the progress\n",
-            outcome.cluster
-        ),
+        false => format!("{}: requested; {explain} shows the progress\n", outcome.cluster),
     })
 }

@@ -25,7 +25,7 @@ use crate::planner::ClusterId;
 use crate::planner::backup::{Lineage, Phase, Run};
 use crate::planner::continuous::Target as When;
 use anyhow::{Context, bail};
-use clap::Args;
+use clap::{ArgGroup, Args};
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
@@ -40,19 +40,15 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 const LISTED_MAX: usize = 10;
 
 #[derive(Debug, Clone, Args)]
+#[command(group(ArgGroup::new("mode").required(true)))]
 pub struct Options {
     /// Name of the cluster; optional if there is only one.
     pub cluster: Option<String>,
     /// Print the data loss, and the manifest of a new cluster. Nothing is restored
-    #[arg(
-        long,
-        alias = "plan",
-        required_unless_present = "in_place",
-        conflicts_with = "in_place"
-    )]
+    #[arg(long, alias = "plan", group = "mode")]
     pub manifest: bool,
     /// Roll the running cluster back. Its name, Service and certificates stay
-    #[arg(long, requires = "data", conflicts_with = "into")]
+    #[arg(long, group = "mode", requires = "data", conflicts_with = "into")]
     pub in_place: bool,
     /// Do not ask for confirmation
     #[arg(long, requires = "in_place")]
@@ -76,8 +72,12 @@ pub struct Options {
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Plan {
+    /// The snapshot that the other fields describe, or else the policy.
     backup: String,
-    /// Set if `backup` is a policy.
+    /// The policy whose archive is replayed. The restore names it instead of the snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policy: Option<String>,
+    /// Set together with `policy`.
     #[serde(skip)]
     cluster_id: Option<ClusterId>,
     /// How far the archive is replayed on top of the backup.
@@ -104,6 +104,13 @@ struct Plan {
     manifest: Value,
     /// The backup policies of the new cluster.
     policies: Vec<Value>,
+}
+
+impl Plan {
+    /// The EtcdBackup that the restore names.
+    fn source(&self) -> &str {
+        self.policy.as_ref().unwrap_or(&self.backup)
+    }
 }
 
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
@@ -168,19 +175,26 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     {
         bail!("--at {target}: the cluster has only reached revision {current}");
     }
-    let mut plan = match window {
-        Some(window) => Plan {
+    let base = window
+        .zip(point)
+        .and_then(|(window, point)| point::expected_base(window, point, &runs));
+    let base = base.and_then(|run| objects.iter().find(|object| object.name_any() == run.name));
+    let mut plan = match (window, base) {
+        (Some(window), None) => Plan {
             backup: name.clone(),
             artifact: format!("timeline {} of the archive", window.timeline),
-            cluster_id: window.cluster_id,
             revision: window.first,
             revision_known: current.max(known.status.revision_high_water),
             revision_is_current: current.is_some(),
             alternatives,
             ..Plan::default()
         },
-        None => plan(&known, &backup, current, lineage, alternatives)?,
+        _ => plan(&known, base.unwrap_or(&backup), current, lineage, alternatives)?,
     };
+    if let Some(window) = window {
+        plan.policy = Some(name);
+        plan.cluster_id = window.cluster_id;
+    }
     if let Some(why) = unchecked
         .as_ref()
         .filter(|_| options.in_place && !options.change.dry_run)
@@ -191,7 +205,9 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     if let Some(point) = point {
         plan.target = Some(point);
         plan.revisions_lost = match point {
-            When::Revision(revision) => plan.revision_known.map(|highest| (highest - revision).max(0)),
+            When::Revision(revision) if window.is_none_or(|window| window.cluster_id == lineage.cluster_id) => {
+                plan.revision_known.map(|highest| (highest - revision).max(0))
+            }
             _ => None,
         };
     }
@@ -345,6 +361,7 @@ fn plan(
     }
     Ok(Plan {
         target: None,
+        policy: None,
         cluster_id: None,
         artifact: artifact.uri,
         size_bytes: artifact.size_bytes,
@@ -357,8 +374,9 @@ fn plan(
             .and_then(|at| i64::try_from(at.0 / 1000).ok())
             .map(|at| now() - at),
         revision_known: highest,
+        // A restore changes the cluster id, and skips revisions.
         revisions_lost: highest
-            .filter(|_| lineage.owns(&run))
+            .filter(|_| lineage.owns(&run) && run.stored.cluster_id == lineage.cluster_id)
             .map(|highest| (highest - artifact.revision).max(0)),
         revision_is_current: current.is_some(),
         warnings,
@@ -392,8 +410,8 @@ fn summary(plan: &Plan) -> Vec<String> {
         },
         "revisions are bumped and history is marked as compacted, so watchers list again".to_owned(),
     ];
-    if plan.cluster_id.is_some() {
-        lines.splice(..3, [format!("{}: {}", plan.backup, plan.artifact)]);
+    if let Some(policy) = &plan.policy {
+        lines.splice(..3, [format!("{policy}: starting from {}", plan.artifact)]);
     }
     lines.extend(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines

@@ -3,6 +3,7 @@
 use crate::cli::backend::Operator;
 use crate::operator::runtime::kubernetes::names::{CLUSTER, RELEASE};
 use crate::planner::Timestamp;
+use anyhow::Context;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::ListParams;
@@ -20,13 +21,13 @@ pub async fn releases(client: &Client, namespace: &str) -> Result<BTreeSet<(Stri
         .collect())
 }
 
-pub async fn find(client: &Client, namespace: &str) -> Option<Operator> {
+pub async fn find(client: &Client, namespace: &str) -> anyhow::Result<Operator> {
     let mut specs = Vec::new();
-    for (namespace, lease) in releases(client, namespace).await.ok()? {
+    for (namespace, lease) in releases(client, namespace).await? {
         let leases: Api<Lease> = Api::namespaced(client.clone(), &namespace);
-        specs.push(leases.get(&lease).await.ok()?.spec?);
+        specs.push(leases.get(&lease).await?.spec.unwrap_or_default());
     }
-    of_leases(specs)
+    of_leases(specs).with_context(|| format!("no operator has managed a cluster in namespace {namespace} yet"))
 }
 
 /// Of several operators, the one that renewed its Lease longest ago counts.

@@ -4,7 +4,7 @@
 
 use super::{Options, Plan, summary};
 use crate::api::convert::{RECOVER_ANNOTATION, RESTORE_ANNOTATION};
-use crate::api::status::ClusterPhase;
+use crate::api::status::{ClusterPhase, MigrationKind, MigrationStatus};
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::commands::follow::{ChangeOptions, follow, settled};
 use crate::cli::commands::request::{annotate, token};
@@ -43,9 +43,14 @@ pub(super) async fn run(
         _ if known.is_external() => {
             bail!("the members of {name} are external: restore it where it runs, or into a new cluster with --manifest")
         }
+        _ if is_migrating(known) => {
+            bail!(
+                "{name} is being adopted or handed over: finish or undo that, or restore into a new cluster with --manifest"
+            )
+        }
         Some(ClusterPhase::QuorumLost) => bail!(
             "{name} has no quorum: set spec.recovery.from to Backup and spec.recovery.backupRef.name to {}, then approve the plan",
-            plan.backup
+            plan.source()
         ),
         Some(
             phase @ (ClusterPhase::Paused
@@ -64,12 +69,17 @@ pub(super) async fn run(
             } else {
                 "back up the current state, then "
             };
+            let state = plan
+                .target
+                .map_or_else(|| plan.source().to_owned(), |target| target.to_string());
             return dry_run::print(
+                backend,
                 known,
-                &format!("{first}roll back to {}", plan.backup),
+                &format!("{first}roll back to {state}"),
                 summary(plan),
                 output,
-            );
+            )
+            .await;
         }
         _ if !options.yes && !std::io::stdin().is_terminal() => bail!(
             "{}\nto restore without a terminal, confirm with --yes",
@@ -91,7 +101,7 @@ pub(super) async fn run(
         .plus(VALIDITY.max(Duration::from_secs(options.change.timeout)));
     let request = format!(
         "{} {} {:.4} until={} {at}{skip}",
-        plan.backup,
+        plan.source(),
         token(),
         short_hash(&jiff::Timestamp::now().to_string()),
         until.exact()
@@ -107,7 +117,7 @@ pub(super) async fn run(
     annotate(backend, known, RECOVER_ANNOTATION, &hash).await?;
     let mut outcome = Outcome {
         cluster: name.clone(),
-        backup: plan.backup.clone(),
+        backup: plan.source().to_owned(),
         plan: approved,
         done: false,
         revision: None,
@@ -141,8 +151,17 @@ pub(super) async fn run(
                 replayed.unwrap_or_default()
             )
         }
-        false => format!("{name}: the restore is approved; kubectl quorate explain {name} shows its progress\n"),
+        false => format!(
+            "{name}: the restore is approved; {} shows its progress\n",
+            backend.command("explain", known)
+        ),
     })
+}
+
+/// Whether the cluster has external members, or may get them.
+fn is_migrating(known: &KnownCluster) -> bool {
+    let kind = known.status.migration.as_ref().and_then(MigrationStatus::kind);
+    kind == Some(MigrationKind::Handover) || known.external_members().next().is_some()
 }
 
 /// Why the operator does not continue with the request, or with the plan that has this hash.
@@ -192,10 +211,10 @@ async fn confirm(
     .await?;
     let offer = offer(&now).with_context(|| refusal(&now, None).unwrap_or_default().to_owned())?;
     // The operator offers an older backup in place of an unusable one, and has plans of its own if quorum is lost meanwhile.
-    if now.status.phase() == Some(ClusterPhase::QuorumLost) || !offer.restores_backup(&plan.backup) {
+    if now.status.phase() == Some(ClusterPhase::QuorumLost) || !offer.restores_backup(plan.source()) {
         bail!(
             "{} cannot be restored; the operator offers instead: {}",
-            plan.backup,
+            plan.source(),
             offer.plan
         );
     }

@@ -45,7 +45,7 @@ pub(super) fn add(
             json!({ "replicas": known.status.replicas | 1 })
         }
     };
-    spec["bootstrap"] = json!({ "restore": { "backupRef": { "name": plan.backup } } });
+    spec["bootstrap"] = json!({ "restore": { "backupRef": { "name": plan.source() } } });
     if let Some(id) = plan.cluster_id {
         spec["bootstrap"]["restore"]["clusterID"] = id.to_string().into();
     }

@@ -2,7 +2,7 @@
 
 use crate::api::continuous::ARCHIVING;
 use crate::api::{EtcdBackup, convert};
-use crate::planner::backup::Run;
+use crate::planner::backup::{Phase, Run};
 use crate::planner::continuous::{self, Target, Window};
 use anyhow::{Context, bail};
 
@@ -45,6 +45,20 @@ pub(super) fn find(objects: &[EtcdBackup], target: Target) -> anyhow::Result<(St
         .find(is_its_policy)
         .and_then(|policy| policy.metadata.name.clone());
     Ok((policy.context("the policy of that window is gone")?, target))
+}
+
+/// The newest usable backup that precedes the target in its window. The catalog chooses another one if this one cannot be read.
+pub(super) fn expected_base<'a>(window: &Window, target: Target, runs: &'a [Run]) -> Option<&'a Run> {
+    let precedes = |run: &Run| match target {
+        Target::Revision(revision) => run.stored.revision <= revision,
+        Target::Time(time) => run.completed.is_some_and(|completed| completed <= time),
+        Target::Latest | Target::AtLeast(_) => true,
+    };
+    let is_inside = |run: &Run| (window.first..=window.last).contains(&run.stored.revision);
+    runs.iter()
+        .filter(|run| run.phase == Phase::Completed && run.stored.cluster_id == window.cluster_id)
+        .filter(|run| run.name == window.base || (is_inside(run) && precedes(run)))
+        .max_by_key(|run| (run.stored.revision, run.completed))
 }
 
 /// The last revision that the archive adds to a backup.
