@@ -472,6 +472,18 @@ async fn cluster_returns_to_a_time_and_survives_the_loss_of_all_data() {
     assert_eq!(copy.lease_time_to_live(lease, None).await.unwrap().granted_ttl(), 777);
     assert_eq!(copy.role_list().await.unwrap().roles(), ["reader"]);
 
+    // The JSON describes the snapshot, while the manifest names the policy.
+    let plan = cluster.expect(&format!("restore db --manifest --at {time} -o json"), &[]);
+    let plan = &plan[plan.find('{').unwrap()..=plan.rfind('}').unwrap()];
+    let plan: Value = serde_json::from_str(plan).unwrap();
+    assert!(plan["backup"].as_str().unwrap().starts_with("policy-"), "{plan}");
+    assert!(
+        plan["verified"].is_string() && plan["sizeBytes"].as_i64() > Some(0),
+        "{plan}"
+    );
+    let restore = &plan["manifest"]["spec"]["bootstrap"]["restore"];
+    assert_eq!(restore["backupRef"]["name"], "policy");
+
     cluster.expect(&format!("restore db --in-place --yes --at {time}"), &["replayed up to"]);
     cluster.wait_for_value("db", "a", "good").await;
     let roles = cluster.client_of("db").await.unwrap().role_list().await.unwrap();
@@ -502,7 +514,10 @@ async fn optional_restore_starts_empty_once_and_then_brings_the_data_back() {
     let fields = "replicas: 1, bootstrap: {restore: {backupRef: {name: policy}, optional: true}}";
     cluster.write_manifest(&manifest(fields));
     let store = cluster.path("backups");
-    assert!(list_backups(&store, "table").contains("holds nothing"));
+    let missing = test_support::try_run(Command::new(QUORATE).arg("backups").arg(&store), "");
+    assert!(missing.unwrap_err().contains("cannot read"));
+    let empty = tempfile::tempdir().unwrap();
+    assert!(list_backups(empty.path(), "table").contains("holds nothing"));
 
     // A store that cannot be read is not an empty store.
     std::os::unix::fs::symlink(&store, &store).unwrap();

@@ -127,11 +127,18 @@ pub struct DownloadArgs {
     /// with --artifact, that snapshot]
     #[arg(long, value_name = "WHEN", value_parser = super::when::parse_when)]
     pub at: Option<Target>,
-    /// Snapshot file to write
-    #[arg(long = "output-file", alias = "into", value_name = "FILE")]
+    /// Snapshot file to write. An existing file is replaced once the snapshot is complete
+    #[arg(long = "output-file", short = 'O', alias = "into", value_name = "FILE")]
     pub into: PathBuf,
-    #[command(flatten)]
-    pub mounts: Mounts,
+    /// Directory with the Secrets that the JSON names, as DIR/SECRET/ENTRY [default: /run/quorate/secrets if it exists, or else .]
+    #[arg(long, value_name = "DIR")]
+    pub secrets: Option<PathBuf>,
+    /// Mount path of the volume of destination.pvc
+    #[arg(long, default_value = VOLUME)]
+    pub volume: PathBuf,
+    /// Has no effect. Earlier releases accepted it
+    #[arg(long, hide = true)]
+    pub spool: Option<PathBuf>,
 }
 
 /// Read the history of some keys from a store, for `kubectl quorate`.
@@ -276,10 +283,14 @@ pub async fn read_history(options: &ReadArgs) -> anyhow::Result<()> {
     Ok(std::io::Write::flush(&mut std::io::stdout())?)
 }
 
-/// Opens the value of `--source` for a user, who may name any directory and any address.
+/// Opens a location from the command line, where a user may name any directory and any address.
 pub fn open_source(source: &str, secrets: &Path, volume: &Path) -> anyhow::Result<StoreLocation> {
     let store = super::address::parse(source, |name| std::env::var(name).ok())
-        .map_err(|why| anyhow!("--source is not a backup location: {why}"))?;
+        .map_err(|why| anyhow!("{source:?} is not a backup location: {why}"))?;
+    // A mistyped path or a missing mount must not look like an empty store.
+    if let Some(directory) = &store.directory {
+        std::fs::metadata(&directory.path).with_context(|| format!("cannot read {}", directory.path))?;
+    }
     let context = match store.pvc {
         Some(_) => StoreContext::Pod(volume),
         None => StoreContext::Local(Path::new("")),
@@ -327,7 +338,9 @@ fn access(directory: &Path) -> anyhow::Result<Access> {
 
 /// Downloads a backup as a snapshot file, which is removed if it differs from the manifest.
 pub async fn download(options: &DownloadArgs, etcdutl: &Etcdutl) -> anyhow::Result<()> {
-    let location = open_source(&options.source, &options.mounts.secrets, &options.mounts.volume)?;
+    let mounted = Some(Path::new(SECRETS)).filter(|directory| directory.is_dir());
+    let secrets = options.secrets.as_deref().or(mounted).unwrap_or(Path::new("."));
+    let location = open_source(&options.source, secrets, &options.volume)?;
     let selection = BackupFilter {
         key: options.key.clone(),
         target: options.at,
