@@ -103,7 +103,7 @@ async fn wait_for_expiry(local: &LocalCluster, store: &Store) -> anyhow::Result<
     loop {
         let log = local.log();
         let verified = log.lines().filter(|line| line.contains("read back and verified"));
-        let mut names = verified.filter_map(|line| line.split(' ').find(|word| word.starts_with("policy-")));
+        let mut names = verified.filter_map(|line| line.split([' ', ':']).find(|word| word.starts_with("policy-")));
         let (first, listing) = (names.next().context("no backup")?, store.listing().await?);
         if names.any(|later| later != first && listing.contains(later)) && !listing.contains(first) {
             return Ok("nothing is left of an expired backup");
