@@ -82,7 +82,26 @@ impl Cluster {
         cluster.wait_available(Duration::from_secs(180)).await?;
         cluster.time_to_available = Some(start.elapsed());
         cluster.wait_settled(members, Duration::from_secs(120)).await?;
+        cluster.wait_routed().await?;
         Ok(cluster)
+    }
+
+    /// kube-proxy refuses connections to the client Service until it has seen a ready pod.
+    async fn wait_routed(&self) -> anyhow::Result<()> {
+        let service = self.k8s.get(&["-n", &self.namespace, "service", &self.name]).await?;
+        let address = text(&service["spec"]["clusterIP"]);
+        let connect = || async {
+            let stream = tokio::net::TcpStream::connect((address.as_str(), 2379));
+            tokio::time::timeout(Duration::from_secs(2), stream).await??;
+            Ok(())
+        };
+        self.k8s
+            .wait_until(
+                Duration::from_secs(60),
+                "the client Service accepts connections",
+                connect,
+            )
+            .await
     }
 
     pub async fn wait_available(&self, timeout: Duration) -> anyhow::Result<()> {
