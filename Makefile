@@ -14,9 +14,9 @@ COUNT ?= 2000
 # The main job: install, create, lose a volume, scale, lose quorum, back up continuously to S3, restore.
 KUBE_SHORT = install quick-start volume-deleted scale acknowledged quorum-lost continuous rbac
 SUITES ?= ci simulate-operator schema-edits mutants fuzz powercuts e2e-local e2e-stores e2e-kube e2e-gitops e2e-kubernetes-store e2e-dockerfile \
-  overload chaos conformance
+  e2e-install overload chaos conformance
 
-.PHONY: ci test-all list-suites schema-edits e2e-dockerfile \
+.PHONY: ci test-all list-suites schema-edits e2e-dockerfile e2e-install \
   help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bench bench-size large conformance
 
@@ -118,6 +118,9 @@ e2e-kube-short: test-images ## run the main job on the oldest supported Kubernet
 
 e2e-dockerfile: ## build both images from a fresh clone with the Dockerfile's builder stage (needs root and buildah)
 	e2e/dockerfile.sh
+
+e2e-install: package ## install the binary outside the checkout, from the packages and from a git URL, and run its demo
+	e2e/install.sh
 
 e2e-gitops: kube-tools test-images ## let Argo CD, Flux and cert-manager manage clusters (needs root, git and redis-server; MINUTES=60)
 	e2e/tools/gitops.sh $(TOOLS)
