@@ -55,8 +55,12 @@ async fn change_resources(cluster: &Cluster) -> anyhow::Result<String> {
     cluster.patch(patch).await?;
     let probe = || async {
         for pod in member_pods(cluster).await? {
-            let mut statuses = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
-            let member = statuses.find(|status| status["name"] == "etcd").context("no status")?;
+            // A kubelet that cannot resize containers reports no resources, and runs those of the spec.
+            let lists = [&pod["status"]["containerStatuses"], &pod["spec"]["containers"]];
+            let mut containers = lists.into_iter().filter_map(Value::as_array).flatten();
+            let member = containers
+                .find(|container| container["name"] == "etcd" && !container["resources"].is_null())
+                .context("no resources")?;
             ensure!(
                 member["resources"]["requests"]["cpu"] == "150m",
                 "{}",
