@@ -1,5 +1,8 @@
 //! Writes the initial corpus of all targets, based on ordinary data.
 
+// Without a sanitizer, libFuzzer provides the functions that the instrumented code calls.
+use libfuzzer_sys as _;
+
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use proto::etcdserverpb as pb;
