@@ -179,7 +179,7 @@ impl KnownCluster {
     /// Whether all members run outside the operator.
     pub fn is_external(&self) -> bool {
         let members = &self.status.members;
-        !members.is_empty() && members.iter().all(|member| member.client_url.is_some())
+        !members.is_empty() && self.external_members().count() == members.len()
     }
 
     /// The members that run outside the operator.
@@ -197,8 +197,7 @@ impl KnownCluster {
     }
 
     fn external_endpoints(&self) -> impl Iterator<Item = MemberEndpoint> {
-        let members = self.status.members.iter();
-        members.filter_map(|member| {
+        self.external_members().filter_map(|member| {
             Some(MemberEndpoint {
                 name: member.name.clone(),
                 url: member.client_url.clone()?,

@@ -175,26 +175,30 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     {
         bail!("--at {target}: the cluster has only reached revision {current}");
     }
-    let base = window
-        .zip(point)
-        .and_then(|(window, point)| point::expected_base(window, point, &runs));
-    let base = base.and_then(|run| objects.iter().find(|object| object.name_any() == run.name));
-    let mut plan = match (window, base) {
-        (Some(window), None) => Plan {
-            backup: name.clone(),
-            artifact: format!("timeline {} of the archive", window.timeline),
-            revision: window.first,
-            revision_known: current.max(known.status.revision_high_water),
-            revision_is_current: current.is_some(),
-            alternatives,
-            ..Plan::default()
-        },
-        _ => plan(&known, base.unwrap_or(&backup), current, lineage, alternatives)?,
+    let mut plan = match window.zip(point) {
+        None => plan(&known, &backup, current, lineage, alternatives)?,
+        Some((window, point)) => {
+            let base = point::expected_base(window, point, &runs)
+                .and_then(|run| objects.iter().find(|object| object.name_any() == run.name));
+            let start = match base {
+                Some(base) => plan(&known, base, current, lineage, alternatives)?,
+                None => Plan {
+                    backup: name.clone(),
+                    artifact: format!("timeline {} of the archive", window.timeline),
+                    revision: window.first,
+                    revision_known: current.max(known.status.revision_high_water),
+                    revision_is_current: current.is_some(),
+                    alternatives,
+                    ..Plan::default()
+                },
+            };
+            Plan {
+                policy: Some(name),
+                cluster_id: window.cluster_id,
+                ..start
+            }
+        }
     };
-    if let Some(window) = window {
-        plan.policy = Some(name);
-        plan.cluster_id = window.cluster_id;
-    }
     if let Some(why) = unchecked
         .as_ref()
         .filter(|_| options.in_place && !options.change.dry_run)

@@ -244,21 +244,24 @@ impl Sources {
         is_live_enough: Sufficiency<'_>,
         is_enough: Sufficiency<'_>,
     ) -> anyhow::Result<Excerpt> {
-        let mut found = Err("the backups were requested".to_owned());
+        let mut found = None;
         if !self.prefers_stored {
             let file = scratch()?;
             let appended = self.append_live(&file, Some(1), None).await;
             found = match appended.and_then(|()| Ok(Excerpt::open(file)?)) {
                 Ok(excerpt) if self.stores.is_empty() || is_live_enough(&excerpt)? => return Ok(excerpt),
-                Ok(excerpt) => Ok(excerpt),
+                Ok(excerpt) => Some(excerpt),
                 Err(error) if self.stores.is_empty() => return Err(error),
-                Err(error) => Err(describe::error(error)).inspect_err(|why| eprintln!("warning: {why}")),
+                Err(error) => {
+                    eprintln!("warning: {}", describe::error(error));
+                    None
+                }
             };
         }
         for since in [SystemEnvironment.timestamp().0.saturating_sub(LOOK_BACK), 0] {
             let file = match self.stored(Span::Since(since)).await {
                 Ok(file) => file,
-                Err(error) if found.is_err() => return Err(error),
+                Err(error) if found.is_none() => return Err(error),
                 Err(error) => {
                     eprintln!("warning: older history cannot be read: {}", describe::error(error));
                     break;
@@ -280,8 +283,8 @@ impl Sources {
             if is_enough(&excerpt)? {
                 return Ok(excerpt);
             }
-            found = Ok(excerpt);
+            found = Some(excerpt);
         }
-        found.map_err(|why| anyhow!(why))
+        found.context("no source has any history")
     }
 }
