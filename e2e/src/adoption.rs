@@ -287,7 +287,13 @@ async fn hand_over(
             members.any(|m| m.name == name && m.role == "Voter" && m.health == "Healthy")
         };
         local.wait_until(&format!("{name} joins"), TIMEOUT, has_joined).await?;
+        let preview = handover(&["--leave", "--dry-run"]).await?;
+        let warns = preview.contains("the cluster shrinks");
+        ensure!(warns == (n < 2), "after {name} has joined: {preview}");
     }
+    let replace = ["replace", "db", "--member", "new0", "--dir", &directory];
+    let refusal = local.quorate(&replace).await?.stderr;
+    ensure!(refusal.contains("is external"), "replacing new0: {refusal}");
     handover(&["--leave"]).await?;
     wait(local, "Left", 3).await?;
     local.access()?.wait_for_leader(3, TIMEOUT).await?;

@@ -35,6 +35,20 @@ async fn status_lists_all_namespaces_and_errors_name_the_missing_permission() {
     assert_eq!(listed[1]["namespace"], "team");
     assert_eq!(run("plan -f x --exit-code --mistyped").status.code(), Some(1));
 
+    // The API server validates the backup of a dry run, and does not store it.
+    let policy = json!({
+        "clusterRef": { "name": "db" },
+        "schedule": "0 3 * * *",
+        "destination": { "pvc": { "claimName": "backups" } },
+    });
+    plane.create("EtcdBackup", "default", "policy", &policy).await.unwrap();
+    for (name, is_valid) in [("trial", true), ("policy", false), ("Not_A_Name", false)] {
+        let output = run(&format!("backup db -n default --name {name} --dry-run"));
+        assert_eq!(output.status.success(), is_valid, "{name}: {}", output_text(&output));
+    }
+    let stored = server.kubectl(&["get", "etcdbackups", "-n", "default", "-o", "name"]);
+    assert_eq!(stored.trim(), "etcdbackup.quorate.dev/policy");
+
     server.kubectl(&[
         "create",
         "role",
@@ -59,6 +73,10 @@ async fn status_lists_all_namespaces_and_errors_name_the_missing_permission() {
         ("status -A", r#"cannot list resource "etcdclusters""#),
         ("top plain -n default", r#"cannot get resource "pods/portforward""#),
         ("defrag db -n default", r#"cannot patch resource "etcdclusters""#),
+        (
+            "backup db -n default --dry-run",
+            r#"cannot create resource "etcdbackups""#,
+        ),
         ("undelete db -n default --prefix /a", r#"cannot get resource "secrets""#),
     ] {
         let error = output_text(&run(line));

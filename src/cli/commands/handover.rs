@@ -165,8 +165,8 @@ fn check_remaining_voters(known: &KnownCluster) -> anyhow::Result<Option<String>
     );
     Ok((remaining < leaving).then(|| {
         format!(
-            "warning: {leaving} members leave, but only {remaining} healthy voters remain, so the cluster will tolerate \
-             {} failures",
+            "warning: the cluster shrinks. Members that leave: {leaving}, healthy voters that remain: {remaining}, \
+             failures that it then tolerates: {}",
             (remaining - 1) / 2
         )
     }))
