@@ -560,7 +560,7 @@ fn lost_alarm_proposal_does_not_block_clients() {
 }
 
 #[test]
-fn all_members_compact() {
+fn all_members_compact_without_waiting_for_a_tick() {
     let mut world = World::new(3, 8, defaults);
     let leader = world.elect();
     for n in 0..50 {
@@ -582,9 +582,10 @@ fn all_members_compact() {
         world.node(leader).results.remove(&id),
         Some(Ok(Response::Compaction(_)))
     ));
-    world.ticks(20);
     for id in world.ids() {
-        assert_eq!(world.node(id).replica.state().reader().compact_revision(), 40);
+        let reader = world.node(id).replica.state().reader();
+        assert_eq!(reader.compact_revision(), 40);
+        assert_eq!(reader.compaction_hashes().len(), 1, "member {id} has not finished");
     }
     world.assert_same();
 }

@@ -287,7 +287,7 @@ impl<D: Disk> Replica<D> {
                     self.background.alarm_proposed = Some(now);
                 }
                 // The next tick continues it.
-                Action::CompactionScheduled { .. } => {}
+                Action::CompactionScheduled { .. } => self.start_compaction_step(),
                 Action::ClusterVersionChanged { from, to } => {
                     self.background.version_proposed = None;
                     if from.as_ref().is_some_and(|from: &Version| to < from) {

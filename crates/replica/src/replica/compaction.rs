@@ -1,6 +1,7 @@
 //! Compactions of the key history. Their steps read the records on the database thread, between commits.
 //!
 //! Invariants:
+//! - A compaction starts when it is applied, as in etcd: clients defragment and compare hashes right after one.
 //! - At most one step runs at a time, and none while a received database is loaded.
 //! - While entries are applied, a compaction reads no more than [`BUSY_BYTES_PER_SECOND`], unless the next one is waiting already.
 
@@ -48,7 +49,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// The store also knows of compactions that a restart interrupted, or that came with a snapshot or a restore.
-    fn start_compaction_step(&mut self) {
+    pub(super) fn start_compaction_step(&mut self) {
         let CompactionPace { items, bytes, .. } = self.compaction;
         // Each step adds changes that wait for the database.
         if items == 0 || bytes == 0 || self.state.backend().is_full() || self.snapshots.loading.is_some() {
