@@ -274,6 +274,7 @@ fn snapshots_are_consistent_on_slow_disks() {
     world.must_put(leader, "k0", "before");
     world.slow.insert(behind);
     world.ticks(3);
+    world.must_put(leader, "k1", "waits for the next commit");
     world.cut.insert(behind);
     for n in 0..400 {
         world.must_put(leader, &format!("k{}", n % 50), &n.to_string());
@@ -294,6 +295,9 @@ fn snapshots_are_consistent_on_slow_disks() {
     // First a commit to the replaced database finishes, then the new one is loaded.
     world.commit(behind);
     assert_eq!(world.node(behind).restored, 0);
+    world.ticks(2);
+    let waiting = world.node(behind).commits.len();
+    assert_eq!(waiting, 1, "the replaced database must get no further commit");
     world.commit(behind);
     assert_eq!(world.node(behind).restored, 1);
     assert_eq!(world.get(behind, "k0").as_deref(), Some("350"));
