@@ -166,6 +166,28 @@ fn commands_show_and_change_cluster() {
 
     check_exceeded_quota(&cluster);
     check_history_in_top(&cluster);
+    check_doctor_at_a_compaction(&cluster);
+}
+
+/// A member that has restarted no longer has the stored hash of a compaction, which the others return for its revision.
+fn check_doctor_at_a_compaction(cluster: &LocalCluster) {
+    let revision = cluster.plugin_json(&["top"])["revision"].to_string();
+    let (succeeded, output) = cluster.etcdctl(&["compact", "--physical", &revision]);
+    assert!(succeeded, "{output}");
+    let wait_for_comparison = || {
+        wait_for("doctor compares three members", || {
+            let (_, report, _) = cluster.run_plugin(&["doctor", "-o", "json"]);
+            let expected = format!("at revision {revision} on 3 members");
+            report.contains(&expected).then_some(()).ok_or(report)
+        });
+    };
+    wait_for_comparison();
+    let status = cluster.plugin_json(&["status"]);
+    let processes = status[0]["processes"]["members"].as_object().expect("processes");
+    let pid = processes.values().next().and_then(Value::as_i64).expect("a process");
+    let pid = nix::unistd::Pid::from_raw(i32::try_from(pid).expect("a process id"));
+    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).expect("kills");
+    wait_for_comparison();
 }
 
 /// Old versions and deleted keys count, but only those since the last compaction.

@@ -26,7 +26,7 @@ use futures_util::future::join_all;
 use kube::ResourceExt;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// How many values are sampled to check encryption at rest.
@@ -164,17 +164,24 @@ async fn query_all(connections: &MemberConnections, facts: &mut Facts) {
             break;
         }
     }
-    let at = members
+    let revisions: BTreeSet<i64> = members
         .iter()
         .filter_map(|member| member.status.as_ref().map(|status| status.revision))
-        .min();
-    if let Some(at) = at {
+        .collect();
+    // An idle cluster may be at the revision of a compaction, for which a member returns a stored hash if it has one. The hash of
+    // revision 0, the latest, is always computed.
+    let latest = (revisions.len() == 1).then_some(0);
+    for at in latest.into_iter().chain(revisions.first().copied()) {
         let hashes = connections
             .endpoints
             .iter()
             .map(|endpoint| async move { connections.member(endpoint).await.ok()?.hash_kv(at).await.ok() });
         for (member, hash) in members.iter_mut().zip(join_all(hashes).await) {
             member.hash = hash;
+        }
+        let hashes: Vec<_> = members.iter().filter_map(|member| member.hash).collect();
+        if hashes.windows(2).all(|pair| pair[0].is_comparable(pair[1])) {
+            break;
         }
     }
     if let Some(member) = first {
