@@ -296,6 +296,9 @@ async fn hand_over(
     ensure!(refusal.contains("is external"), "replacing new0: {refusal}");
     handover(&["--leave"]).await?;
     wait(local, "Left", 3).await?;
+    let cancel = ["handover", "db", "--cancel", "--dir", &directory];
+    let refusal = local.quorate(&cancel).await?.stderr;
+    ensure!(refusal.contains("have left"), "cancelling too late: {refusal}");
     local.access()?.wait_for_leader(3, TIMEOUT).await?;
     Ok(successors)
 }

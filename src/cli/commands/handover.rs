@@ -118,6 +118,13 @@ async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options, 
         (_, true) => ("Leave", Some(MigrationStage::Left), "remove the operator's members"),
         _ => ("Cancel", None, "remove the external members"),
     };
+    let current = known.status.migration.as_ref().and_then(|migration| migration.stage());
+    ensure!(
+        !options.cancel || current != Some(MigrationStage::Left),
+        "the operator's members have left {}, so --cancel would remove the members that clients use. To take the cluster back, \
+         delete the EtcdCluster and adopt it: see docs/runbooks/move.md",
+        known.name
+    );
     let warning = if options.leave {
         check_remaining_voters(known)?
     } else {
