@@ -168,10 +168,13 @@ fn since(catalog: &Catalog<'_>, time: u64) -> Vec<Point> {
         let own = timeline.bases(bases);
         for chain in own.chunk_by(|earlier, later| timeline.reach(earlier.revision) >= later.revision) {
             let start = chain.iter().rfind(|base| base.taken <= time).unwrap_or(&chain[0]);
-            let (timeline, revision) = (Some(timeline.directory.clone()), timeline.reach(start.revision));
+            let revision = timeline.reach(start.revision);
+            let has_gap = timeline.tip().is_some_and(|tip| tip.last > revision);
+            let note = has_gap.then(|| format!("warning: the archive has a gap after revision {revision}"));
             points.push(Point {
-                timeline,
+                timeline: Some(timeline.directory.clone()),
                 revision,
+                notes: Vec::from_iter(note),
                 ..Point::snapshot(start)
             });
         }
