@@ -576,6 +576,34 @@ async fn optional_restore_starts_empty_once_and_then_brings_the_data_back() {
 }
 
 #[tokio::test]
+async fn commands_report_a_damaged_snapshot_and_a_missing_segment() {
+    let cluster = LocalCluster::recording("replicas: 1", None).await;
+    let first = cluster.put("a", "one").await;
+    cluster.wait_for_archive(first).await;
+    let older = segments(&cluster.path("backups"));
+    cluster.expect("backup db --name manual", &[]);
+    let second = cluster.put("a", "two").await;
+    cluster.wait_for_archive(second).await;
+    let mut newer = segments(&cluster.path("backups"));
+    newer.retain(|segment| !older.contains(segment));
+    cluster.wait_for_archive(cluster.put("a", "three").await).await;
+
+    let restore = format!("restore db --manifest --at {second}");
+    cluster.expect(&restore, &["manual: checking", "/manual."]);
+    let plan = cluster.expect("restore db --manifest --backup manual", &[]);
+    let artifact = plan.lines().find_map(|line| line.strip_prefix("# stored in file://"));
+    std::fs::write(artifact.unwrap(), "damaged").unwrap();
+    cluster.expect(&restore, &["manual is not usable", "/policy-"]);
+    let (succeeded, output) = cluster.kubectl(&format!("{restore} --into Not_A_Name"));
+    assert!(!succeeded && output.contains("--into Not_A_Name"), "{output}");
+
+    let gap = format!("the archive has a gap after revision {first}");
+    assert!(!cluster.expect("history db a --stored", &[]).contains("has a gap"));
+    newer.iter().for_each(|segment| std::fs::remove_file(segment).unwrap());
+    cluster.expect("history db a --stored", &[&gap]);
+}
+
+#[tokio::test]
 async fn deleted_prefix_is_found_shown_and_restored() {
     let cluster = LocalCluster::recording("replicas: 1", None).await;
     let mut client = cluster.client_of("db").await.unwrap();

@@ -125,6 +125,9 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
             "--into {into}: this cluster exists, and bootstrap applies only to a new one. To roll it back, use --in-place instead of --manifest"
         );
     }
+    if options.manifest {
+        manifest::check_name(&into)?;
+    }
     let since = backend.creation(&known)?.map(|creation| creation.time);
     let lineage = Lineage {
         cluster_id: known.status.cluster_id.as_deref().and_then(ClusterId::parse),
@@ -157,16 +160,28 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     let window = archive.as_ref().and_then(|(archive, point)| archive.window_for(*point));
     // An in-place restore is refused without the check, whose pod may have to wait for a node or an image.
     let limit = Duration::from_secs(if options.in_place { options.change.timeout } else { 0 }).max(CHECK_TIMEOUT);
-    let (backup, unchecked) = match window {
+    let check = async |backup: &EtcdBackup| match options.change.dry_run {
         // A check annotates the EtcdBackup, and starts a job.
-        _ if options.change.dry_run => (backup.clone(), Some("a dry run does not check the store".to_owned())),
-        None => check(&*backend, &known, backup, limit).await,
-        // The restore may start from another snapshot, so this only shows whether the store can be reached.
-        Some(window) => match objects.iter().find(|object| object.name_any() == window.base) {
-            Some(base) => (backup.clone(), check(&*backend, &known, base, limit).await.1),
-            None => (backup.clone(), None),
-        },
+        true => (backup.clone(), Some("a dry run does not check the store".to_owned())),
+        false => check(&*backend, &known, backup, limit).await,
     };
+    let (mut snapshot, mut unchecked, mut warnings) = (None, None, Vec::new());
+    let candidates = match window.zip(point) {
+        Some((window, point)) => point::bases(backup, window, point, &runs, &objects),
+        None => vec![backup],
+    };
+    for candidate in candidates {
+        let (checked, problem) = check(candidate).await;
+        // Like the restore itself, a replay passes over a snapshot that cannot be read.
+        if window.is_none() || checked.phase() == BackupPhase::Completed {
+            (snapshot, unchecked) = (Some(checked), problem);
+            break;
+        }
+        warnings.push(unusable(&checked));
+    }
+    if snapshot.is_none() && !warnings.is_empty() {
+        warnings.push("the restore will fail unless the store has another snapshot before the target".to_owned());
+    }
     let others = runs.iter().filter(|run| run.name != name);
     let alternatives: Vec<String> = others.take(LISTED_MAX).map(|run| describe(run, lineage)).collect();
     let current = current_revision(&*backend, &known).await;
@@ -175,37 +190,31 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     {
         bail!("--at {target}: the cluster has only reached revision {current}");
     }
-    let mut plan = match window.zip(point) {
-        None => plan(&known, &backup, current, lineage, alternatives)?,
-        Some((window, point)) => {
-            let base = point::expected_base(window, point, &runs)
-                .and_then(|run| objects.iter().find(|object| object.name_any() == run.name));
-            let start = match base {
-                Some(base) => plan(&known, base, current, lineage, alternatives)?,
-                None => Plan {
-                    backup: name.clone(),
-                    artifact: format!("timeline {} of the archive", window.timeline),
-                    revision: window.first,
-                    revision_known: current.max(known.status.revision_high_water),
-                    revision_is_current: current.is_some(),
-                    alternatives,
-                    ..Plan::default()
-                },
-            };
-            Plan {
-                policy: Some(name),
-                cluster_id: window.cluster_id,
-                ..start
-            }
-        }
+    let mut plan = match &snapshot {
+        Some(snapshot) => plan(&known, snapshot, current, lineage, alternatives)?,
+        None => Plan {
+            backup: name.clone(),
+            revision_known: current.max(known.status.revision_high_water),
+            revision_is_current: current.is_some(),
+            alternatives,
+            ..Plan::default()
+        },
     };
+    if let Some(window) = window {
+        plan.policy = Some(name);
+        plan.cluster_id = window.cluster_id;
+        if snapshot.is_none() {
+            plan.artifact = format!("timeline {} of the archive", window.timeline);
+            plan.revision = window.first;
+        }
+    }
     if let Some(why) = unchecked
         .as_ref()
         .filter(|_| options.in_place && !options.change.dry_run)
     {
         bail!("nothing was changed: {why}. Correct the cause, and run the command again");
     }
-    plan.warnings.extend(unchecked);
+    plan.warnings.extend(warnings.into_iter().chain(unchecked));
     if let Some(point) = point {
         plan.target = Some(point);
         plan.revisions_lost = match point {
@@ -217,6 +226,10 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     }
     if options.in_place {
         return in_place::run(&*backend, &known, options, &plan, output).await;
+    }
+    if backend.one(Some(&into)).await.is_ok() {
+        let warning = format!("{into} exists, and bootstrap applies only to a new cluster: choose another --into");
+        plan.warnings.push(warning);
     }
     let spec = backend.spec(&known)?;
     manifest::add(&mut plan, &known, spec, &objects, &into)?;
@@ -336,6 +349,12 @@ async fn current_revision(backend: &dyn Backend, known: &KnownCluster) -> Option
     tokio::time::timeout(MEMBERS_TIMEOUT, revision).await.ok()?
 }
 
+fn unusable(backup: &EtcdBackup) -> String {
+    let message = backup.status.as_ref().and_then(|status| status.message.clone());
+    let why = message.unwrap_or_else(|| format!("it is {}", backup.phase()));
+    format!("{} is not usable: {why}", backup.name_any())
+}
+
 fn plan(
     known: &KnownCluster,
     backup: &EtcdBackup,
@@ -346,10 +365,10 @@ fn plan(
     let (name, status) = (backup.name_any(), backup.status.clone().unwrap_or_default());
     let usable = status.artifact.filter(|_| backup.phase() == BackupPhase::Completed);
     let (Some(artifact), Some(run)) = (usable, convert::run(backup)) else {
-        let why = status.message.unwrap_or_else(|| format!("it is {}", backup.phase()));
         let others: String = alternatives.iter().map(|line| format!("\n  {line}")).collect();
         bail!(
-            "{name} is not usable: {why}{}{others}",
+            "{}{}{others}",
+            unusable(backup),
             if others.is_empty() { "" } else { "\nOther backups:" }
         );
     };
@@ -415,7 +434,9 @@ fn summary(plan: &Plan) -> Vec<String> {
         "revisions are bumped and history is marked as compacted, so watchers list again".to_owned(),
     ];
     if let Some(policy) = &plan.policy {
-        lines.splice(..3, [format!("{policy}: starting from {}", plan.artifact)]);
+        let start = format!("{policy}: starting from {}", plan.artifact);
+        let segments = "the segments of the archive are checked only when the restore reads them".to_owned();
+        lines.splice(..3, [start, segments]);
     }
     lines.extend(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines

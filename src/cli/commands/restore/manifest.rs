@@ -1,14 +1,22 @@
 //! The manifest that restores a backup into a new cluster, with the settings and the backup policies of the old one.
 
 use super::Plan;
-use crate::api::EtcdBackup;
 use crate::api::etcd_cluster::{EtcdClusterSpec, RecoverySource};
 use crate::api::status::ClusterPhase;
+use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::cli::backend::KnownCluster;
 use crate::planner::continuous::Target;
 use crate::planner::resources::short_hash;
 use kube::ResourceExt;
 use serde_json::{Value, json};
+
+pub(super) fn check_name(into: &str) -> anyhow::Result<()> {
+    let errors = convert::check_cluster(&EtcdCluster::new(into, EtcdClusterSpec::default()));
+    match errors.iter().find(|error| error.path == "metadata.name") {
+        Some(error) => anyhow::bail!("--into {into}: the name {}", error.problem),
+        None => Ok(()),
+    }
+}
 
 /// `spec` is that of the old cluster, and `objects` are its EtcdBackups.
 pub(super) fn add(

@@ -5,6 +5,8 @@ use crate::api::{EtcdBackup, convert};
 use crate::planner::backup::{Phase, Run};
 use crate::planner::continuous::{self, Target, Window};
 use anyhow::{Context, bail};
+use kube::ResourceExt;
+use std::cmp::Reverse;
 
 /// The name of the policy, and the target.
 pub(super) fn find(objects: &[EtcdBackup], target: Target) -> anyhow::Result<(String, Target)> {
@@ -47,18 +49,31 @@ pub(super) fn find(objects: &[EtcdBackup], target: Target) -> anyhow::Result<(St
     Ok((policy.context("the policy of that window is gone")?, target))
 }
 
-/// The newest usable backup that precedes the target in its window. The catalog chooses another one if this one cannot be read.
-pub(super) fn expected_base<'a>(window: &Window, target: Target, runs: &'a [Run]) -> Option<&'a Run> {
+/// The usable backups in the policy's store that precede the target in its window, newest first, as the catalog tries them.
+pub(super) fn bases<'a>(
+    policy: &EtcdBackup,
+    window: &Window,
+    target: Target,
+    runs: &[Run],
+    objects: &'a [EtcdBackup],
+) -> Vec<&'a EtcdBackup> {
     let precedes = |run: &Run| match target {
         Target::Revision(revision) => run.stored.revision <= revision,
         Target::Time(time) => run.completed.is_some_and(|completed| completed <= time),
         Target::Latest | Target::AtLeast(_) => true,
     };
     let is_inside = |run: &Run| (window.first..=window.last).contains(&run.stored.revision);
-    runs.iter()
+    let mut found: Vec<&Run> = runs
+        .iter()
         .filter(|run| run.phase == Phase::Completed && run.stored.cluster_id == window.cluster_id)
         .filter(|run| run.name == window.base || (is_inside(run) && precedes(run)))
-        .max_by_key(|run| (run.stored.revision, run.completed))
+        .collect();
+    found.sort_by_key(|run| Reverse((run.stored.revision, run.completed)));
+    found
+        .into_iter()
+        .filter_map(|run| objects.iter().find(|object| object.name_any() == run.name))
+        .filter(|object| object.name_any() == window.base || object.spec.destination == policy.spec.destination)
+        .collect()
 }
 
 /// The last revision that the archive adds to a backup.
