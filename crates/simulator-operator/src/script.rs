@@ -28,6 +28,7 @@
 //! inject-sidecars              into every new pod          assign-users FIRST/COUNT   the namespace admits only these
 //! until-members TEXT           until the container of every member contains the text
 //! reject-pods [TEXT]           a quota rejects the pods with the text in their names; without a text, none
+//! fail-lists [PLURAL]          lists of the resource time out; without a resource, none
 //! jobs hang|resume|partition   jobs do not finish; they do again; their nodes become unreachable
 //! store-account NAME           the only ServiceAccount that the store accepts
 //! edit-object PLURAL NAME {...}  a merge patch               until-count PLURAL COUNT
@@ -383,6 +384,7 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
                 .map_err(|error| error.message)?;
         }
         ["reject-pods", part @ ..] => state.store.admission.rejected = part.first().map(|part| (*part).to_owned()),
+        ["fail-lists", plural @ ..] => state.store.unlistable = plural.first().map(|plural| (*plural).to_owned()),
         ["store-account", name] => state.kubernetes.store_account = Some((*name).to_owned()),
         ["jobs", how @ ("hang" | "resume")] => state.kubernetes.jobs_hang = *how == "hang",
         ["jobs", "partition"] => {

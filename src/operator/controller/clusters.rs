@@ -128,6 +128,13 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
                 failures += 1;
                 tracing::warn!(cluster = %key, error = message, "reconcile failed, retrying in {pause:?}");
                 Box::pin(current.report(&message)).await;
+                let latest = context.clusters.get(&key);
+                if let Some(object) =
+                    latest.filter(|object| !is_elsewhere && object.uid().as_ref() == Some(&current.uid))
+                    && let Err(error) = Box::pin(current.runtime.expire_status(&object, &message)).await
+                {
+                    tracing::warn!(cluster = %key, %error, "cannot publish that the status is outdated");
+                }
                 // What a failed reconciliation writes may wake this worker: it must not spin.
                 (pause, RETRY_BACKOFF.min)
             }

@@ -243,6 +243,12 @@ impl KubernetesRuntime {
         self.client = client;
     }
 
+    /// Call it after a failed reconciliation, so that a status which is no longer updated does not stay healthy.
+    pub async fn expire_status(&mut self, object: &EtcdCluster, error: &str) -> Result<(), kube::Error> {
+        let now = self.shared.environment.timestamp();
+        self.published.expire(&self.client, object, error, now).await
+    }
+
     fn api<K>(&self) -> Api<K>
     where
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,

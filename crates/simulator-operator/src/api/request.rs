@@ -145,6 +145,9 @@ impl ApiRequest {
     }
 
     fn list(&self, state: &State) -> Result<Value, ApiError> {
+        if state.store.unlistable.as_deref() == Some(self.kind.plural) {
+            return Err(ApiError::new(504, "Timeout", "the request did not complete in time"));
+        }
         let current = self.read_revision(state);
         // A continue token holds the revision of the first page and the last object returned.
         let (revision, after) = match self.parameter("continue").and_then(|token| token.split_once('/')) {

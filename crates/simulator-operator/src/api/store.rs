@@ -100,6 +100,8 @@ pub struct Store {
     pub revision: u64,
     /// Watches cannot start before this revision.
     pub compacted: u64,
+    /// Lists of this resource time out.
+    pub unlistable: Option<String>,
     objects: BTreeMap<Key, (Arc<Value>, Managers)>,
     pub history: Vec<Change>,
     pub admission: Admission,
@@ -146,6 +148,7 @@ impl Store {
             created: 0,
             revision: 100,
             compacted: 0,
+            unlistable: None,
             objects: BTreeMap::new(),
             history: Vec::new(),
             admission: Admission::default(),

@@ -1,7 +1,8 @@
 //! Publishes `EtcdCluster.status`.
 //!
 //! Invariants:
-//! 1. It is computed from one plan, which is based on one observation, never from an older status.
+//! 1. It is computed from one plan, which is based on one observation, never from an older status. If errors prevent that for half a
+//!    minute, the plan is blocked, and the conditions that report health become `Unknown`.
 //! 2. An idle cluster costs no writes. Values that always change (revision, sizes, terms) are published with the next relevant
 //!    change, and at a low rate.
 //! 3. The request never contains the spec.
@@ -15,8 +16,9 @@ use super::names::FIELD_MANAGER;
 use super::render::Render;
 use crate::api::EtcdCluster;
 use crate::api::decode::Decoded;
-use crate::api::status::EtcdClusterStatus;
-use crate::planner::Plan;
+use crate::api::schedule::rfc3339;
+use crate::api::status::{ConditionStatus, EtcdClusterStatus};
+use crate::planner::{Plan, Timestamp};
 use crate::system::clock::{self, Instant};
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, Resource, ResourceExt};
@@ -26,6 +28,11 @@ use std::time::Duration;
 
 /// Values that always change are published at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How long a status stays valid while reconciliations fail before they publish one.
+const VALID_FOR: Duration = Duration::from_secs(30);
+/// The conditions that are withdrawn then.
+const HEALTH_CONDITIONS: [&str; 5] = ["Ready", "Available", "QuorumHealthy", "AlarmsClear", "StorageReady"];
 
 /// Attempts after write conflicts.
 const ATTEMPTS_MAX: u32 = 5;
@@ -61,6 +68,8 @@ pub async fn apply(client: &Client, object: &EtcdCluster, status: &EtcdClusterSt
 #[derive(Debug, Default)]
 pub struct Published {
     last: Option<Summary>,
+    /// The first failed reconciliation since the last plan.
+    failing_since: Option<Instant>,
 }
 
 /// What is compared of a status, and when it was computed.
@@ -89,6 +98,41 @@ impl Published {
         }
     }
 
+    /// Notes a failed reconciliation. Once the status is too old, it no longer claims that the cluster is healthy.
+    pub async fn expire(
+        &mut self,
+        client: &Client,
+        object: &EtcdCluster,
+        error: &str,
+        now: Timestamp,
+    ) -> Result<(), kube::Error> {
+        let since = *self.failing_since.get_or_insert_with(clock::now);
+        // Without a last status, the cluster may belong to another release of the operator.
+        let is_expired = self.last.is_some() && clock::since(since) >= VALID_FOR;
+        let Some(mut status) = object.status.clone().filter(|_| is_expired) else {
+            return Ok(());
+        };
+        let message = format!("the operator cannot update the status: {error}");
+        if let Some(plan) = status.plan.as_mut().filter(|plan| plan.blocked_by.is_none()) {
+            "observe the cluster again".clone_into(&mut plan.next_action);
+            plan.blocked_by = Some(message.clone());
+        }
+        for condition in &mut status.conditions {
+            if condition.is_true() && HEALTH_CONDITIONS.contains(&condition.kind.as_str()) {
+                condition.status = ConditionStatus::Unknown.to_string();
+                "ReconcileFailed".clone_into(&mut condition.reason);
+                condition.message.clone_from(&message);
+                condition.last_transition_time = rfc3339(now);
+            }
+        }
+        if object.status.as_ref() != Some(&status) {
+            // Even a write that fails may have arrived, so the next plan is published in any case.
+            self.last = Some(Summary::of(&status));
+            apply(client, object, &status).await?;
+        }
+        Ok(())
+    }
+
     /// Publishes the status of a plan if it has a relevant change.
     pub async fn publish(
         &mut self,
@@ -98,6 +142,7 @@ impl Published {
         clients: &PublishedClients,
         plan: &Plan,
     ) -> Result<(), Failure> {
+        self.failing_since = None;
         let mut status = EtcdClusterStatus::from(plan);
         status.selector = Some(render.names.selector_text());
         status.endpoints = vec![render.client_url(&render.names.client_host())];
