@@ -3,7 +3,7 @@
 //! `cargo test -p simulator-operator --features mutants --test mutants -- --nocapture`
 //!
 //! `QUORATE_SIM_ORDERS=5` searches in five orders and prints medians, `QUORATE_SIM_ONLY=AddMembersAsVoters` searches for one bug, and
-//! `QUORATE_SIM_IN=scale` searches in another scenario.
+//! `QUORATE_SIM_IN=scale QUORATE_SIM_FAULTS=drop-event` searches in another scenario, and among other kinds of faults.
 #![cfg(feature = "mutants")]
 
 use mutant::Bug;
@@ -17,7 +17,7 @@ const MUTANTS: &[(Bug, &str, &str)] = &[
     (Bug::TreatTimeoutAsNotFound, "node-partition", "refuse-call"),
     (Bug::DeleteWithoutPreconditions, "config-roll", ""),
     (Bug::ReadPodFromCacheBeforeDelete, "volume-lost", "stale"),
-    (Bug::ActOnUnconfirmedCache, "volume-lost", "stale"),
+    (Bug::ActOnUnconfirmedCache, "scale", "stale"),
     (Bug::AddMembersAsVoters, "volume-lost", ""),
     (Bug::RepeatUnconfirmedMemberAdd, "volume-lost", "lose-response"),
     (Bug::AddMemberBeforeLastJoined, "scale", ""),
@@ -63,10 +63,11 @@ fn detects_planted_bugs() {
                 mutant: Some(bug),
                 max_failures: 1,
                 order,
-                fault_kinds: kinds.to_owned(),
+                fault_kinds: std::env::var("QUORATE_SIM_FAULTS").unwrap_or_else(|_| kinds.to_owned()),
             };
             let report = explore(&scenarios(), &config, |_, _| {});
             let Some(failure) = report.failures.first() else {
+                println!("{bug_name:<30} {:>7} NOT DETECTED", report.runs());
                 missed.push((bug, order));
                 continue;
             };
