@@ -286,7 +286,6 @@ impl<D: Disk> Replica<D> {
                     self.propose_internal(InternalProposal::NoSpaceAlarm, request, now);
                     self.background.alarm_proposed = Some(now);
                 }
-                // The next tick continues it.
                 Action::CompactionScheduled { .. } => self.start_compaction_step(),
                 Action::ClusterVersionChanged { from, to } => {
                     self.background.version_proposed = None;
