@@ -15,10 +15,14 @@ use test_support::eventually;
 const KEY: &str = "key-5500";
 const VALUE: &[u8] = b"balance=1000";
 
+/// etcd reads recent writes from a copy in memory, and keeps that copy until the next write, even after a commit. A commit after every
+/// write ensures that it reads all earlier ones from the file, and does not write to the file while a test changes it.
+const EXTRA_ARGS: &str = "{snapshot-catchup-entries: '10', backend-batch-limit: '1'}";
+
 fn manifest(annotations: &str, spec: &str) -> String {
     format!(
         "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {{name: db, annotations: {{{annotations}}}}}\n\
-         spec: {{tls: {{insecure: true}}, options: {{snapshotCount: 100}}, extraArgs: {{snapshot-catchup-entries: '10'}}, {spec}}}\n"
+         spec: {{tls: {{insecure: true}}, options: {{snapshotCount: 100}}, extraArgs: {EXTRA_ARGS}, {spec}}}\n"
     )
 }
 
@@ -68,7 +72,7 @@ impl LocalCluster {
         Some(values)
     }
 
-    /// Changes the file until the member returns the wrong value: at first, the write may be only in its memory.
+    /// Changes the file until the member returns the wrong value: a follower may not have applied the write yet.
     async fn flip(&self, member: &str) {
         let path = self.cluster().join(format!("members/{member}/data/member/snap/db"));
         let attempt = async || {
