@@ -8,6 +8,7 @@
 //! - Until the goal is `Replace`, the old members of an adopted cluster remain a quorum by themselves, unless the spec sets more voters.
 //! - External members are removed only once all of the operator's are healthy voters. The operator's members leave only if the external
 //!   ones keep a quorum.
+//! - A handover cannot be canceled once the operator's members have left.
 //! - While both sides are members, no recovery starts without approval: the other side may still run.
 //! - Services select the side that stays before a member of the other side is removed.
 //! - An adopted cluster keeps its history unless the spec sets a retention.
@@ -60,10 +61,17 @@ pub(super) fn active<'a>(view: &'a ClusterView<'_>) -> Option<&'a Migration> {
 /// A deleted cluster leaves before its processes are stopped.
 fn goal(view: &ClusterView<'_>) -> Option<Goal> {
     let migration = active(view)?;
-    Some(match view.spec.deleting {
-        Some(_) => Goal::Leave,
-        None => migration.goal,
+    Some(match view.spec.deleting.is_some() || is_canceled_too_late(view) {
+        true => Goal::Leave,
+        false => migration.goal,
     })
+}
+
+/// Whether a handover is canceled after the last of the operator's voters has left.
+fn is_canceled_too_late(view: &ClusterView<'_>) -> bool {
+    let is_canceled = active(view).is_some_and(|migration| migration.goal == Goal::Replace);
+    let (own, external) = sides(view);
+    is_canceled && !view.spec.adopts() && own.is_empty() && !external.is_empty()
 }
 
 /// Whether the operator's members leave because an adoption is undone or the cluster is deleted. Nothing may prevent that.
@@ -123,6 +131,11 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     }
     let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
     if goal == Goal::Leave && own().next().is_none() {
+        if is_canceled_too_late(view) && view.spec.deleting.is_none() {
+            let problem = "the operator's members have left, so Cancel would remove the members that clients use: annotate the \
+                           cluster with quorate.dev/handover=Leave. To take it back, delete the EtcdCluster and adopt it";
+            return blocked(vec![problem.into()]);
+        }
         return Some(Next::Settled);
     }
     if view.spec.replicas == 0 && view.spec.deleting.is_none() {
