@@ -9,15 +9,12 @@
 use super::Context;
 use super::watches::Change;
 use super::workers::{Queued, Requeue, WakeReason, Work};
-use crate::api::schedule::rfc3339;
-use crate::api::status::{ClusterPhase, Condition, ConditionStatus};
-use crate::api::status::{EtcdClusterStatus, PlanStatus};
 use crate::api::{EtcdBackup, EtcdCluster, decode};
 use crate::operator::reconciler::pace::Pace;
 use crate::operator::reconciler::runtime::{Event, Runtime};
 use crate::operator::reconciler::{Memory, Outcome, reconcile};
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::cache::Key;
-use crate::operator::runtime::kubernetes::{KubernetesRuntime, status};
 use crate::planner::fleet::Standing;
 use crate::system::backoff::Backoff;
 use crate::system::clock;
@@ -209,7 +206,9 @@ impl ClusterWorker {
         if let Some(why) = &rejected
             && !self.runtime.keep_accepted(&object, backups, why).await?
         {
-            return refuse(context, &object, why).await.map(|()| Reconciled::Invalid);
+            let published = self.runtime.refuse_spec(&object, why).await;
+            published.map_err(|error| anyhow::anyhow!("cannot publish that the spec is invalid: {error}"))?;
+            return Ok(Reconciled::Invalid);
         }
         let outcome = reconcile(&mut self.runtime, &mut self.memory).await?;
         if let Some(step) = &outcome.step {
@@ -244,46 +243,6 @@ fn backups_of(context: &Context, object: &EtcdCluster) -> Vec<Arc<EtcdBackup>> {
     let mut backups = context.backups.of_cluster(&key);
     backups.extend(source.filter(|source| !source.is_of(&key.name)));
     backups
-}
-
-/// Publishes that a cluster has no valid spec.
-async fn refuse(context: &Context, object: &EtcdCluster, why: &str) -> anyhow::Result<()> {
-    let published = object.status.as_ref().and_then(|status| status.plan.as_ref());
-    if published.is_some_and(|plan| plan.blocked_by.as_deref() == Some(why)) {
-        return Ok(());
-    }
-    let mut status = EtcdClusterStatus {
-        observed_generation: object.metadata.generation,
-        plan: Some(PlanStatus {
-            next_action: "wait for a spec change".to_owned(),
-            blocked_by: Some(why.to_owned()),
-            ..PlanStatus::default()
-        }),
-        ..object.status.clone().unwrap_or_default()
-    };
-    // The members are not observed meanwhile, so their last state must not be shown as the current one.
-    status.phase = Some(ClusterPhase::Refused.to_string());
-    let now = rfc3339(context.runtime.environment.timestamp());
-    for condition in &mut status.conditions {
-        (condition.status, condition.reason) = (ConditionStatus::Unknown.to_string(), "SpecRefused".to_owned());
-        condition.last_transition_time.clone_from(&now);
-    }
-    status
-        .conditions
-        .retain(|condition| !["Ready", "Stalled"].contains(&condition.kind.as_str()));
-    status.conditions.extend(
-        [("Ready", ConditionStatus::False), ("Stalled", ConditionStatus::True)].map(|(kind, value)| Condition {
-            kind: kind.to_owned(),
-            status: value.to_string(),
-            reason: "SpecRefused".to_owned(),
-            message: why.to_owned(),
-            last_transition_time: now.clone(),
-            observed_generation: object.metadata.generation,
-        }),
-    );
-    status::apply(&context.clients.routine, object, &status)
-        .await
-        .map_err(|error| anyhow::anyhow!("cannot publish that the spec is invalid: {error}"))
 }
 
 #[cfg(test)]

@@ -75,7 +75,7 @@ mod resources;
 mod settings;
 mod source;
 mod stale_pods;
-pub mod status;
+mod status;
 mod volumes;
 pub mod watched;
 
@@ -241,6 +241,12 @@ impl KubernetesRuntime {
     pub fn use_client(&mut self, client: Client) {
         self.observer.reader = reader::Reader::new(client.clone());
         self.client = client;
+    }
+
+    /// Publishes that the cluster has no valid spec.
+    pub async fn refuse_spec(&mut self, object: &EtcdCluster, why: &str) -> Result<(), kube::Error> {
+        let now = self.shared.environment.timestamp();
+        self.published.refuse(&self.client, object, why, now).await
     }
 
     /// Call it after a failed reconciliation, so that a status which is no longer updated does not stay healthy.

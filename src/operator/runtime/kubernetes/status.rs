@@ -17,7 +17,7 @@ use super::render::Render;
 use crate::api::EtcdCluster;
 use crate::api::decode::Decoded;
 use crate::api::schedule::rfc3339;
-use crate::api::status::{ConditionStatus, EtcdClusterStatus};
+use crate::api::status::{ClusterPhase, Condition, ConditionStatus, EtcdClusterStatus, PlanStatus};
 use crate::planner::{Plan, Timestamp};
 use crate::system::clock::{self, Instant};
 use kube::api::{Api, Patch, PatchParams};
@@ -39,7 +39,7 @@ const ATTEMPTS_MAX: u32 = 5;
 
 /// Writes the status of this object, if it still exists. Every status update uses this function, so that server-side apply
 /// removes outdated fields.
-pub async fn apply(client: &Client, object: &EtcdCluster, status: &EtcdClusterStatus) -> Result<(), kube::Error> {
+async fn apply(client: &Client, object: &EtcdCluster, status: &EtcdClusterStatus) -> Result<(), kube::Error> {
     let name = &object.name_any();
     let api: Api<Decoded<EtcdCluster>> = Api::namespaced(client.clone(), &object.namespace().unwrap_or_default());
     let params = PatchParams::apply(FIELD_MANAGER).force();
@@ -112,6 +112,7 @@ impl Published {
         let Some(mut status) = object.status.clone().filter(|_| is_expired) else {
             return Ok(());
         };
+        // The message keeps this error. Later ones are reported as events.
         let message = format!("the operator cannot update the status: {error}");
         if let Some(plan) = status.plan.as_mut().filter(|plan| plan.blocked_by.is_none()) {
             "observe the cluster again".clone_into(&mut plan.next_action);
@@ -119,18 +120,63 @@ impl Published {
         }
         for condition in &mut status.conditions {
             if condition.is_true() && HEALTH_CONDITIONS.contains(&condition.kind.as_str()) {
-                condition.status = ConditionStatus::Unknown.to_string();
-                "ReconcileFailed".clone_into(&mut condition.reason);
+                withdraw(condition, "ReconcileFailed", now);
                 condition.message.clone_from(&message);
-                condition.last_transition_time = rfc3339(now);
             }
         }
-        if object.status.as_ref() != Some(&status) {
-            // Even a write that fails may have arrived, so the next plan is published in any case.
-            self.last = Some(Summary::of(&status));
-            apply(client, object, &status).await?;
+        self.write_without_plan(client, object, &status).await
+    }
+
+    /// Publishes that a cluster has no valid spec.
+    pub async fn refuse(
+        &mut self,
+        client: &Client,
+        object: &EtcdCluster,
+        why: &str,
+        now: Timestamp,
+    ) -> Result<(), kube::Error> {
+        const REASON: &str = "SpecRefused";
+        let mut status = object.status.clone().unwrap_or_default();
+        if (status.plan.as_ref()).is_some_and(|plan| plan.blocked_by.as_deref() == Some(why)) {
+            return Ok(());
         }
-        Ok(())
+        status.observed_generation = object.metadata.generation;
+        status.phase = Some(ClusterPhase::Refused.to_string());
+        status.plan = Some(PlanStatus {
+            next_action: "wait for a spec change".to_owned(),
+            blocked_by: Some(why.to_owned()),
+            ..PlanStatus::default()
+        });
+        let known = [("Ready", ConditionStatus::False), ("Stalled", ConditionStatus::True)];
+        let conditions = &mut status.conditions;
+        conditions.retain(|condition| known.iter().all(|(kind, _)| condition.kind != *kind));
+        // The members are not observed meanwhile, so their last state must not be shown as the current one.
+        for condition in &mut *conditions {
+            withdraw(condition, REASON, now);
+        }
+        conditions.extend(known.map(|(kind, value)| Condition {
+            kind: kind.to_owned(),
+            status: value.to_string(),
+            reason: REASON.to_owned(),
+            message: why.to_owned(),
+            last_transition_time: rfc3339(now),
+            observed_generation: object.metadata.generation,
+        }));
+        self.write_without_plan(client, object, &status).await
+    }
+
+    async fn write_without_plan(
+        &mut self,
+        client: &Client,
+        object: &EtcdCluster,
+        status: &EtcdClusterStatus,
+    ) -> Result<(), kube::Error> {
+        if object.status.as_ref() == Some(status) {
+            return Ok(());
+        }
+        // Even a write that fails may have arrived, so the next plan is published in any case.
+        self.last = Some(Summary::of(status));
+        apply(client, object, status).await
     }
 
     /// Publishes the status of a plan if it has a relevant change.
@@ -170,6 +216,13 @@ impl Published {
         self.last = Some(summary);
         Ok(())
     }
+}
+
+/// Makes a condition `Unknown`.
+fn withdraw(condition: &mut Condition, reason: &str, now: Timestamp) {
+    condition.status = ConditionStatus::Unknown.to_string();
+    reason.clone_into(&mut condition.reason);
+    condition.last_transition_time = rfc3339(now);
 }
 
 /// The status without observation times.
