@@ -17,7 +17,7 @@
 //! hang N ...                   processes stop responding     damage N ...         no server starts on their data
 //! spoil BACKUP damaged|sealed|foreign|missing                store down|up        the store of backups
 //! annotate NAME KEY VALUE...   an EtcdCluster                check BACKUP         requests a check of the stored backup
-//! spoil-archive                damages the newest segment    no-loss NAME         it has every write that was acknowledged
+//! spoil-archive [unnoticed]    damages the newest segment    no-loss NAME         it has every write that was acknowledged
 //! external N                      an etcd of N members without pods, for the next EtcdCluster with spec.external or bootstrap.adopt
 //! external fill MIB            its databases exceed the quota
 //! external kill N|leader       one of its members exits    external restart     its owner starts it
@@ -326,6 +326,11 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
             .archives
             .values_mut()
             .for_each(|archive| archive.hole = Some(archive.revision())),
+        ["spoil-archive", "unnoticed"] => state
+            .etcd
+            .archives
+            .values_mut()
+            .for_each(|archive| archive.unnoticed_hole = Some(archive.revision())),
         ["no-loss", name] => {
             let cluster = state.store.get(&cluster_key(name)).ok_or("cluster not found")?;
             let lost = state.etcd.lost_writes(uid(&cluster));

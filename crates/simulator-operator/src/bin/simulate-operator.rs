@@ -230,7 +230,12 @@ fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
 
 fn run_script(script: &Script, fault: Fault, verbose: bool) -> bool {
     let start = Instant::now();
-    let outcome = run(script, script.seed, fault, IdleCheck::Short);
+    // As in `explore`, so that its failures can be repeated.
+    let idle_check = match fault {
+        Fault::None => IdleCheck::Long,
+        _ => IdleCheck::Short,
+    };
+    let outcome = run(script, script.seed, fault, idle_check);
     if verbose {
         println!("{}", outcome.log.join("\n"));
     }

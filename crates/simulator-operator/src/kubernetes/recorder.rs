@@ -20,6 +20,8 @@ pub struct Archive {
     time: String,
     /// The segment with this revision is damaged.
     pub hole: Option<i64>,
+    /// The same, but the recorder does not know it.
+    pub unnoticed_hole: Option<i64>,
 }
 
 impl Archive {
@@ -27,8 +29,13 @@ impl Archive {
         self.data.revision()
     }
 
+    /// How far the recorder believes that a snapshot can be replayed.
     fn reach(&self, base: &DataDir) -> i64 {
-        let hole = self.hole.filter(|hole| *hole > base.revision());
+        self.reach_before(self.hole, base)
+    }
+
+    fn reach_before(&self, hole: Option<i64>, base: &DataDir) -> i64 {
+        let hole = hole.filter(|hole| *hole > base.revision());
         hole.map_or(self.revision(), |hole| hole - 1).max(base.revision())
     }
 }
@@ -51,13 +58,15 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value, address: &str) {
         .keys()
         .filter_map(|cluster| etcd.pod_data(etcd.leader(*cluster)?).cloned());
     for data in leaders.filter(|_| !etcd.store_down).collect::<Vec<_>>() {
-        let hole = etcd.archives.get(&data.cluster_id).and_then(|archive| archive.hole);
+        let known = etcd.archives.get(&data.cluster_id);
+        let (hole, unnoticed_hole) = known.map_or((None, None), |known| (known.hole, known.unnoticed_hole));
         etcd.archives.insert(
             data.cluster_id,
             Archive {
                 data,
                 time: time.clone(),
                 hole,
+                unnoticed_hole,
             },
         );
     }
@@ -122,7 +131,9 @@ pub(super) fn replay(etcd: &Etcd, base: &DataDir, target: Option<Target>) -> Res
     let Some((archive, target)) = etcd.archives.get(&base.cluster_id).zip(target) else {
         return Ok(base.clone());
     };
-    let reach = archive.reach(base);
+    let reach = archive
+        .reach(base)
+        .min(archive.reach_before(archive.unnoticed_hole, base));
     let revision = match target {
         Target::AtLeast(least) if least <= reach => reach,
         Target::Revision(revision) if (base.revision()..=reach).contains(&revision) => revision,
