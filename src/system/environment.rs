@@ -5,12 +5,15 @@
 
 use crate::etcd_client::api::{Dialer, TcpDialer};
 use crate::planner::Timestamp;
+use crate::system::clock;
 use crate::system::proxy::Proxies;
 use std::convert::Infallible;
 use std::fmt::Debug;
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::task::Poll;
+use std::time::{Duration, SystemTime};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -69,14 +72,22 @@ pub struct DedicatedRuntime {
     handle: Handle,
     /// Ends the thread when it is dropped.
     _shutdown: Option<oneshot::Sender<Infallible>>,
+    scheduler: Option<Arc<dyn Scheduler>>,
+}
+
+/// Lets the simulator suspend the tasks of a [`DedicatedRuntime`], as an operating system can suspend its thread.
+pub trait Scheduler: Debug + Send + Sync {
+    /// How much longer they are suspended.
+    fn suspended_for(&self) -> Option<Duration>;
 }
 
 impl DedicatedRuntime {
     /// Uses the current runtime; for the single-threaded simulator.
-    pub fn current() -> DedicatedRuntime {
+    pub fn current(scheduler: Option<Arc<dyn Scheduler>>) -> DedicatedRuntime {
         DedicatedRuntime {
             handle: Handle::current(),
             _shutdown: None,
+            scheduler,
         }
     }
 
@@ -92,6 +103,7 @@ impl DedicatedRuntime {
         Ok(DedicatedRuntime {
             handle,
             _shutdown: Some(shutdown),
+            scheduler: None,
         })
     }
 
@@ -99,7 +111,22 @@ impl DedicatedRuntime {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        self.handle.spawn(task)
+        let Some(scheduler) = self.scheduler.clone() else {
+            return self.handle.spawn(task);
+        };
+        self.handle.spawn(async move {
+            let mut task = pin!(task);
+            loop {
+                let run = poll_fn(|context| match scheduler.suspended_for() {
+                    Some(pause) => Poll::Ready(Err(pause)),
+                    None => task.as_mut().poll(context).map(Ok),
+                });
+                match run.await {
+                    Ok(output) => return output,
+                    Err(pause) => clock::sleep(pause).await,
+                }
+            }
+        })
     }
 
     /// Runs `create` in the context of this runtime: tasks that it spawns, such as a client's, run there.

@@ -125,7 +125,6 @@ bugs! {
         ReadPodFromCacheBeforeDelete
         ActOnUnconfirmedCache
         AddMembersAsVoters
-        RepeatUnconfirmedMemberAdd
         AddMemberBeforeLastJoined
         RollBeforeLastRecovered
         AllowOneDisruptionTooMany

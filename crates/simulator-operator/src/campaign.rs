@@ -236,6 +236,10 @@ pub fn explore(
     for mut scenario in pending {
         // If time runs out, a random part of all faults was run.
         shuffle(&mut scenario.faults, config.order);
+        // The first run had no planted bug, and some bugs need no fault.
+        if config.mutant.is_some() {
+            scenario.faults.insert(0, Fault::None);
+        }
         let deadline = config.limit.map(|limit| {
             let share = limit.saturating_sub(start.elapsed()) / left.max(1);
             Instant::now() + share

@@ -20,6 +20,8 @@ use std::time::Duration;
 
 /// How far a status or a budget may lag behind the members: expiry of the lease of a crashed operator, and one resync.
 const MAX_LAG: Duration = Duration::from_secs(150);
+/// How often the same side effect may occur within a minute.
+const REPEATS_MAX: usize = 200;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Invariant {
@@ -55,6 +57,8 @@ pub enum Invariant {
     Converges,
     /// Nothing is written while nothing changes.
     IdleWithoutWrites,
+    /// No write is repeated in a tight loop.
+    NoWriteLoop,
     /// The spec is never written, and observedGeneration never decreases.
     SpecUntouched,
     /// No private key leaves the Secrets.
@@ -113,6 +117,8 @@ pub struct Checks {
     budget_too_low: BTreeMap<String, Instant>,
     /// Since when the status of an EtcdCluster should say what to do about its lost quorum, and does not.
     silent: BTreeMap<String, Instant>,
+    /// When each side effect was sent within the last minute.
+    recent_effects: BTreeMap<String, Vec<Instant>>,
 }
 
 /// The EtcdCluster with this uid.
@@ -447,6 +453,17 @@ pub fn check_lease(state: &mut State, caller: Caller, call: &str) {
     if !holder.starts_with(&format!("op{caller}_")) {
         let message = format!("operator {caller} sends {call} while {holder:?} holds the lease");
         state.checks.report(Invariant::LeaseHeld, message);
+    }
+}
+
+/// To be called when a side effect is sent.
+pub fn check_write_rate(state: &mut State, call: &str) {
+    let sent = state.checks.recent_effects.entry(call.to_owned()).or_default();
+    sent.retain(|at| clock::since(*at) < Duration::from_secs(60));
+    sent.push(clock::now());
+    if sent.len() > REPEATS_MAX {
+        let message = format!("{call} is sent more than {REPEATS_MAX} times in a minute");
+        state.checks.report(Invariant::NoWriteLoop, message);
     }
 }
 

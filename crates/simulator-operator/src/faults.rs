@@ -23,6 +23,7 @@ pub struct Call {
     pub side_effect: bool,
     /// Leader election, which no fault is aimed at.
     pub lease: bool,
+    pub is_to_member: bool,
 }
 
 impl Call {
@@ -45,6 +46,7 @@ impl Call {
             description: format!("{verb} {plural}{subresource} {name}"),
             side_effect: !request.is_read() && !request.is_bookkeeping(),
             lease: plural == "leases",
+            is_to_member: false,
         }
     }
 }
@@ -84,7 +86,7 @@ pub enum Fault {
     Stale(u64, u64),
     /// This watch event is lost.
     DropEvent(u64),
-    /// The operator hangs for a minute at this side effect, which arrives late; another process takes over.
+    /// The operator is suspended for a minute at this side effect, which arrives late; another process takes over.
     Pause(u64),
 }
 

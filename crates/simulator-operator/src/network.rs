@@ -127,6 +127,7 @@ impl SimConnection {
                 description: format!("calls {}: {name}", self.address),
                 side_effect: effect == calls::Effect::Write,
                 lease: false,
+                is_to_member: true,
             })
         };
         match action {

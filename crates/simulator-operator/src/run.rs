@@ -104,7 +104,7 @@ where
     }
 }
 
-/// Advances the clock whenever no task can run, until the script is through.
+/// Advances the clock whenever no task can run, until the script ends or a check fails.
 async fn simulate<F>(
     scenario: impl FnOnce(World, Arc<OperatorDeployment>) -> F,
     world: &World,
@@ -129,6 +129,10 @@ where
         if script.is_finished() {
             let panicked = |_| Err(Violation::new(Invariant::ScriptRuns, "panic"));
             break script.await.unwrap_or_else(panicked);
+        }
+        // After a violation, the operator may never come to rest.
+        if !world.lock().checks.violations.is_empty() {
+            break Ok(());
         }
         if background.is_finished() || !clock.advance() {
             break Err(Violation::new(
@@ -161,12 +165,7 @@ async fn run_script(
 ) -> Result<(), Violation> {
     for line in &script.lines {
         world.log(&format!("> {line}"));
-        let result = script::execute(line, &world, &operators).await;
-        // What the checks found explains why a line failed.
-        if !world.lock().checks.violations.is_empty() {
-            return Ok(());
-        }
-        result?;
+        script::execute(line, &world, &operators).await?;
     }
     convergence::wait(&world, CONVERGENCE_TIMEOUT).await?;
     check_idle(&world, &operators, idle_check).await
@@ -234,6 +233,11 @@ fn is_bookkeeping(key: &Key) -> bool {
 fn collect_differences(before: &Value, after: &Value, path: &str, differences: &mut Vec<String>) {
     if before == after || path.ends_with("/resourceVersion") {
         return;
+    }
+    // The record of a cluster is JSON in a string.
+    let parse = |value: &Value| serde_json::from_str(value.as_str()?).ok().filter(Value::is_object);
+    if let Some((before, after)) = parse(before).zip(parse(after)) {
+        return collect_differences(&before, &after, path, differences);
     }
     match (before, after) {
         (Value::Object(a), Value::Object(b)) => {

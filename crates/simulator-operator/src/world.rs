@@ -6,7 +6,7 @@ use crate::api::object::Key;
 use crate::api::request::ApiRequest;
 use crate::api::resources::Kind;
 use crate::api::store::{ApiError, Change, Store};
-use crate::checks::{Checks, check_lease};
+use crate::checks::{Checks, check_lease, check_write_rate};
 use crate::etcd::Etcd;
 use crate::faults::{Call, CallAction, Caller, Fault, FaultInjector, USER};
 use crate::kubernetes::Kubernetes;
@@ -14,7 +14,7 @@ use crate::network::SimNetwork;
 use crate::random::Random;
 use quorate::etcd_client::api::Dialer;
 use quorate::system::clock::{self, Instant};
-use quorate::system::environment::{DedicatedRuntime, Environment};
+use quorate::system::environment::{DedicatedRuntime, Environment, Scheduler};
 use serde_json::{Value, json};
 use std::hash::{DefaultHasher, Hash};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -181,7 +181,11 @@ impl World {
             let before = state.faults.effects;
             let action = state.faults.intercept(call, now, revision);
             if call.side_effect && action != CallAction::Hang {
-                check_lease(&mut state, call.caller, &call.description);
+                // Only the API server's client checks the lease, so a process that resumes can still call a member.
+                if !call.is_to_member || !state.faults.paused.contains_key(&call.caller) {
+                    check_lease(&mut state, call.caller, &call.description);
+                }
+                check_write_rate(&mut state, &call.description);
             }
             let effects = state.faults.effects;
             (action, (effects > before).then_some(effects))
@@ -310,6 +314,14 @@ impl Environment for SimEnvironment {
     }
 
     fn dedicated_runtime(&self) -> std::io::Result<DedicatedRuntime> {
-        Ok(DedicatedRuntime::current())
+        Ok(DedicatedRuntime::current(Some(Arc::new(self.clone()))))
+    }
+}
+
+impl Scheduler for SimEnvironment {
+    /// After a pause, the election resumes last. Until then, the operator does not know that it has lost its lease.
+    fn suspended_for(&self) -> Option<Duration> {
+        let until = *self.world.lock().faults.paused.get(&self.caller)? + Duration::from_millis(100);
+        Some(until.saturating_duration_since(clock::now())).filter(|left| !left.is_zero())
     }
 }

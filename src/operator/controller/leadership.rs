@@ -170,7 +170,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_gate_closes_when_a_busy_thread_cannot_renew() {
-        let (mut leadership, gate) = start(&DedicatedRuntime::current());
+        let (mut leadership, gate) = start(&DedicatedRuntime::current(None));
         leadership.acquired().await;
         std::thread::sleep(Duration::from_secs(4));
         assert!(!gate.open(), "closes on time");

@@ -260,7 +260,7 @@ async fn add_learner<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, peer
         .await?
         .into_iter()
         .find(|listed| listed.peer_urls.contains(&url));
-    let listed = match found.filter(|_| !mutant::planted(Bug::RepeatUnconfirmedMemberAdd)) {
+    let listed = match found {
         Some(listed) => listed,
         None => add_when_connected(&leader, &url).await?,
     };
