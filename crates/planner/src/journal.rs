@@ -120,6 +120,11 @@ impl Journal {
         let urls = self.members.iter().filter_map(|known| known.external_url.as_ref());
         urls.filter(|url| !url.is_empty())
     }
+
+    /// Whether there are members, and none of them is the operator's.
+    pub fn has_only_external_members(&self) -> bool {
+        !self.members.is_empty() && self.members.iter().all(|known| known.external_url.is_some())
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]

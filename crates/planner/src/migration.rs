@@ -8,7 +8,7 @@
 //! - Until the goal is `Replace`, the old members of an adopted cluster remain a quorum by themselves, unless the spec sets more voters.
 //! - External members are removed only once all of the operator's are healthy voters. The operator's members leave only if the external
 //!   ones keep a quorum.
-//! - A handover cannot be canceled once the operator's members have left.
+//! - Once the operator's members have left in a handover, only the goal `Join` brings them back.
 //! - While both sides are members, no recovery starts without approval: the other side may still run.
 //! - Services select the side that stays before a member of the other side is removed.
 //! - An adopted cluster keeps its history unless the spec sets a retention.
@@ -52,8 +52,11 @@ pub struct MigrationStatus {
 
 /// The migration, until it is finished.
 pub(super) fn active<'a>(view: &'a ClusterView<'_>) -> Option<&'a Migration> {
-    let Mode::Migrating(migration) = &view.spec.mode else {
-        return None;
+    static HANDED_OVER: Migration = Migration::new(Goal::Leave, None);
+    let migration = match &view.spec.mode {
+        Mode::Migrating(migration) => migration,
+        Mode::Managed => &HANDED_OVER,
+        Mode::External(_) => return None,
     };
     view.spec.has_external_members(&view.state.journal).then_some(migration)
 }
@@ -133,7 +136,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if goal == Goal::Leave && own().next().is_none() {
         if is_canceled_too_late(view) && view.spec.deleting.is_none() {
             let problem = "the operator's members have left, so Cancel would remove the members that clients use: annotate the \
-                           cluster with quorate.dev/handover=Leave. To take it back, delete the EtcdCluster and adopt it";
+                           cluster with quorate.dev/handover=Leave, or with Join to take it back";
             return blocked(vec![problem.into()]);
         }
         return Some(Next::Settled);

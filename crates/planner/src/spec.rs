@@ -107,7 +107,7 @@ pub struct Migration {
 }
 
 impl Migration {
-    pub fn new(goal: Goal, from: Option<External>) -> Migration {
+    pub const fn new(goal: Goal, from: Option<External>) -> Migration {
         Migration {
             goal,
             from,
@@ -552,7 +552,11 @@ impl ClusterSpec {
 
     /// Whether external members belong to the cluster.
     pub fn has_external_members(&self, journal: &Journal) -> bool {
-        self.mode != Mode::Managed && !(self.adopts() && journal.adopted)
+        match self.mode {
+            // A finished handover outlasts its annotation.
+            Mode::Managed => journal.has_only_external_members(),
+            Mode::External(_) | Mode::Migrating(_) => !(self.adopts() && journal.adopted),
+        }
     }
 
     /// How to reach them; `None`: like the operator's own members.

@@ -30,7 +30,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 pub struct Options {
     #[command(flatten)]
     pub request: request::Request,
-    /// Let external members join the cluster
+    /// Let external members join the cluster. After --leave, the operator's members join again
     #[arg(long, conflicts_with_all = ["leave", "cancel"])]
     pub join: bool,
     /// Let the operator's members leave, one at a time, the leader last
@@ -122,7 +122,7 @@ async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options, 
     ensure!(
         !options.cancel || current != Some(MigrationStage::Left),
         "the operator's members have left {}, so --cancel would remove the members that clients use. To take the cluster back, \
-         delete the EtcdCluster and adopt it: see docs/runbooks/move.md",
+         use --join first",
         known.name
     );
     let warning = if options.leave {

@@ -17,7 +17,11 @@ impl World {
                     .as_ref()
                     .is_some_and(|lead| lead.config.iter().all(|l| Some(l.id) != id))
         };
-        let members = self.members.iter().filter(|m| !is_gone(m));
+        let sees_external = self.spec.has_external_members(&self.journal);
+        let members = self
+            .members
+            .iter()
+            .filter(|m| !is_gone(m) && (sees_external || !m.external));
         let members = members.map(|m| self.member(m, lead.as_ref())).collect();
         let retired = self.retired.iter().map(|(r, _)| r.clone()).collect();
         let fresh_names = (0..12).map(|i| self.name(self.names_used + i)).collect();

@@ -12,7 +12,7 @@
 //! - `expel NAME..`: the owner of the external members removes these; `service NAME` adds a Service that selects the old members, or
 //!   points it back to them; `cluster-version VERSION` precedes the bootstrap of an older etcd;
 //!   `flags` prints the compaction flags that members are started with
-//! - `handover GOAL` gives the operator's own cluster away; `join NAME [VERSION]` adds an
+//! - `handover GOAL` gives the operator's own cluster away, and `handover off` removes the annotation; `join NAME [VERSION]` adds an
 //!   external learner
 //! - `nodes NAME..`: those that can run members; `placement` prints which do
 //! - `predecessor volumes|running NAME..`, `predecessor restored on|off`: what is left of an earlier cluster
@@ -88,6 +88,7 @@ impl Script {
             "external" => self.world.give_away(),
             "adopt" if rest.is_empty() => self.world.adopt(Goal::Join),
             "adopt" => self.world.adopt_goal(goal(rest[0])?),
+            "handover" if rest == ["off"] => self.world.spec.mode = Mode::Managed,
             "handover" => {
                 self.world.spec.mode = Mode::Migrating(Migration::new(goal(rest[0])?, None));
             }
