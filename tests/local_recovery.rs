@@ -109,6 +109,17 @@ fn overwrite(path: &std::path::Path, offset: u64, bytes: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn annotation_that_a_command_overrides_is_reported() {
+    let manifest = object("EtcdCluster", "db", "replicas: 1, tls: {insecure: true}");
+    let cluster = LocalCluster::start(&manifest);
+    cluster.put("key").await;
+    cluster.wait_for(&["status"], "Running").await;
+    cluster.kubectl(&["handover", "--join"]);
+    cluster.write_manifest(&manifest.replace("name: db", "name: db, annotations: {quorate.dev/handover: Cancel}"));
+    cluster.wait_for_log("the annotation quorate.dev/handover of the manifest has no effect");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn dry_runs_validate_their_request_and_change_nothing() {
     let cluster = LocalCluster::start(&manifest("deletionPolicy: Delete"));
     cluster.put("old").await;

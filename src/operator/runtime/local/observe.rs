@@ -36,6 +36,13 @@ impl LocalObserver {
             Err(error) => observed.problems.push(error.to_string()),
         }
 
+        observed.problems.extend(self.overridden.iter().map(|annotation| {
+            format!(
+                "the annotation {annotation} of the manifest has no effect, because a command has set it: use the command, or \
+                 remove the annotation from {}",
+                self.layout.file(super::up::REQUESTS).display()
+            )
+        }));
         observed.problems.extend(self.load_login().await);
         observed
             .problems

@@ -49,6 +49,8 @@ pub struct LocalObserver {
     /// Client URLs by member, of the members that were running when they were last observed.
     pub(super) endpoints: BTreeMap<String, String>,
     pub(super) external: ExternalMembers,
+    /// Annotations of the manifest to which a command has given another value.
+    pub(super) overridden: Vec<String>,
 }
 
 impl LocalObserver {
@@ -73,6 +75,7 @@ impl LocalObserver {
             found: None,
             endpoints: BTreeMap::new(),
             external: ExternalMembers::default(),
+            overridden: Vec::new(),
         })
     }
 
@@ -82,6 +85,13 @@ impl LocalObserver {
         let mut requests = up::requests(&self.layout)?;
         let deleted = requests.remove(up::DELETED_AT).and_then(|at| at.parse().ok());
         cluster.metadata.deletion_timestamp = deleted.map(Time);
+        let is_overridden = |name: &&String| {
+            cluster
+                .annotations()
+                .get(*name)
+                .is_some_and(|own| *own != requests[*name])
+        };
+        self.overridden = requests.keys().filter(is_overridden).cloned().collect();
         cluster.annotations_mut().extend(requests);
         let spec = short_hash(&serde_json::to_string(&cluster.spec).map_err(Error::runtime)?);
         if self.record.spec != spec {

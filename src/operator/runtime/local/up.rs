@@ -31,7 +31,7 @@ const FILE_POLL_INTERVAL: Duration = Duration::from_millis(300);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The file with annotations that were set by commands.
-const REQUESTS: &str = "requests.json";
+pub(super) const REQUESTS: &str = "requests.json";
 /// The file of a directory with the reason why the manifest is refused, while it is.
 const REFUSAL: &str = "refused.json";
 /// The path of the manifest. Commands that read backups need its Secrets.
