@@ -3,24 +3,24 @@
 //! ```text
 //! manifest   `--manifest`: a new EtcdCluster, which the user applies      in_place   `--in-place`: rolls the cluster back
 //! point      `--at`: finds the backup from which the archive leads to a time
+//! snapshot   lets the operator check the snapshot that would be restored
 //! ```
 //! Invariant: what is not known, such as whether the backup still exists, is reported as unknown.
 
 mod in_place;
 mod manifest;
 mod point;
+mod snapshot;
 
 use super::follow::ChangeOptions;
 use super::status::now;
 use super::table::{self, bytes};
 use super::{Format, Selection};
-use crate::api::etcd_backup::{BackupPhase, CHECK, RESTORABLE};
-use crate::api::status::ConditionStatus;
+use crate::api::etcd_backup::BackupPhase;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::parse_when;
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::describe;
-use crate::operator::reconciler::backups::lifecycle::is_checked;
 use crate::planner::ClusterId;
 use crate::planner::backup::{Lineage, Phase, Run};
 use crate::planner::continuous::Target as When;
@@ -29,12 +29,12 @@ use clap::{ArgGroup, Args};
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
+use snapshot::{Candidates, Checked, unusable};
 use std::cmp::Reverse;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// Time for the operator to check the backup, and for the members to report their revision.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for the members to report their revision.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backups that are listed.
 const LISTED_MAX: usize = 10;
@@ -158,31 +158,19 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         .with_context(|| format!("--backup {name}: {} has no such EtcdBackup", known.name))?;
     let archive = convert::continuous(backup).zip(point);
     let window = archive.as_ref().and_then(|(archive, point)| archive.window_for(*point));
-    // An in-place restore is refused without the check, whose pod may have to wait for a node or an image.
-    let limit = Duration::from_secs(if options.in_place { options.change.timeout } else { 0 }).max(CHECK_TIMEOUT);
-    let check = async |backup: &EtcdBackup| match options.change.dry_run {
-        // A check annotates the EtcdBackup, and starts a job.
-        true => (backup.clone(), Some("a dry run does not check the store".to_owned())),
-        false => check(&*backend, &known, backup, limit).await,
-    };
-    let (mut snapshot, mut unchecked, mut warnings) = (None, None, Vec::new());
     let candidates = match window.zip(point) {
-        Some((window, point)) => point::bases(backup, window, point, &runs, &objects),
-        None => vec![backup],
+        Some((window, point)) => Candidates::Bases(point::bases(backup, window, point, &runs, &objects)),
+        None => Candidates::Only(backup),
     };
-    for candidate in candidates {
-        let (checked, problem) = check(candidate).await;
-        // Like the restore itself, a replay passes over a snapshot that cannot be read.
-        if window.is_none() || checked.phase() == BackupPhase::Completed {
-            (snapshot, unchecked) = (Some(checked), problem);
-            break;
-        }
-        warnings.push(unusable(&checked));
-    }
-    if snapshot.is_none() && !warnings.is_empty() {
-        warnings.push("the restore will fail unless the store has another snapshot before the target".to_owned());
-    }
-    let others = runs.iter().filter(|run| run.name != name);
+    let Checked {
+        snapshot,
+        unchecked,
+        skipped,
+        warnings,
+    } = snapshot::choose(&*backend, &known, options, candidates).await;
+    let others = runs
+        .iter()
+        .filter(|run| run.name != name && !skipped.contains(&run.name));
     let alternatives: Vec<String> = others.take(LISTED_MAX).map(|run| describe(run, lineage)).collect();
     let current = current_revision(&*backend, &known).await;
     if let (Some(When::Revision(target)), Some(window), Some(current)) = (point, window, current)
@@ -194,6 +182,10 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         Some(snapshot) => plan(&known, snapshot, current, lineage, alternatives)?,
         None => Plan {
             backup: name.clone(),
+            artifact: window.map_or(String::new(), |window| {
+                format!("timeline {} of the archive", window.timeline)
+            }),
+            revision: window.map_or(0, |window| window.first),
             revision_known: current.max(known.status.revision_high_water),
             revision_is_current: current.is_some(),
             alternatives,
@@ -203,10 +195,6 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     if let Some(window) = window {
         plan.policy = Some(name);
         plan.cluster_id = window.cluster_id;
-        if snapshot.is_none() {
-            plan.artifact = format!("timeline {} of the archive", window.timeline);
-            plan.revision = window.first;
-        }
     }
     if let Some(why) = unchecked
         .as_ref()
@@ -281,55 +269,6 @@ fn newest(runs: &[Run], lineage: Lineage, cluster: &str) -> anyhow::Result<Strin
     Ok(newest.name.clone())
 }
 
-/// Lets the operator check that the backup can still be restored. Returns the object afterwards, and a warning if that is unknown.
-async fn check(
-    backend: &dyn Backend,
-    cluster: &KnownCluster,
-    backup: &EtcdBackup,
-    limit: Duration,
-) -> (EtcdBackup, Option<String>) {
-    let (name, request) = (backup.name_any(), jiff::Timestamp::now().as_millisecond().to_string());
-    let checked = async {
-        backend.require_operator()?;
-        backup.artifact().context("the backup has not completed")?;
-        backend.annotate_backup(cluster, &name, CHECK, &request).await?;
-        eprintln!("{name}: checking the stored backup");
-        let start = tokio::time::Instant::now();
-        loop {
-            tokio::time::sleep(Duration::from_millis(300)).await;
-            let mut all = backend.backups(cluster).await?.into_iter();
-            let object = all.find(|object| object.name_any() == name);
-            let object = object.context("its EtcdBackup was deleted")?;
-            if is_checked(&object, &request) {
-                return anyhow::Ok(object);
-            }
-            if let Some(problem) = object.pod_problem().filter(|_| start.elapsed() >= CHECK_TIMEOUT) {
-                bail!("{problem}");
-            }
-        }
-    };
-    match tokio::time::timeout(limit, checked)
-        .await
-        .unwrap_or_else(|_| bail!("the operator did not respond"))
-    {
-        Ok(object) => {
-            let conditions = object.status.iter().flat_map(|status| &status.conditions);
-            let unknown = conditions
-                .into_iter()
-                .find(|known| known.kind == RESTORABLE && known.status() == ConditionStatus::Unknown);
-            let warning = unknown.map(|condition| format!("{name} {}", condition.message));
-            (object, warning)
-        }
-        Err(error) => (
-            backup.clone(),
-            Some(format!(
-                "it is unknown whether {name} is still in its store: {}",
-                describe::error(error)
-            )),
-        ),
-    }
-}
-
 /// The revision that the members report now. The status may be minutes behind.
 async fn current_revision(backend: &dyn Backend, known: &KnownCluster) -> Option<i64> {
     let revision = async {
@@ -347,12 +286,6 @@ async fn current_revision(backend: &dyn Backend, known: &KnownCluster) -> Option
             .max()
     };
     tokio::time::timeout(MEMBERS_TIMEOUT, revision).await.ok()?
-}
-
-fn unusable(backup: &EtcdBackup) -> String {
-    let message = backup.status.as_ref().and_then(|status| status.message.clone());
-    let why = message.unwrap_or_else(|| format!("it is {}", backup.phase()));
-    format!("{} is not usable: {why}", backup.name_any())
 }
 
 fn plan(
