@@ -593,7 +593,8 @@ async fn commands_report_a_damaged_snapshot_and_a_missing_segment() {
     let plan = cluster.expect("restore db --manifest --backup manual", &[]);
     let artifact = plan.lines().find_map(|line| line.strip_prefix("# stored in file://"));
     std::fs::write(artifact.unwrap(), "damaged").unwrap();
-    cluster.expect(&restore, &["manual is not usable", "/policy-"]);
+    let plan = cluster.expect(&restore, &["manual is not usable", "/policy-"]);
+    assert!(!plan.contains("or --backup manual"), "{plan}");
     let (succeeded, output) = cluster.kubectl(&format!("{restore} --into Not_A_Name"));
     assert!(!succeeded && output.contains("--into Not_A_Name"), "{output}");
 
@@ -601,6 +602,13 @@ async fn commands_report_a_damaged_snapshot_and_a_missing_segment() {
     assert!(!cluster.expect("history db a --stored", &[]).contains("has a gap"));
     newer.iter().for_each(|segment| std::fs::remove_file(segment).unwrap());
     cluster.expect("history db a --stored", &[&gap]);
+
+    std::fs::remove_file(artifact.unwrap()).unwrap();
+    let mut list = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let listed = list.arg("backups").arg(cluster.path("backups")).output().unwrap();
+    let listed = String::from_utf8_lossy(&listed.stdout);
+    let missing = Vec::from_iter(listed.lines().filter(|line| line.contains("MISSING")));
+    assert!(matches!(missing[..], [line] if line.contains("/manual.")), "{listed}");
 }
 
 #[tokio::test]

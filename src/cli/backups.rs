@@ -70,6 +70,8 @@ struct ListedSnapshot {
     size_bytes: u64,
     encrypted: bool,
     verified: bool,
+    /// Only its manifest is in the store.
+    missing: bool,
 }
 
 pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
@@ -126,6 +128,7 @@ fn list(contents: &Contents, lineage: &Lineage, now: Timestamp) -> ListedLineage
             size_bytes: manifest.artifact_bytes,
             encrypted: manifest.encryption.is_some(),
             verified: manifest.verified.is_some(),
+            missing: !contents.keys.contains(&manifest.artifact),
         }));
         snapshots.sort_by_key(|snapshot| snapshot.taken_at);
         ListedBranch {
@@ -181,13 +184,18 @@ fn text(listed: &Listed) -> String {
             }));
             lines.extend(branch.snapshots.iter().map(|snapshot| {
                 format!(
-                    "    snapshot {}: revision {}, {:.0}, {}{}{}",
+                    "    snapshot {}: revision {}, {:.0}, {}{}{}{}",
                     snapshot.key,
                     snapshot.revision,
                     snapshot.taken_at,
                     bytes(snapshot.size_bytes),
                     if snapshot.encrypted { ", encrypted" } else { "" },
                     if snapshot.verified { "" } else { ", not verified" },
+                    if snapshot.missing {
+                        ", MISSING from the store"
+                    } else {
+                        ""
+                    },
                 )
             }));
         }

@@ -236,6 +236,11 @@ pub(super) async fn history(selection: &Selection, options: &HistoryOptions, out
         sources: source_names(&excerpt),
         versions,
     };
+    if shown.sources.is_empty() {
+        bail!(
+            "the history of {filter} is unknown, because no revision can be read; `quorate backups` shows what a store holds"
+        );
+    }
     eprintln!("source: {}", shown.sources.join("\nsource: "));
     if shown.versions.is_empty() {
         bail!("there is no version of {filter} in these revisions");

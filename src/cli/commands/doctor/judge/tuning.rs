@@ -98,7 +98,9 @@ pub(super) fn quota(facts: &Facts) -> Finding {
         GIB.. => Verdict::Pass,
         _ => Verdict::Warn,
     };
-    let how = if is_set { "set explicitly" } else { "the default" };
+    // Not every member publishes its flags.
+    let is_default = !is_set && quota == QUOTA_DEFAULT;
+    let how = if is_default { "the default" } else { "set explicitly" };
     finding(Section::Tuning, check, verdict, format!("{}, {how}", bytes(quota)), fix)
 }
 
