@@ -57,7 +57,7 @@ pub enum Invariant {
     Converges,
     /// Nothing is written while nothing changes.
     IdleWithoutWrites,
-    /// No write is repeated in a tight loop.
+    /// The operator does not hot-loop: it sends the same write at most 200 times per minute.
     NoWriteLoop,
     /// The spec is never written, and observedGeneration never decreases.
     SpecUntouched,
@@ -456,7 +456,7 @@ pub fn check_lease(state: &mut State, caller: Caller, call: &str) {
     }
 }
 
-/// To be called when a side effect is sent.
+/// Checks [`Invariant::NoWriteLoop`]. Call it for every side effect.
 pub fn check_write_rate(state: &mut State, call: &str) {
     let sent = state.checks.recent_effects.entry(call.to_owned()).or_default();
     sent.retain(|at| clock::since(*at) < Duration::from_secs(60));

@@ -130,7 +130,7 @@ where
             let panicked = |_| Err(Violation::new(Invariant::ScriptRuns, "panic"));
             break script.await.unwrap_or_else(panicked);
         }
-        // After a violation, the operator may never come to rest.
+        // After a violation, the operator may never converge.
         if !world.lock().checks.violations.is_empty() {
             break Ok(());
         }

@@ -181,7 +181,7 @@ impl World {
             let before = state.faults.effects;
             let action = state.faults.intercept(call, now, revision);
             if call.side_effect && action != CallAction::Hang {
-                // Only the API server's client checks the lease, so a process that resumes can still call a member.
+                // Only the Kubernetes client checks the lease, so a resumed operator can still call a member.
                 if !call.is_to_member || !state.faults.paused.contains_key(&call.caller) {
                     check_lease(&mut state, call.caller, &call.description);
                 }

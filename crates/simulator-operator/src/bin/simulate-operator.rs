@@ -230,7 +230,7 @@ fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
 
 fn run_script(script: &Script, fault: Fault, verbose: bool) -> bool {
     let start = Instant::now();
-    // As in `explore`, so that its failures can be repeated.
+    // Use the same idle check as `explore`, so that its failures can be reproduced.
     let idle_check = match fault {
         Fault::None => IdleCheck::Long,
         _ => IdleCheck::Short,

@@ -20,7 +20,7 @@ pub struct Archive {
     time: String,
     /// The segment with this revision is damaged.
     pub hole: Option<i64>,
-    /// The same, but the recorder does not know it.
+    /// The segment with this revision is damaged, and the recorder has not detected it.
     pub unnoticed_hole: Option<i64>,
 }
 
