@@ -115,7 +115,12 @@ bugs! {
         RetryProposalsAfterSnapshot
         RetryUnboundProposals
         ForwardBoundProposals
-        RequestVotesBeforeSync;
+        RequestVotesBeforeSync
+        RenewOnlyAfterAllEntries
+        ExpireLeasesWhileRenewalsWait
+        RenewDespiteUnappliedRevocation
+        RetryCancelledProposals
+        SendProposalsAfterDeadline;
     /// Bugs of the operator.
     OPERATOR:
         DeletePodByCachedName

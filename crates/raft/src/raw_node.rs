@@ -309,6 +309,16 @@ impl<S: Storage> RawNode<S> {
         self.raft.log.committed
     }
 
+    /// Whether an entry of the current term is committed. Until then, a later leader may commit entries that this log lacks.
+    pub fn has_committed_in_term(&self) -> bool {
+        self.raft.committed_in_current_term().unwrap_or(false)
+    }
+
+    /// Whether this leader is transferring its leadership.
+    pub fn is_transferring(&self) -> bool {
+        self.raft.lead_transferee != NONE
+    }
+
     /// The last index that the application has reported as applied.
     pub fn applied(&self) -> u64 {
         self.raft.log.applied

@@ -79,6 +79,8 @@ pub struct Config {
     pub election_ticks: u64,
     /// `--pre-vote`.
     pub pre_vote: bool,
+    /// The feature gate FastLeaseKeepAlive: recent heartbeats are enough to renew a lease. Otherwise a quorum confirms the leadership.
+    pub fast_renewals: bool,
     /// `--snapshot-count`: entries between two `.snap` files.
     pub snapshot_count: u64,
     /// `--snapshot-catchup-entries`: entries kept in memory for slow followers.
@@ -131,6 +133,7 @@ impl Default for Config {
             tick: Duration::from_millis(100),
             election_ticks: 10,
             pre_vote: true,
+            fast_renewals: true,
             snapshot_count: 10_000,
             catch_up_entries: 5_000,
             segment_bytes: wal::SEGMENT_BYTES,

@@ -11,11 +11,36 @@ use proto::raftpb::{ConfChange, Message};
 use state_machine::machine::{LoadJob, LoadedDatabase};
 use state_machine::membership::Member;
 use state_machine::mvcc::{CompactJob, CompactResult};
-use state_machine::{Error, FileView, Response, backend};
+use state_machine::{Error, FileView, Response, Uptime, backend};
 
 use crate::Fatal;
 use crate::observer::{Observer, Work};
 use crate::writer::{PersistJob, PersistReport};
+
+/// A client's request for the log.
+#[derive(Debug, Clone)]
+pub struct Proposal {
+    /// From [`crate::RequestIds`]. [`Output::Applied`] names the request by it.
+    pub id: u64,
+    /// An encoded `InternalRaftRequest` whose header has this id.
+    pub data: Bytes,
+    /// It is not sent after this time, nor after the request timeout.
+    pub deadline: Option<Uptime>,
+    /// A client waits for the result. Otherwise the request is sent at most once.
+    pub is_awaited: bool,
+}
+
+impl Proposal {
+    /// A request whose client waits for as long as the server does.
+    pub fn new(id: u64, data: Bytes) -> Proposal {
+        Proposal {
+            id,
+            data,
+            deadline: None,
+            is_awaited: true,
+        }
+    }
+}
 
 /// An event for [`crate::Replica::feed`]. Most are messages, so these are not boxed.
 #[derive(Debug)]
@@ -25,13 +50,16 @@ pub enum Input<D: Disk> {
     Tick,
     /// A raft message from an authorized peer.
     Message(Message),
-    /// A client's request: an encoded `InternalRaftRequest` whose header has an id from [`crate::RequestIds`], by which
-    /// [`Output::Applied`] names it.
-    Propose(Bytes),
+    Propose(Proposal),
+    /// Nobody waits for the proposal with this id any longer. It is not sent if it has not been, and is not retried.
+    Cancel(u64),
     /// A membership change, with an id from [`crate::RequestIds`].
     ProposeConfChange(ConfChange),
     /// A linearizable read. Reads are numbered in ascending order; [`Output::ReadsReady`] confirms them.
     Read(u64),
+    /// Asks a quorum whether this member still leads after this time, which must have passed. If so, [`Output::LeadershipConfirmed`]
+    /// follows.
+    ConfirmLeadership(Uptime),
     /// The log writer has persisted jobs.
     Persisted(PersistReport),
     /// A [`DatabaseJob`] has finished.
@@ -87,6 +115,8 @@ pub enum Output<D: Disk> {
     },
     /// All reads up to this number may read the state now.
     ReadsReady(u64),
+    /// This member still led after this time. Lease renewals that arrived until then can be retried.
+    LeadershipConfirmed(Uptime),
     /// The leader (0 for none) or the term has changed.
     Leader { leader: u64, term: u64 },
     /// Members, removed ids, the cluster version or alarms have changed: read them again.

@@ -7,12 +7,14 @@
 //! io         Input, Output, DatabaseJob        compactor automatic compaction
 //! observer   measures the replica's work       versions  cluster version
 //! proposals  queued and uncommitted writes     forwarding proposals that are bound to a term
+//! lease_entries  unapplied entries for which lease renewals wait
 //!
 //! replica    Replica::feed and Replica::poll
 //!   round       the order of a round: decide, then apply     persist    entries on their way to the log
 //!   apply       committed entries into the state             snapshots  commits, .snap files, snapshots to and from peers
 //!   background  what a member proposes by itself                 overload   disks that hang or are too slow
 //!   propose     proposals on their way to the leader         failover   replaces a leader that is gone
+//!   leadership  the evidence that a leader still leads
 //! ```
 
 mod acks;
@@ -24,6 +26,7 @@ mod error;
 mod forwarding;
 mod ids;
 mod io;
+mod lease_entries;
 mod observer;
 mod proposals;
 mod reads;
@@ -37,7 +40,7 @@ pub use damage::{Damage, Part};
 pub use error::{Fatal, OpenError};
 pub use forwarding::MSG_BOUND_PROPOSAL;
 pub use ids::RequestIds;
-pub use io::{DatabaseJob, DatabaseReport, Input, Output};
+pub use io::{DatabaseJob, DatabaseReport, Input, Output, Proposal};
 pub use observer::{Observer, Work};
 pub use raft;
 pub use replica::Replica;

@@ -4,9 +4,12 @@
 //! - At most one copy of a proposal can commit. It is sent again only if it was bound to a term, and every committed entry up to one of a
 //!   later term was seen without it. Terms never decrease along the log, so the first copy can then never commit.
 //! - Retried proposals keep their order, and later ones do not overtake them.
-//! - No proposal is sent after its client has timed out.
+//! - No proposal of this member is sent, for the first time or again, after its deadline or its cancellation. Its client may have
+//!   written a newer value since.
+//! - This member cannot know whether the client of a forwarded proposal still waits, so it passes one on promptly or not at all.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mutant::Bug;
@@ -17,10 +20,12 @@ use state_machine::Uptime;
 /// Where a proposal may be appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// By any leader. This member awaits the result, and retries the proposal if that is safe.
-    Own,
-    /// By any leader. A peer has forwarded it in etcd's way.
-    Forwarded,
+    /// By any leader. This member awaits the result of the request with this id, and retries the proposal if that is safe.
+    Awaited(u64),
+    /// By any leader. Nobody waits for the result.
+    Unattended,
+    /// By any leader. A peer has forwarded it in etcd's way, and it arrived at this time.
+    Forwarded(Uptime),
     /// Only by this member, while it leads this term.
     Term(u64),
 }
@@ -29,7 +34,7 @@ pub(crate) enum Scope {
 struct Proposal {
     data: Bytes,
     scope: Scope,
-    since: Uptime,
+    deadline: Uptime,
     /// The order of arrival.
     number: u64,
 }
@@ -55,12 +60,12 @@ pub(crate) struct Proposals {
 }
 
 impl Proposals {
-    pub fn push(&mut self, data: Bytes, scope: Scope, now: Uptime) {
+    pub fn push(&mut self, data: Bytes, scope: Scope, deadline: Uptime) {
         self.created += 1;
         self.queued.push_back(Proposal {
             data,
             scope,
-            since: now,
+            deadline,
             number: self.created,
         });
     }
@@ -75,18 +80,31 @@ impl Proposals {
         !self.queued.is_empty() && (self.committed_term == term || !self.in_flight.values().any(is_undecided))
     }
 
-    /// Drops the proposals for other terms than the one that this member leads.
-    pub fn drop_stale(&mut self, leads: Option<u64>) {
-        self.queued.retain(|proposal| match proposal.scope {
-            Scope::Term(term) => leads == Some(term),
-            Scope::Own | Scope::Forwarded => true,
+    /// Drops the queued proposals that must not be sent now. `leads` is the term that this member leads. Forwarded proposals are passed on
+    /// only within `relay_time` of their arrival.
+    pub fn drop_stale(&mut self, leads: Option<u64>, relay_time: Duration, now: Uptime) {
+        self.queued.retain(|proposal| {
+            let is_in_scope = match proposal.scope {
+                Scope::Term(term) => leads == Some(term),
+                Scope::Forwarded(arrived) => leads.is_some() || now <= arrived + relay_time,
+                Scope::Awaited(_) | Scope::Unattended => true,
+            };
+            is_in_scope && (now < proposal.deadline || mutant::planted(Bug::SendProposalsAfterDeadline))
         });
+    }
+
+    /// Forgets a proposal of this member. It may still commit if it was sent.
+    pub fn cancel(&mut self, id: u64) {
+        let was_sent = !mutant::planted(Bug::RetryCancelledProposals) && self.in_flight.remove(&id).is_some();
+        if !was_sent {
+            self.queued.retain(|proposal| proposal.scope != Scope::Awaited(id));
+        }
     }
 
     /// Records that all queued proposals were appended or sent to the leader.
     pub fn mark_sent(&mut self, bound_to: Option<u64>) {
-        for proposal in self.queued.drain(..).filter(|proposal| proposal.scope == Scope::Own) {
-            if let Some(id) = request_id(&proposal.data) {
+        for proposal in self.queued.drain(..) {
+            if let Scope::Awaited(id) = proposal.scope {
                 let sent = InFlight {
                     proposal,
                     bound_to,
@@ -148,10 +166,9 @@ impl Proposals {
         doubtful.map(|(id, _)| id).collect()
     }
 
-    /// Drops the proposals that arrived before this time.
-    pub fn expire(&mut self, before: Uptime) {
-        self.queued.retain(|proposal| proposal.since >= before);
-        self.in_flight.retain(|_, sent| sent.proposal.since >= before);
+    /// Stops tracking the proposals in flight whose deadline has passed.
+    pub fn expire(&mut self, now: Uptime) {
+        self.in_flight.retain(|_, sent| now < sent.proposal.deadline);
     }
 }
 

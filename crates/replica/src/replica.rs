@@ -12,6 +12,7 @@ mod apply;
 mod background;
 mod compaction;
 mod failover;
+mod leadership;
 mod overload;
 mod persist;
 mod propose;
@@ -32,6 +33,7 @@ use wal::Snapshotter;
 use self::apply::ApplyTask;
 use self::background::{BackgroundTasks, InternalProposal};
 use self::compaction::CompactionPace;
+use self::leadership::Evidence;
 use self::overload::Overload;
 use self::round::Stage;
 use self::snapshots::Snapshots;
@@ -43,6 +45,7 @@ use crate::error::{Fatal, OpenError};
 use crate::forwarding::{self, MSG_BOUND_PROPOSAL};
 use crate::ids::RequestIds;
 use crate::io::{Input, Output};
+use crate::lease_entries::LeaseEntries;
 use crate::proposals::{Proposals, Scope};
 use crate::reads::Reads;
 use crate::writer::{LogWriter, PersistJob};
@@ -68,8 +71,8 @@ pub struct Replica<D: Disk> {
     binding_term: u64,
     /// Since when doubtful proposals have been waiting under the current leader.
     doubtful_since: Option<Uptime>,
-    /// When each follower last responded to a heartbeat of this leader.
-    responded_at: BTreeMap<u64, Uptime>,
+    evidence: Evidence,
+    lease_entries: LeaseEntries,
     overload: Overload,
     apply_queue: VecDeque<ApplyTask>,
     /// Jobs given to the log writer, and those it has reported.
@@ -128,6 +131,10 @@ impl<D: Disk> Replica<D> {
             ..raft::Config::default()
         };
         let snapshot_index = log.first_index() - 1;
+        let mut lease_entries = LeaseEntries::new(state.leases().clone());
+        let entries = log.entries(log.first_index(), log.last_index() + 1, u64::MAX);
+        lease_entries.append(&entries.map_err(raft::Error::from)?);
+        lease_entries.applied(state.applied().index);
         let raft = RawNode::new(raft_config, log)?;
         let writer = LogWriter::new(wal, snapshotter.clone(), &config);
         let stored = raft.storage().hard_state();
@@ -145,7 +152,8 @@ impl<D: Disk> Replica<D> {
             proposals_blocked: false,
             binding_term: 0,
             doubtful_since: None,
-            responded_at: BTreeMap::new(),
+            evidence: Evidence::default(),
+            lease_entries,
             overload: Overload::default(),
             apply_queue: VecDeque::new(),
             jobs_created: 0,
@@ -181,7 +189,8 @@ impl<D: Disk> Replica<D> {
         match input {
             Input::Tick => self.tick(now)?,
             Input::Message(message) => self.receive(message, now)?,
-            Input::Propose(data) => self.proposals.push(data, Scope::Own, now),
+            Input::Propose(proposal) => self.queue_own(proposal, now),
+            Input::Cancel(id) => self.proposals.cancel(id),
             Input::ProposeConfChange(change) => {
                 let id = change.id;
                 if let Err(error) = self.raft.propose_conf_change(change) {
@@ -191,6 +200,7 @@ impl<D: Disk> Replica<D> {
                 }
             }
             Input::Read(number) => self.reads.add(number),
+            Input::ConfirmLeadership(time) => self.evidence.request_confirmation(time),
             Input::Persisted(report) => self.persisted(report, now)?,
             Input::Database(report) => self.database_job_done(report, now)?,
             Input::Unreachable(id) => self.raft.report_unreachable(id)?,
@@ -265,6 +275,8 @@ impl<D: Disk> Replica<D> {
             self.peer_gone(self.leader())?;
         }
         self.reads.tick(now);
+        self.detect_pause(now);
+        self.publish_evidence(now);
         self.acks.tick(self.raft.term(), &mut self.messages);
         self.proposals_blocked = false;
         self.time_out_proposals(now);
@@ -285,7 +297,7 @@ impl<D: Disk> Replica<D> {
             return Ok(());
         }
         if kind == MessageType::MsgProp && message.entries.iter().all(|entry| entry.r#type == 0) {
-            self.queue_forwarded(message.entries, Scope::Forwarded, now);
+            self.queue_forwarded(message.entries, Scope::Forwarded(now), now);
             return Ok(());
         }
         if forwarding::announces_support(&message) {

@@ -480,8 +480,7 @@ fn paused_leader_revokes_no_leases() {
     let paused = world.nodes.get_mut(&old).unwrap().running.take();
     let new = world.elect();
     for _ in 0..40 {
-        let now = world.now;
-        let renewed = world.node(new).replica.state().leases().renew(77, now);
+        let renewed = world.renew(new, 77);
         assert!(matches!(renewed, Renewal::Renewed { .. }), "{renewed:?}");
         world.tick();
     }

@@ -2,8 +2,10 @@
 
 mod world;
 
+use std::time::Duration;
+
 use proto::raftpb::{ConfChangeType, MessageType};
-use replica::{Config, Input};
+use replica::{Config, Input, Proposal};
 use world::World;
 
 /// Ticks of an election timeout.
@@ -175,14 +177,85 @@ fn replaces_a_removed_leader_before_the_election_timeout() {
 }
 
 #[test]
-fn isolated_leader_stops_renewing_leases_before_it_steps_down() {
-    let mut world = World::new(3, 1, defaults);
-    let (leader, followers) = elect(&mut world);
-    for (follower, may_renew) in followers.into_iter().zip([true, false]) {
-        world.cut.insert(follower);
-        world.ticks(TIMEOUT / 2 + 1);
-        let now = world.now;
-        let until = world.node(leader).replica.renews_leases_until(now).unwrap();
-        assert_eq!(now < until, may_renew);
+fn does_not_retry_a_cancelled_write() {
+    for through_leader in [true, false] {
+        let mut world = World::new(3, 1, defaults);
+        let (leader, followers) = elect(&mut world);
+        let at = if through_leader { leader } else { followers[0] };
+        world.cut.insert(leader);
+        let id = world.propose_put(at, "k", "old");
+        world.feed(at, Input::Cancel(id));
+        let next = world.elect();
+        world.must_put(next, "k", "new");
+        world.cut.clear();
+        world.ticks(TIMEOUT);
+        assert_eq!(world.get(at, "k").unwrap(), "new");
     }
+}
+
+#[test]
+fn does_not_send_a_write_after_its_deadline_or_cancellation() {
+    let mut world = World::new(3, 1, defaults);
+    let (_, followers) = elect(&mut world);
+    let at = followers[0];
+    world.cut.insert(at);
+    world.ticks(2 * TIMEOUT);
+    let [late, cancelled, awaited] = ["late", "cancelled", "awaited"].map(|key| world.put_proposal(at, key, "v"));
+    let cancel = Input::Cancel(cancelled.id);
+    let deadline = Some(world.now + Duration::from_millis(50));
+    for proposal in [Proposal { deadline, ..late }, cancelled, awaited] {
+        world.feed(at, Input::Propose(proposal));
+    }
+    world.feed(at, cancel);
+    world.cut.clear();
+    world.ticks(TIMEOUT);
+    let stored = ["late", "cancelled", "awaited"].map(|key| world.get(at, key).is_some());
+    assert_eq!(stored, [false, false, true]);
+}
+
+#[test]
+fn does_not_retry_a_write_that_nobody_awaits() {
+    let mut world = World::new(3, 1, defaults);
+    let leader = world.elect();
+    world.cut.insert(leader);
+    let mut proposal = world.put_proposal(leader, "k", "v");
+    proposal.is_awaited = false;
+    world.feed(leader, Input::Propose(proposal));
+    world.elect();
+    world.cut.clear();
+    world.ticks(TIMEOUT);
+    assert_eq!(version(&mut world, leader), 0);
+}
+
+#[test]
+fn does_not_keep_a_forwarded_write_for_a_later_leader() {
+    let mut world = World::new(3, 1, defaults);
+    world.rewrites = |message| message.vote = 0;
+    let (leader, followers) = elect(&mut world);
+    world.propose_put(followers[0], "k", "v");
+    let forwarded = world.queue.pop_back().unwrap();
+    world.cut.insert(leader);
+    world.ticks(3 * TIMEOUT);
+    world.feed(leader, Input::Message(forwarded));
+    world.ticks(2);
+    world.cut.clear();
+    world.ticks(TIMEOUT);
+    assert_eq!(version(&mut world, leader), 0);
+}
+
+#[test]
+fn reads_cancellations_before_it_proposes_after_a_long_pause() {
+    let mut world = World::new(3, 1, defaults);
+    let (_, followers) = elect(&mut world);
+    let at = followers[0];
+    let paused = world.nodes.get_mut(&at).unwrap().running.take();
+    world.ticks(2 * TIMEOUT);
+    world.nodes.get_mut(&at).unwrap().running = paused;
+    world.feed(at, Input::Tick);
+    let id = world.propose_put(at, "k", "v");
+    world.pump();
+    world.feed(at, Input::Cancel(id));
+    world.ticks(2);
+    assert_eq!(version(&mut world, at), 0);
+    world.must_put(at, "k", "v");
 }

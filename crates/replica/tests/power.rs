@@ -79,7 +79,10 @@ fn write(
                 put: Some(put),
                 ..Default::default()
             };
-            inputs.push(Input::Propose(request.encode_to_vec().into()));
+            inputs.push(Input::Propose(replica::Proposal::new(
+                id,
+                request.encode_to_vec().into(),
+            )));
             waiting = Some((id, key));
         }
         while !inputs.is_empty() {

@@ -22,6 +22,7 @@ mod lock;
 mod maintenance;
 pub(crate) mod method;
 mod propose;
+mod renewals;
 mod watch;
 
 use std::convert::Infallible;

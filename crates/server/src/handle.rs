@@ -8,24 +8,24 @@ mod command;
 mod departure;
 mod encoded;
 mod error;
+mod propose;
 mod reply;
 mod snapshot;
 mod status;
 mod transport;
+mod waiter;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use disk::RealDisk;
 use parking_lot::RwLock;
-use prost::Message as _;
-use proto::etcdserverpb::{AlarmMember, InternalRaftRequest, Member, RequestHeader};
-use proto::raftpb::{ConfChange, Message};
+use proto::etcdserverpb::{AlarmMember, Member};
+use proto::raftpb::Message;
 use replica::RequestIds;
-use replica::state_machine::FileView;
+use replica::state_machine::{FileView, Uptime};
 use tokio::sync::{oneshot, watch};
 
 pub use self::command::Command;
@@ -37,17 +37,12 @@ pub use self::snapshot::Database;
 pub(crate) use self::status::SharedStatus;
 pub use self::status::{Leadership, Membership, Status};
 pub use self::transport::{OutgoingSnapshot, PeerSender};
-use crate::clients::audit::Origin;
+pub use self::waiter::{unattended, with_deadline};
 use crate::inbox::Inbox;
+use crate::listener::Refusal;
 use crate::metrics::Metrics;
 
 pub use replica::state_machine::Response;
-
-/// Committed but unapplied entries beyond which proposals are rejected (etcd etcdserver/v3_server.go
-/// maxGapBetweenApplyAndCommitIndex).
-const APPLY_GAP_MAX: u64 = 5000;
-/// The same limit for lease revocations, which free space (feature gate PriorityRequest).
-const APPLY_GAP_MAX_PRIORITY: u64 = 10_000;
 
 /// Limits that are fixed for the lifetime of the run loop.
 #[derive(Debug, Clone)]
@@ -70,18 +65,10 @@ pub(crate) struct Shared {
     pub status: SharedStatus,
     pub membership: RwLock<Arc<Membership>>,
     pub leadership: watch::Sender<Leadership>,
-    /// This member's disk hangs while another member leads, or it is being removed.
-    pub refuses_clients: watch::Sender<bool>,
+    pub refuses_clients: watch::Sender<Refusal>,
     pub peers: Arc<dyn PeerSender>,
     pub snapshot_dir: PathBuf,
     pub metrics: Arc<Metrics>,
-}
-
-impl Shared {
-    pub fn is_active_leader(&self) -> bool {
-        let until = Duration::from_micros(self.status.renews_until_us.load(Ordering::Acquire));
-        self.status.leader.load(Ordering::Acquire) == self.member_id && self.clock.elapsed() < until
-    }
 }
 
 #[derive(Clone)]
@@ -101,86 +88,6 @@ impl Handle {
         Handle { shared, commands }
     }
 
-    /// Proposes a request and waits until this member has applied it.
-    ///
-    /// Sets the request id (`header.ID`); the caller sets the user name and auth revision. A compaction with `physical`
-    /// set returns once the space has been freed in the backend, without a timeout.
-    pub async fn propose(&self, request: InternalRaftRequest) -> Result<Response, Error> {
-        self.propose_from(None, request).await
-    }
-
-    /// As [`Handle::propose`]. With an origin, the result goes to the audit log.
-    pub async fn propose_from(
-        &self,
-        origin: Option<Origin>,
-        mut request: InternalRaftRequest,
-    ) -> Result<Response, Error> {
-        let priority = request.lease_revoke.is_some();
-        let gap_max = if priority {
-            APPLY_GAP_MAX_PRIORITY
-        } else {
-            APPLY_GAP_MAX
-        };
-        let id = self.next_id();
-        request.header.get_or_insert_default().id = id;
-        self.check_proposal(request.encoded_len(), gap_max)?;
-        let physical = request.compaction.as_ref().filter(|compaction| compaction.physical);
-        let compact_revision = physical.map(|compaction| compaction.revision);
-        let data = Bytes::from(request.encode_to_vec());
-        let response = self
-            .request(|reply| Command::Propose {
-                id,
-                ticket: origin.map(|origin| origin.ticket(data.clone())),
-                data,
-                reply: Reply::Task(reply),
-            })
-            .await;
-        let response = response.inspect_err(|error| self.count_failed_proposal(error))?;
-        if let Some(revision) = compact_revision {
-            self.request_without_timeout(|reply| Command::WaitCompacted { revision, reply })
-                .await?;
-        }
-        Ok(response)
-    }
-
-    fn check_proposal(&self, bytes: usize, apply_gap_max: u64) -> Result<(), Error> {
-        if self.apply_gap() > apply_gap_max {
-            return Err(Error::TooManyRequests);
-        }
-        if bytes > self.shared.limits.max_request_bytes {
-            return Err(Error::RequestTooLarge);
-        }
-        Ok(())
-    }
-
-    /// Prepares an encoded message, the value of a field of `InternalRaftRequest`, for [`Handle::propose_encoded`]. Sets the request id.
-    pub fn encode(&self, mut header: RequestHeader, field: u32, message: &[u8]) -> EncodedRequest {
-        header.id = self.next_id();
-        EncodedRequest::new(&header, field, message)
-    }
-
-    /// Proposes a request. The inbox gets the result, as a response with the returned id. Returns `None` if the request is rejected now,
-    /// for the reasons of [`Handle::propose`].
-    pub fn propose_encoded(
-        &self,
-        origin: Option<Origin>,
-        request: EncodedRequest,
-        inbox: &Arc<Inbox<Completion>>,
-    ) -> Option<u64> {
-        let EncodedRequest { id, data, .. } = request;
-        self.check_proposal(data.len(), APPLY_GAP_MAX).ok()?;
-        let reply = Reply::Connection(ConnectionReply::proposal(inbox.clone(), id, self.reply_expiry()));
-        let ticket = origin.map(|origin| origin.ticket(data.clone()));
-        self.send(Command::Propose {
-            id,
-            data,
-            reply,
-            ticket,
-        })
-        .ok()?;
-        Some(id)
-    }
-
     /// As [`Handle::read_barrier`], for a connection: the inbox gets the result with this id.
     pub fn confirm_read(&self, id: u64, inbox: &Arc<Inbox<Completion>>) {
         let reply = Reply::Connection(ConnectionReply::read(inbox.clone(), id, self.reply_expiry()));
@@ -191,29 +98,6 @@ impl Handle {
     /// By then, connections have stopped waiting.
     fn reply_expiry(&self) -> Instant {
         Instant::now() + 2 * self.shared.limits.request_timeout
-    }
-
-    /// Committed entries that are not applied here.
-    fn apply_gap(&self) -> u64 {
-        let status = &self.shared.status;
-        let applied = status.applied.load(Ordering::Relaxed);
-        status.commit.load(Ordering::Relaxed).saturating_sub(applied)
-    }
-
-    /// Proposes a membership change and waits until it is applied here and in raft. Returns all members afterwards.
-    ///
-    /// Sets the change's id. The caller makes the checks of etcd's gRPC layer (permissions, strict reconfiguration,
-    /// learner readiness); every member repeats those that depend on the membership when it applies the change.
-    pub async fn propose_conf_change(&self, mut change: ConfChange) -> Result<Vec<Member>, Error> {
-        change.id = self.next_id();
-        let members = self.request(|reply| Command::ProposeConfChange { change, reply }).await;
-        members.inspect_err(|error| self.count_failed_proposal(error))
-    }
-
-    fn count_failed_proposal(&self, error: &Error) {
-        if error.is_timeout() {
-            self.shared.status.proposals_failed.fetch_add(1, Ordering::Relaxed);
-        }
     }
 
     /// Waits until reads of local state are linearizable: the leader has confirmed its leadership after this call, and
@@ -238,14 +122,10 @@ impl Handle {
         }
     }
 
-    /// The error of a request from a connection that has waited since `started` for too long.
-    pub fn time_out(&self, started: Instant, is_write: bool) -> Error {
+    /// The error of a read from a connection that has waited since `started` for too long.
+    pub fn time_out_read(&self, started: Instant) -> Error {
         let error = self.timeout_error(started);
-        if is_write {
-            self.count_failed_proposal(&error);
-        } else {
-            self.count_failed_read(started, &error);
-        }
+        self.count_failed_read(started, &error);
         error
     }
 
@@ -284,8 +164,8 @@ impl Handle {
         self.shared.status.is_learner.load(Ordering::Relaxed)
     }
 
-    /// While true, clients should use another member.
-    pub fn refuses_clients(&self) -> watch::Receiver<bool> {
+    /// Which clients should use another member.
+    pub fn refuses_clients(&self) -> watch::Receiver<Refusal> {
         self.shared.refuses_clients.subscribe()
     }
 
@@ -357,16 +237,10 @@ impl Handle {
         }
     }
 
-    /// Renews a lease and returns its TTL in seconds. Only the leader can: on [`Error::NotLeader`] forward the request.
-    /// An unknown lease is etcd's "requested lease not found" as [`Error::Refused`].
-    pub async fn renew_lease(&self, id: i64) -> Result<i64, Error> {
-        self.request(|reply| Command::RenewLease { id, reply }).await
-    }
-
-    /// Whether this member is the leader, and has recently ticked and heard from a quorum. Otherwise it may have lost
-    /// its leadership without noticing, and must confirm it first.
-    pub fn is_active_leader(&self) -> bool {
-        self.shared.is_active_leader()
+    /// Waits until a quorum has confirmed that this member still led after a time of the run loop's clock. Unlike
+    /// [`Handle::read_barrier`], it does not wait for entries to be applied.
+    pub async fn confirm_leadership(&self, after: Uptime) -> Result<(), Error> {
+        self.request(|reply| Command::ConfirmLeadership { after, reply }).await
     }
 
     /// Succeeds if a learner's log is close enough to the leader's for a promotion: match ≥ 90 % (etcd
@@ -450,14 +324,21 @@ impl Handle {
 
     /// Sends a command and awaits the reply within the request timeout.
     async fn request<T>(&self, command: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Command) -> Result<T, Error> {
-        let (reply, response) = oneshot::channel();
         let started = Instant::now();
-        self.send(command(reply))?;
-        match tokio::time::timeout(self.shared.limits.request_timeout, response).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(Error::Stopped),
-            Err(_) => Err(self.timeout_error(started)),
-        }
+        let result = self.reply_in_time(command).await;
+        result.unwrap_or_else(|| Err(self.timeout_error(started)))
+    }
+
+    /// As [`Handle::request`], but returns `None` after the request timeout.
+    async fn reply_in_time<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Command,
+    ) -> Option<Result<T, Error>> {
+        let (reply, response) = oneshot::channel();
+        // If the run loop has ended, dropping the command is the response.
+        self.send(command(reply)).ok();
+        let response = tokio::time::timeout(self.shared.limits.request_timeout, response).await;
+        Some(response.ok()?.unwrap_or(Err(Error::Stopped)))
     }
 
     /// Picks etcd's error for a request that was started at `started` and timed out (etcd etcdserver/server.go

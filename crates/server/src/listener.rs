@@ -24,7 +24,7 @@ use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
 pub use body::RequestBody;
 pub use connection::{Connection, set_options};
-pub use http2::{Calls, owned_fields};
+pub use http2::{Calls, KEEP_ALIVE_PATH, Refusal, owned_fields};
 pub use serve::{HttpOptions, Services, Stop, serve, serve_http1, stopped};
 pub use stream::Traffic;
 

@@ -36,7 +36,7 @@ use crate::metrics::Metrics;
 use crate::peer::Transport;
 
 pub(crate) use self::reads::{LongReads, is_short};
-pub(crate) use self::renewals::ForwardedRenewals;
+pub(crate) use self::renewals::{ForwardLimit, ForwardedRenewals};
 
 pub struct Member {
     pub handle: Handle,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: all paths of a call read its metadata here, so they agree on it. Of several values, the first one counts.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http2::RequestHead;
@@ -19,17 +19,21 @@ pub struct Metadata {
     pub is_from_gateway: bool,
     /// How long the client waits for the response.
     pub timeout: Option<Duration>,
+    /// When the client stops waiting at the latest.
+    pub deadline: Option<Instant>,
 }
 
 impl Metadata {
     fn read(get: impl Fn(&str) -> Option<Bytes>) -> Metadata {
+        let timeout = get("grpc-timeout").and_then(|value| parse_timeout(&value));
         Metadata {
             client_version: get("client-api-version"),
             requires_leader: get("hasleader").is_some_and(|value| value == "true"),
             // gRPC clients send `token`, the JSON gateway passes on `authorization`.
             token: get("token").or_else(|| get("authorization")),
             is_from_gateway: get("grpcgateway-accept").is_some(),
-            timeout: get("grpc-timeout").and_then(|value| parse_timeout(&value)),
+            timeout,
+            deadline: timeout.and_then(|timeout| Instant::now().checked_add(timeout)),
         }
     }
 

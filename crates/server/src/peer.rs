@@ -29,5 +29,6 @@ mod tests;
 pub use self::client::PeerClient;
 pub use self::handler::RequestHandler;
 pub use self::incarnations::Incarnations;
+pub use self::protocol::BatchedRenewal;
 pub use self::protocol::MIN_CLUSTER_VERSION;
 pub use self::transport::Transport;

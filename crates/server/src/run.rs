@@ -34,6 +34,7 @@ use crate::config::ThreadLayout;
 use crate::handle::{
     Command, CommandSender, CommandSignal, Handle, Leadership, Limits, PeerSender, Shared, SharedStatus,
 };
+use crate::listener::Refusal;
 use crate::metrics::Metrics;
 
 pub use self::observer::MetricsObserver;
@@ -293,14 +294,20 @@ impl RunLoop {
         // The others no longer accept what a removed member forwards.
         let is_removed = self.removed_at.is_some();
         if stalled || is_removed {
-            self.waiters.time_out();
+            for id in self.waiters.time_out() {
+                self.feed(Input::Cancel(id))?;
+            }
         }
         self.drain.tick(self.waiters.finished_requests());
-        let is_replaced = stalled && !self.replica.is_leader() && self.replica.leader() != 0;
-        let refuses = is_removed || is_replaced || self.drain.is_active(now);
+        let refuses = if is_removed || self.drain.is_active(now) {
+            Refusal::Everything
+        } else if stalled && !self.replica.is_leader() && self.replica.leader() != 0 {
+            Refusal::AllButRenewals
+        } else {
+            Refusal::Nothing
+        };
         let refuses_clients = &self.shared.refuses_clients;
         refuses_clients.send_if_modified(|current| std::mem::replace(current, refuses) != refuses);
-        self.publish_renewal_deadline();
         self.elect_early(now)?;
         if now.duration_since(self.last_sweep) > SWEEP_INTERVAL {
             self.last_sweep = now;
@@ -309,14 +316,6 @@ impl RunLoop {
         self.publish_database_size();
         self.publish_damage();
         Ok(())
-    }
-
-    /// After a pause of three ticks, a leader must confirm its leadership in any case (etcd etcdserver/server.go ensureLeadership).
-    fn publish_renewal_deadline(&self) {
-        let now = self.settings.clock.elapsed();
-        let until = self.replica.renews_leases_until(now).unwrap_or_default();
-        let until_us = u64::try_from(until.min(now + 3 * self.tick).as_micros()).unwrap_or(u64::MAX);
-        self.shared.status.renews_until_us.store(until_us, Ordering::Release);
     }
 
     /// Shortens the first election timeout after a restart: for a single member completely, for others once two peers are connected

@@ -12,10 +12,11 @@ use proto::etcdserverpb::{
     RangeResponse, RequestOp, TxnRequest,
 };
 use replica::Input;
-use replica::state_machine::lease::Renewal;
 use replica::state_machine::{Error, Response};
 
-use crate::world::{Event, MS, PendingRead, ProcessId, SECOND, TTL_MAX, TTL_MIN, World};
+use crate::impatience::Withdrawal;
+use crate::keeper::KeptLease;
+use crate::world::{Event, MS, PendingRead, ProcessId, SECOND, TTL_MAX, TTL_MIN, Time, World};
 
 /// Each client needs this many replies after the last fault. Then it stops.
 pub const REPLIES_AFTER_FAULTS: u64 = 4;
@@ -27,8 +28,6 @@ pub enum Request {
     /// A linearizable read.
     Read(RangeRequest),
     Serializable(RangeRequest),
-    /// A keep-alive for this lease.
-    KeepAlive(i64),
 }
 
 #[derive(Debug, Clone)]
@@ -36,8 +35,6 @@ pub enum Reply {
     /// The result of a proposal, with its request id.
     Applied(u64, Box<Result<Response, Error>>),
     Range(Result<RangeResponse, Error>),
-    /// The TTL of a lease; 0 if it does not exist.
-    KeepAlive(i64),
     /// The request had no effect.
     Rejected,
 }
@@ -49,6 +46,7 @@ pub struct Client {
     waiting: bool,
     /// The member of the last request.
     target: u64,
+    gives_up_at: Time,
     /// A request that timed out, to be sent to another member.
     retry: Option<Request>,
     leases: Vec<i64>,
@@ -62,6 +60,7 @@ impl Client {
             turn: 0,
             waiting: false,
             target: 0,
+            gives_up_at: 0,
             retry: None,
             leases: Vec::new(),
             // Negative ids are valid too.
@@ -258,6 +257,11 @@ impl World {
         let propose = |request: InternalRaftRequest| Request::Propose(Box::new(request));
         let none = InternalRaftRequest::default;
         let leases = self.config.leases && !self.faults_over;
+        let model = &self.oracle.model;
+        // Clients notice only after some time that a lease has expired.
+        if self.random.chance(100) {
+            self.clients[client].leases.retain(|id| model.leases.contains_key(id));
+        }
         match self.random.below(100) {
             0..=29 => {
                 let key = self.random_key();
@@ -306,11 +310,7 @@ impl World {
                     ..none()
                 })
             }
-            62..=69 if leases && !self.clients[client].leases.is_empty() => {
-                let leases = self.clients[client].leases.clone();
-                Request::KeepAlive(*self.random.pick(&leases))
-            }
-            70..=84 => Request::Read(self.random_range()),
+            62..=84 => Request::Read(self.random_range()),
             _ => Request::Serializable(self.random_range()),
         }
     }
@@ -337,18 +337,20 @@ impl World {
             }
             None => self.random_request(client),
         };
-        let target = match (&request, self.leader()) {
-            (Request::KeepAlive(_), Some(leader)) => leader,
-            _ => *self.random.pick(&ids),
+        let target = *self.random.pick(&ids);
+        let timeout = if !self.faults_over && self.random.chance(self.config.impatience) {
+            self.random.within(10 * MS, 10 * MS + self.config.election_timeout())
+        } else {
+            self.random.within(800 * MS, 7 * SECOND)
         };
         let state = &mut self.clients[client];
         state.turn += 1;
         state.waiting = true;
         state.target = target;
+        state.gives_up_at = self.now + timeout;
         let turn = state.turn;
         self.history.requested(client, turn, self.now, request.clone());
         let delay = self.random.around(self.config.latency);
-        let timeout = self.random.within(800 * MS, 7 * SECOND);
         self.schedule(delay, Event::RequestArrives(client, turn, target, Box::new(request)));
         self.schedule(timeout, Event::RequestTimeout(client, turn));
     }
@@ -369,19 +371,9 @@ impl World {
             Request::Propose(_) if process.replica.is_stalled() || process.replica.is_overloaded() => {
                 self.reply(client, turn, Reply::Rejected);
             }
-            Request::Propose(request) => {
-                let Some(id) = self.propose(member, *request) else {
-                    return;
-                };
-                self.history.proposed(client, turn, id);
-                if let Some(process) = self.process(member) {
-                    process.proposals.insert(id, (client, turn));
-                }
-            }
+            Request::Propose(request) => self.propose_for(client, turn, pid, *request),
             Request::Serializable(_) => self.read(pid, client, turn, request),
-            Request::KeepAlive(_) if !process.replica.is_leader() => self.reply(client, turn, Reply::Rejected),
-            // A keep-alive needs a confirmation too: after a pause another member may lead already and revoke the lease.
-            Request::Read(_) | Request::KeepAlive(_) => {
+            Request::Read(_) => {
                 process.reads_created += 1;
                 let number = process.reads_created;
                 process.reads.push_back(PendingRead {
@@ -395,6 +387,26 @@ impl World {
         }
     }
 
+    /// Proposes a client's request, which is withdrawn when the client gives up.
+    fn propose_for(&mut self, client: usize, turn: u64, pid: ProcessId, request: InternalRaftRequest) {
+        let (now, state) = (self.now, &self.clients[client]);
+        let gives_up_at = if state.turn == turn { state.gives_up_at } else { now };
+        let withdrawn_at = gives_up_at.max(now) + self.random.around(self.config.latency);
+        let withdrawal = *self.random.pick(&[Withdrawal::Deadline, Withdrawal::Cancellation]);
+        let deadline = match withdrawal {
+            Withdrawal::Deadline => self.process(pid.member).map(|process| process.uptime(withdrawn_at)),
+            Withdrawal::Cancellation => None,
+        };
+        let Some(id) = self.propose_until(pid.member, request, deadline) else {
+            return;
+        };
+        self.history.proposed(client, turn, id);
+        if let Some(process) = self.process(pid.member) {
+            process.proposals.insert(id, (client, turn));
+            self.schedule_at(withdrawn_at, Event::Withdraw(pid, id, withdrawal));
+        }
+    }
+
     pub(crate) fn reads_ready(&mut self, pid: ProcessId, number: u64) {
         while let Some(process) = self.process(pid.member)
             && let Some(read) = process.reads.pop_front_if(|read| read.number <= number)
@@ -405,22 +417,12 @@ impl World {
     }
 
     pub(crate) fn read(&mut self, pid: ProcessId, client: usize, turn: u64, request: Request) {
-        let now = self.now;
         let Some(process) = self.process(pid.member) else {
             return;
         };
         let reply = match &request {
             Request::Read(range) | Request::Serializable(range) => {
                 Reply::Range(process.replica.state().reader().range(range))
-            }
-            Request::KeepAlive(_) if !process.replica.is_leader() => Reply::Rejected,
-            Request::KeepAlive(id) => {
-                let uptime = process.uptime(now);
-                match process.replica.state().leases().renew(*id, uptime) {
-                    Renewal::Renewed { ttl } => Reply::KeepAlive(ttl),
-                    Renewal::NotFound => Reply::KeepAlive(0),
-                    Renewal::NotPrimary | Renewal::Expired | Renewal::ClearCheckpointFirst => Reply::Rejected,
-                }
             }
             Request::Propose(_) => return,
         };
@@ -459,6 +461,13 @@ impl World {
                     let (id, ttl) = (granted.id, granted.ttl);
                     self.clients[client].leases.push(id);
                     self.oracle.lease_granted(id, ttl, requested_at);
+                    self.keep_lease(KeptLease { id, ttl });
+                }
+                (Ok(Response::LeaseRevoke(_)), Some(Request::Propose(request))) => {
+                    // The lease's keeper may not know of the revocation.
+                    if let Some(LeaseRevokeRequest { id }) = request.lease_revoke {
+                        self.send_renewal(KeptLease { id, ttl: TTL_MIN });
+                    }
                 }
                 // The first attempt of this request succeeded.
                 (Err(Error::LeaseExists), Some(Request::Propose(request))) => {
@@ -467,16 +476,6 @@ impl World {
                 }
                 _ => {}
             },
-            Reply::KeepAlive(ttl) => {
-                if let Some(Request::KeepAlive(id)) = self.history.request(client, turn).cloned() {
-                    self.stats.keep_alives += 1;
-                    if *ttl > 0 {
-                        self.oracle.lease_granted(id, *ttl, requested_at);
-                    } else {
-                        self.clients[client].leases.retain(|lease| *lease != id);
-                    }
-                }
-            }
             Reply::Range(_) | Reply::Rejected => {}
         }
         self.trace.record(&[7, client as u64, turn, self.now]);

@@ -93,6 +93,12 @@ pub struct WorldConfig {
     /// Probability that a forwarded proposal is delayed by up to several elections.
     #[serde(default)]
     pub late_proposals: u64,
+    /// Whether recent heartbeats are enough to renew a lease.
+    #[serde(default)]
+    pub fast_renewals: bool,
+    /// Probability that a client waits for less than an election.
+    #[serde(default)]
+    pub impatience: u64,
 }
 
 fn unlimited() -> u64 {
@@ -170,6 +176,8 @@ impl WorldConfig {
             detects_exits: random.chance(700),
             upstream_leaders: random.chance(250),
             late_proposals: *random.pick(&[0, 0, 10, 50]),
+            fast_renewals: random.chance(500),
+            impatience: *random.pick(&[0, 100, 500]),
         }
     }
 }

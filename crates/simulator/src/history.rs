@@ -201,7 +201,6 @@ fn check_reply(
     };
     match (&operation.request, reply) {
         (_, Reply::Rejected) => stats.rejected += 1,
-        (Request::KeepAlive(_), _) => {}
         (Request::Propose(request), Reply::Applied(id, result)) => {
             stats.checked += 1;
             let Some(applied) = oracle.request(*id) else {

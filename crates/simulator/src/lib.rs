@@ -5,6 +5,7 @@
 //! world        clock, events, members   config        a world's configuration
 //! fault        what can go wrong        script        a world as YAML
 //! client       requests and replies     watch_client  watches and their guarantees
+//! keeper       lease renewals           impatience    writes whose clients give up
 //! model        expected results         oracle        compares members with the model and each other
 //! history      linearizability          random        the random number generator
 //! trace        hash and log             stats         counters
@@ -21,6 +22,8 @@ pub mod client;
 pub mod config;
 pub mod fault;
 pub mod history;
+pub mod impatience;
+pub mod keeper;
 pub mod model;
 #[cfg(feature = "mutants")]
 pub mod mutants;

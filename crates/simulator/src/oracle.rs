@@ -11,6 +11,7 @@ use prost::Message as _;
 use proto::etcdserverpb::InternalRaftRequest;
 use replica::state_machine::Audit;
 
+use crate::impatience::WithdrawnWrites;
 use crate::model::{ExpectedResult, Model};
 use crate::world::{ProcessId, Time};
 
@@ -38,6 +39,11 @@ pub struct Oracle {
     terms: BTreeMap<u64, u64>,
     /// The time at which a lease may expire, according to the replies that clients got.
     lease_ends: BTreeMap<i64, Time>,
+    /// The same by lease and term, according to the renewals that have reached the leader of that term.
+    lease_ends_in_term: BTreeMap<(i64, u64), Time>,
+    /// When the first member applied the last grant or revocation of each lease.
+    lease_changed_at: BTreeMap<i64, Time>,
+    pub withdrawn: WithdrawnWrites,
     /// Leases that a client has revoked.
     pub revoked_leases: BTreeSet<i64>,
     /// Error of the members' clocks, in thousandths.
@@ -55,6 +61,9 @@ impl Oracle {
             votes: BTreeMap::new(),
             terms: BTreeMap::new(),
             lease_ends: BTreeMap::new(),
+            lease_ends_in_term: BTreeMap::new(),
+            lease_changed_at: BTreeMap::new(),
+            withdrawn: WithdrawnWrites::default(),
             revoked_leases: BTreeSet::new(),
             drift,
         }
@@ -106,19 +115,19 @@ impl Oracle {
         if audit.kind == 0 && !audit.data.is_empty() {
             let request = InternalRaftRequest::decode(audit.data.clone())
                 .map_err(|error| format!("index {}: {error}", audit.index))?;
-            self.apply(&request, audit.index, now)?;
+            self.apply(&request, audit.term, audit.index, now)?;
         }
         self.log.push(audit);
         self.revisions.push(self.model.revision);
         Ok(())
     }
 
-    fn apply(&mut self, request: &InternalRaftRequest, index: u64, now: Time) -> Result<(), String> {
+    fn apply(&mut self, request: &InternalRaftRequest, term: u64, index: u64, now: Time) -> Result<(), String> {
         if let Some(revoke) = &request.lease_revoke
             && !self.revoked_leases.contains(&revoke.id)
             && self.model.leases.contains_key(&revoke.id)
         {
-            let end = self.lease_ends.get(&revoke.id).copied().unwrap_or(0);
+            let end = self.lease_end(revoke.id, term);
             if now < end {
                 return Err(format!(
                     "lease {} was revoked at index {index}, {} ms too early",
@@ -129,6 +138,13 @@ impl Oracle {
         }
         let expected = self.model.apply(request);
         let id = request.header.as_ref().map_or(request.id, |header| header.id);
+        if let Some(leader) = self.leaders.get(&term) {
+            self.withdrawn.check_applied(id, leader.member, term, index)?;
+        }
+        let lease = request.lease_grant.map(|grant| grant.id);
+        if let (Some(lease), Some(Ok(_))) = (lease.or(request.lease_revoke.map(|revoke| revoke.id)), &expected) {
+            self.lease_changed_at.insert(lease, now);
+        }
         let applied = AppliedRequest {
             index,
             revision: self.model.revision,
@@ -142,9 +158,62 @@ impl Oracle {
 
     /// Records the TTL in seconds that a client received for a lease. The lease must not expire earlier.
     pub fn lease_granted(&mut self, id: i64, ttl: i64, requested_at: Time) {
-        let duration = (ttl.max(0) as u64) * (1000 - self.drift.min(1000) * 2) * 1000;
+        let promised = requested_at + self.shortest_duration(ttl);
         let end = self.lease_ends.entry(id).or_default();
-        *end = (*end).max(requested_at + duration);
+        *end = promised.max(*end);
+    }
+
+    /// The time in which the fastest clock counts a TTL.
+    fn shortest_duration(&self, ttl: i64) -> Time {
+        (ttl.max(0) as u64) * (1000 - self.drift.min(1000) * 2) * 1000
+    }
+
+    /// The leader of a term must not revoke a lease before this time.
+    fn lease_end(&self, id: i64, term: u64) -> Time {
+        let end = self.lease_ends.get(&id).max(self.lease_ends_in_term.get(&(id, term)));
+        end.copied().unwrap_or(0)
+    }
+
+    /// A renewal reaches the leader of a term. Returns whether it is on time, and the lease must therefore start again.
+    pub fn renewal_arrives(&mut self, id: i64, ttl: i64, term: u64, now: Time) -> bool {
+        let is_on_time = now < self.lease_end(id, term);
+        if is_on_time {
+            self.lease_ends_in_term
+                .insert((id, term), now + self.shortest_duration(ttl));
+        }
+        is_on_time
+    }
+
+    /// Whether a lease has existed, or has been revoked, ever since a time. `None` if that has changed.
+    fn has_lease_since(&self, id: i64, since: Time) -> Option<bool> {
+        let is_unchanged = self.lease_changed_at.get(&id).is_some_and(|at| *at < since);
+        is_unchanged.then(|| self.model.leases.contains_key(&id))
+    }
+
+    /// A leader confirms a renewal.
+    pub fn lease_renewed(&mut self, id: i64, ttl: i64, requested_at: Time) -> Result<(), String> {
+        if self.has_lease_since(id, requested_at) == Some(false) {
+            return Err(format!("lease {id} is renewed after its revocation"));
+        }
+        self.lease_granted(id, ttl, requested_at);
+        Ok(())
+    }
+
+    /// A leader responds to a renewal that the lease does not exist.
+    pub fn lease_not_found(&self, id: i64, requested_at: Time) -> Result<(), String> {
+        if self.has_lease_since(id, requested_at) == Some(true) {
+            return Err(format!("lease {id} is not found, although it exists"));
+        }
+        Ok(())
+    }
+
+    /// The term of the last entry that any member has applied.
+    pub fn last_term(&self) -> u64 {
+        self.log.last().map_or(0, |audit| audit.term)
+    }
+
+    pub fn has_leader_after(&self, term: u64) -> bool {
+        self.leaders.last_key_value().is_some_and(|(last, _)| *last > term)
     }
 
     /// A process considers itself leader. Another process of the same member would have another log.

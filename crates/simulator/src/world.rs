@@ -325,6 +325,9 @@ impl World {
             }
             Event::ReplyArrives(client, turn, reply) => self.reply_arrives(client, turn, *reply),
             Event::RequestTimeout(client, turn) => self.request_timed_out(client, turn),
+            Event::Withdraw(pid, id, withdrawal) => self.withdraw(pid, id, withdrawal),
+            Event::KeepLease(lease) => self.keep_lease(lease),
+            Event::Renew(pid, renewal) => self.renew(pid, *renewal),
             Event::WatchClient(watcher) => self.run_watch_client(watcher),
             Event::Maintenance => self.maintain(),
             Event::Leave(pid) => self.leave(pid.member),

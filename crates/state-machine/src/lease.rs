@@ -3,6 +3,8 @@
 //! Invariants:
 //! - Grants, revocations and attached keys depend only on log entries, so all members agree on them. Only the primary
 //!   (the leader) tracks when leases expire; on the other members they never do.
+//! - A new leader becomes the primary once it has applied the entries of its predecessors. It renews leases before
+//!   that, because they do not expire meanwhile, and all start again then.
 //! - The current time is always an argument.
 //! - As in etcd (etcd server/lease/lessor.go), TTLs below the minimum of this member are raised to it, both when a
 //!   lease is granted and when it is loaded. Ids may be negative, but not 0.
@@ -11,6 +13,7 @@
 
 mod lessor;
 mod overdue;
+mod renewal;
 mod shared;
 
 use std::time::Duration;
@@ -19,7 +22,8 @@ use bytes::Bytes;
 use prost::Message;
 use proto::leasepb;
 
-pub use lessor::{Lessor, Renewal, Totals};
+pub use lessor::{Lessor, Totals};
+pub use renewal::{Leadership, LeaseEffect, LeaseEntry, Renewal};
 pub use shared::Leases;
 
 /// Time since the process started.

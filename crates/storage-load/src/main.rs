@@ -317,7 +317,10 @@ impl Load<'_> {
             ..RequestHeader::default()
         });
         self.waiting.push_back((id, revision));
-        self.feed(Input::Propose(request.encode_to_vec().into()))
+        self.feed(Input::Propose(replica::Proposal::new(
+            id,
+            request.encode_to_vec().into(),
+        )))
     }
 
     fn handle_output(&mut self, output: Output<RealDisk>) -> Result<(), Failure> {

@@ -98,7 +98,7 @@ impl<S: Storage> Raft<S> {
         self.send(reply);
     }
 
-    fn committed_in_current_term(&self) -> Result<bool, Error> {
+    pub(crate) fn committed_in_current_term(&self) -> Result<bool, Error> {
         // The term of a leader is never 0, so an unknown term does not match.
         Ok(self.log.term_or_zero(self.log.committed)? == self.term)
     }

@@ -63,6 +63,7 @@ impl<D: Disk> Replica<D> {
                 left.saturating_sub(1)
             };
         }
+        self.lease_entries.applied(self.applied());
         self.compact_memory_log(now)
     }
 

@@ -24,7 +24,6 @@ use super::Replica;
 use crate::error::Fatal;
 use crate::io::Output;
 use crate::proposals::Scope;
-use crate::reads::Reads;
 use crate::versions;
 
 /// Leases revoked at a time, and the time between two checks for expired ones (etcd server/lease/lessor.go).
@@ -55,15 +54,6 @@ pub(super) struct BackgroundTasks {
     /// Errors for clients that are held back until the alarm is raised.
     pub results_after_alarm: Vec<(u64, Result<Response, Error>)>,
     leases_checked: Uptime,
-    last_tick: Option<Uptime>,
-    /// Pauses of this process. After each, another member may lead already.
-    pauses: u64,
-    /// The last pause of at least an election timeout.
-    long_pause: u64,
-    /// The last pause after which a quorum has confirmed the leadership.
-    confirmed_pause: u64,
-    /// Reads that confirm leadership, keyed by pause number.
-    pub leadership_reads: Reads,
     /// Compactions that are finished in memory and not durable yet.
     pub finished_compactions: Vec<i64>,
 }
@@ -87,45 +77,15 @@ impl<D: Disk> Replica<D> {
         {
             self.send_results_after_alarm();
         }
-        let last_tick = self.background.last_tick.replace(now).unwrap_or(now);
-        let pause = now.saturating_sub(last_tick);
-        if pause > 3 * self.config.tick && !mutant::planted(Bug::RevokeLeasesAfterPause) {
-            self.background.pauses += 1;
-            self.background.leadership_reads.add(self.background.pauses);
-            if pause >= self.config.election_timeout() {
-                self.background.long_pause = self.background.pauses;
-            }
-        }
-        self.confirm_leadership(now)?;
         self.compact_automatically(now);
         let revokes_leases = self.is_leader() || mutant::planted(Bug::RevokeLeasesAfterStepDown);
-        // As in etcd (server/etcdserver/server.go, ensureLeadership).
-        let confirmed = self.background.confirmed_pause == self.background.pauses;
-        if revokes_leases && confirmed && now.saturating_sub(self.background.leases_checked) >= LEASE_INTERVAL {
+        let is_current = self.evidence.is_current();
+        if revokes_leases && is_current && now.saturating_sub(self.background.leases_checked) >= LEASE_INTERVAL {
             self.background.leases_checked = now;
             self.revoke_expired_leases(now);
             self.checkpoint_leases(now);
         }
         self.pace_compaction(now);
-        Ok(())
-    }
-
-    /// Whether another member may lead already, because this process was paused. Writes that this one proposed now would be lost.
-    pub(super) fn doubts_leadership(&self) -> bool {
-        self.is_leader() && self.background.confirmed_pause < self.background.long_pause
-    }
-
-    /// Sends the read index request that is due, and takes note of its response.
-    fn confirm_leadership(&mut self, now: Uptime) -> Result<(), Fatal> {
-        let (is_leader, applied, ids) = (self.is_leader(), self.applied(), &self.ids);
-        let reads = &mut self.background.leadership_reads;
-        reads.tick(now);
-        if is_leader && let Some(context) = reads.next_request(now, || ids.next()) {
-            self.raft.read_index(context)?;
-        }
-        if let Some(pause) = reads.ready(applied) {
-            self.background.confirmed_pause = pause;
-        }
         Ok(())
     }
 
@@ -237,14 +197,16 @@ impl<D: Disk> Replica<D> {
             self.internal_proposals.pop_first();
         }
         let scope = match proposal {
-            InternalProposal::Publish | InternalProposal::NoSpaceAlarm => Scope::Own,
+            InternalProposal::Publish | InternalProposal::NoSpaceAlarm => Scope::Awaited(id),
             _ if mutant::planted(Bug::RevokeLeasesAfterPause) || mutant::planted(Bug::RevokeLeasesAfterStepDown) => {
-                Scope::Forwarded
+                Scope::Unattended
             }
             // The next leader decides for itself: it may have renewed a lease that expired here (etcd #15247).
             InternalProposal::Other => Scope::Term(self.term()),
         };
-        self.proposals.push(Bytes::from(request.encode_to_vec()), scope, now);
+        let deadline = now + self.config.request_timeout();
+        self.proposals
+            .push(Bytes::from(request.encode_to_vec()), scope, deadline);
     }
 
     pub(super) fn internal_proposal_done(&mut self, proposal: InternalProposal, result: &Result<Response, Error>) {

@@ -10,32 +10,44 @@ use state_machine::Uptime;
 use super::{Replica, ignore_rejection};
 use crate::error::Fatal;
 use crate::forwarding;
-use crate::io::Output;
+use crate::io::{Output, Proposal};
 use crate::proposals::Scope;
 
 impl<D: Disk> Replica<D> {
+    pub(super) fn queue_own(&mut self, proposal: Proposal, now: Uptime) {
+        let timeout = now + self.config.request_timeout();
+        let deadline = proposal.deadline.map_or(timeout, |deadline| deadline.min(timeout));
+        let scope = if proposal.is_awaited {
+            Scope::Awaited(proposal.id)
+        } else {
+            Scope::Unattended
+        };
+        self.proposals.push(proposal.data, scope, deadline);
+    }
+
     /// Forwarded requests wait like those of this member, because raft would drop them during a leadership transfer.
     pub(super) fn queue_forwarded(&mut self, entries: Vec<Entry>, scope: Scope, now: Uptime) {
         let scope = match mutant::planted(Bug::ForwardBoundProposals) {
-            true => Scope::Forwarded,
+            true => Scope::Unattended,
             false => scope,
         };
         if !self.is_overloaded() {
             for entry in entries {
-                self.proposals.push(entry.data, scope, now);
+                self.proposals
+                    .push(entry.data, scope, now + self.config.request_timeout());
             }
         }
     }
 
     pub(super) fn can_propose(&self) -> bool {
-        let is_held = self.proposals_blocked || self.holds_proposals() || self.doubts_leadership();
+        let is_held = self.proposals_blocked || self.holds_proposals() || self.is_resuming();
         !is_held && self.leader() != raft::NONE && self.proposals.are_due(self.term())
     }
 
     /// Proposes all waiting requests at once: one append, one write, one message per peer.
-    pub(super) fn propose(&mut self) -> Result<(), Fatal> {
+    pub(super) fn propose(&mut self, now: Uptime) -> Result<(), Fatal> {
         let (term, is_leader) = (self.term(), self.is_leader());
-        self.proposals.drop_stale(is_leader.then_some(term));
+        self.drop_stale_proposals(now);
         if !self.can_propose() {
             return Ok(());
         }
@@ -60,10 +72,16 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
+    fn drop_stale_proposals(&mut self, now: Uptime) {
+        let leads = self.is_leader().then_some(self.term());
+        self.proposals.drop_stale(leads, self.config.tick, now);
+    }
+
     /// Runs on every tick. Reports proposals that were probably lost but cannot be retried, so that their clients do not wait for the
     /// request timeout. They may still be on their way to the new leader, so they get an election timeout from its first entry on.
     pub(super) fn time_out_proposals(&mut self, now: Uptime) {
-        self.proposals.expire(now.saturating_sub(self.config.request_timeout()));
+        self.drop_stale_proposals(now);
+        self.proposals.expire(now);
         let is_following = self.leader() != raft::NONE && self.state.applied().term == self.term();
         if !is_following || !self.proposals.has_doubtful() {
             self.doubtful_since = None;

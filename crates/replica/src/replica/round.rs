@@ -71,6 +71,7 @@ impl<D: Disk> Replica<D> {
             || self.state.is_applying()
             || (!self.apply_queue.is_empty() && !self.state.backend().is_full())
             || self.reads.has_request()
+            || self.is_confirmation_due()
             || self.can_propose()
             || self.raft.leader() != self.leader
             || self.raft.term() != self.term
@@ -82,15 +83,17 @@ impl<D: Disk> Replica<D> {
             self.proposals.observe_leader_loss();
             self.doubtful_since = None;
         }
-        self.propose()?;
+        self.propose(now)?;
         let ids = &self.ids;
         if let Some(context) = self.reads.next_request(now, || ids.next()) {
             self.raft.read_index(context)?;
         }
+        self.send_confirmation_request(now)?;
         if self.raft.has_ready() {
             self.handle_ready(now)?;
         }
         self.update_leader(now);
+        self.update_evidence(now);
         self.send_messages();
         Ok(())
     }
@@ -111,11 +114,12 @@ impl<D: Disk> Replica<D> {
         let ready = self.raft.ready()?;
         for read in &ready.read_states {
             self.reads.confirm(&read.request_ctx, read.index);
-            self.background.leadership_reads.confirm(&read.request_ctx, read.index);
+            self.evidence.confirmations.confirm(&read.request_ctx, read.index);
         }
         if ready.snapshot.is_some() {
             self.proposals.observe_snapshot();
         }
+        self.lease_entries.append(&ready.entries);
         self.proposals.observe_committed(&ready.committed_entries);
         let mut changes_members = false;
         let mut vote_requests: Vec<Message> = Vec::new();
@@ -160,7 +164,9 @@ impl<D: Disk> Replica<D> {
                 self.proposals_blocked = false;
                 self.publish_if_needed(now);
             }
-            self.responded_at.clear();
+            self.evidence.responded_at.clear();
+            self.evidence.confirmations.retry();
+            self.publish_evidence(now);
             (self.leader, self.term) = (leader, term);
             self.outputs.push_back(Output::Leader { leader, term });
         }

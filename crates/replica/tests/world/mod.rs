@@ -11,9 +11,10 @@ use disk::{Disk, File, MemoryDisk, Open};
 use prost::Message as _;
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
 use proto::raftpb::{ConfChange, ConfChangeType, Message};
+use replica::state_machine::lease::Renewal;
 use replica::state_machine::membership::{ChangeContext, Member};
 use replica::state_machine::{Error, Response};
-use replica::{Config, DatabaseJob, Fatal, Input, LogWriter, Output, PersistJob, Replica, Start};
+use replica::{Config, DatabaseJob, Fatal, Input, LogWriter, Output, PersistJob, Proposal, Replica, Start};
 
 pub type ProposalResult = Result<Response, Error>;
 
@@ -74,6 +75,18 @@ pub fn step(
         }
     }
     Ok(outputs)
+}
+
+fn put_request(key: &str, value: &str) -> InternalRaftRequest {
+    let put = PutRequest {
+        key: key.to_owned().into(),
+        value: value.to_owned().into(),
+        ..Default::default()
+    };
+    InternalRaftRequest {
+        put: Some(put),
+        ..Default::default()
+    }
 }
 
 pub fn url(name: &str) -> Vec<String> {
@@ -241,6 +254,7 @@ impl World {
             Output::Removed => self.nodes.get_mut(&id).unwrap().removed = true,
             Output::SnapshotTaken(_)
             | Output::Defragmented(_)
+            | Output::LeadershipConfirmed(_)
             | Output::Leader { .. }
             | Output::ClusterChanged
             | Output::Compacted(_) => {}
@@ -371,27 +385,28 @@ impl World {
     }
 
     /// Proposes a request at a member. Its result appears in `results`, by the returned id.
-    pub fn propose(&mut self, at: u64, mut request: InternalRaftRequest) -> u64 {
+    pub fn propose(&mut self, at: u64, request: InternalRaftRequest) -> u64 {
+        let proposal = self.proposal(at, request);
+        let id = proposal.id;
+        self.feed(at, Input::Propose(proposal));
+        id
+    }
+
+    fn proposal(&mut self, at: u64, mut request: InternalRaftRequest) -> Proposal {
         let id = self.node(at).replica.ids().next();
         request.header = Some(RequestHeader {
             id,
             ..Default::default()
         });
-        self.feed(at, Input::Propose(request.encode_to_vec().into()));
-        id
+        Proposal::new(id, request.encode_to_vec().into())
+    }
+
+    pub fn put_proposal(&mut self, at: u64, key: &str, value: &str) -> Proposal {
+        self.proposal(at, put_request(key, value))
     }
 
     pub fn propose_put(&mut self, at: u64, key: &str, value: &str) -> u64 {
-        let put = PutRequest {
-            key: key.to_owned().into(),
-            value: value.to_owned().into(),
-            ..Default::default()
-        };
-        let request = InternalRaftRequest {
-            put: Some(put),
-            ..Default::default()
-        };
-        self.propose(at, request)
+        self.propose(at, put_request(key, value))
     }
 
     pub fn put(&mut self, at: u64, key: &str, value: &str) -> Option<ProposalResult> {
@@ -427,6 +442,17 @@ impl World {
             self.tick();
         }
         false
+    }
+
+    /// Renews a lease, and lets a quorum confirm the leadership if that is needed.
+    pub fn renew(&mut self, at: u64, lease: i64) -> Renewal {
+        let now = self.now;
+        let leases = self.node(at).replica.state().leases().clone();
+        if leases.renew(lease, now, now) == Renewal::ConfirmLeadershipFirst {
+            self.feed(at, Input::ConfirmLeadership(now));
+            self.pump();
+        }
+        leases.renew(lease, now, now)
     }
 
     pub fn change(

@@ -20,7 +20,7 @@ use crate::clients::audit::{CallRecord, EndedCall, Origin};
 use crate::clients::demand::Demand;
 use crate::clients::operations::Subject;
 use crate::clients::statistics::LARGE_LIST_BYTES;
-use crate::handle::{Error, Handle};
+use crate::handle::{Error, Handle, with_deadline};
 use crate::listener::stopped;
 use crate::member::Member;
 use crate::metadata::Metadata;
@@ -62,6 +62,8 @@ pub(super) struct Call {
     member: Arc<Member>,
     method: Method,
     started: Instant,
+    /// When the client of a unary call stops waiting.
+    pub deadline: Option<Instant>,
     finished: bool,
     /// The name of the connection until the caller is known.
     pub client: ClientName,
@@ -84,6 +86,7 @@ impl Call {
             member: api.member.clone(),
             method,
             started: Instant::now(),
+            deadline: None,
             finished: false,
             client: api.client.clone(),
             subject: Subject::default(),
@@ -135,9 +138,13 @@ impl Call {
         }
     }
 
-    /// Runs a handler so that the audit lines it writes count for this call.
-    pub fn scope<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> + use<F> {
-        RECORD.scope(self.origin.as_ref().map(|origin| origin.record.clone()), handler)
+    /// Runs a handler until the client's deadline. The audit lines that it writes count for this call.
+    pub fn scope<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        handler: F,
+    ) -> impl Future<Output = F::Output> + use<T, F> {
+        let record = self.origin.as_ref().map(|origin| origin.record.clone());
+        RECORD.scope(record, with_deadline(self.deadline, handler))
     }
 
     fn count(&self, now: Instant, counts: &Counts) {
@@ -240,6 +247,7 @@ impl Api {
     ) -> Result<(Call, Caller), Status> {
         let mut call = Call::start(self, method);
         call.subject = subject;
+        call.deadline = metadata.deadline;
         call.received();
         match self.check(&mut call, metadata, "unary").await {
             Ok(caller) => Ok((call, caller)),

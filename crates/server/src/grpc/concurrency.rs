@@ -26,7 +26,7 @@ use super::Api;
 use super::watch::ClientWatchers;
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
-use crate::handle::Error;
+use crate::handle::{Error, unattended};
 use crate::metadata::Metadata;
 
 /// The TTL in seconds of a lease that is created because the request names none.
@@ -213,7 +213,10 @@ pub(super) fn header_revision(response: &TxnResponse) -> i64 {
 
 /// Converts the error of a step as etcd's in-process client does.
 pub(super) fn client_error(error: Error) -> Error {
-    Error::Internal(error.to_string())
+    match error {
+        Error::DeadlineExceeded => error,
+        _ => Error::Internal(error.to_string()),
+    }
 }
 
 pub(super) struct Watcher(ClientWatchers);
@@ -278,7 +281,7 @@ impl Drop for KeyGuard {
                 success: vec![delete],
                 ..TxnRequest::default()
             };
-            if let Err(error) = client.txn(request).await {
+            if let Err(error) = unattended(client.txn(request)).await {
                 tracing::debug!(%error, "failed to delete the key of a cancelled request; it expires with its lease");
             }
         });

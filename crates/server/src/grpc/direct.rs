@@ -4,7 +4,8 @@
 //! - Only the plain case is handled here. A call that must wait, is rejected or reads much is passed to the same service as all others, which
 //!   decides and words the result.
 //! - There are no checks of its own here: it calls those of the service, for metadata, callers, requests and permissions.
-//! - Everything that arrives with one read of the socket is given to the run loop at once. Linearizable reads share a confirmation.
+//! - Everything that has arrived is read before it is given to the run loop, so a write whose cancellation has arrived too is not proposed.
+//!   Linearizable reads share a confirmation.
 
 mod encode;
 mod keep_alive;
@@ -36,7 +37,7 @@ use crate::auth::Caller;
 use crate::clients::ClientName;
 use crate::handle::{Completion, Error};
 use crate::inbox::Inbox;
-use crate::listener::{Calls, owned_fields};
+use crate::listener::{Calls, KEEP_ALIVE_PATH, owned_fields};
 use crate::member::is_short;
 use crate::metadata::Metadata;
 use crate::metrics::{Counter, Metrics};
@@ -154,13 +155,13 @@ impl DirectCalls {
         // A transaction that needs no permit is a read.
         if request.needs_permit()
             && request.check(&self.api.member).is_ok()
+            && self.api.member.handle.accepts(&encoded)
             && let Some(permit) = self.api.queue.try_acquire(message.len())
             && let Ok(charge) = self.api.admit_now(&client, request.operation())
-            && let Some(id) = self.pending.propose(origin.clone(), encoded)
         {
             let mut call = self.start_call(metadata, client, &request);
-            (call.origin, call.charge) = (origin, charge);
-            self.pending.add_write(id, PendingCall { stream, call, permit });
+            (call.origin, call.charge, call.deadline) = (origin, charge, metadata.deadline);
+            self.pending.add_write(encoded, PendingCall { stream, call, permit });
         } else {
             self.pass_on(stream, metadata, request);
         }
@@ -275,7 +276,7 @@ impl Calls for DirectCalls {
             b"/etcdserverpb.KV/Range" => Method::Range,
             b"/etcdserverpb.KV/Txn" => Method::Txn,
             b"/etcdserverpb.KV/DeleteRange" => Method::DeleteRange,
-            b"/etcdserverpb.Lease/LeaseKeepAlive" => Method::LeaseKeepAlive,
+            KEEP_ALIVE_PATH => Method::LeaseKeepAlive,
             _ => return false,
         };
         let is_grpc = head
@@ -343,8 +344,11 @@ impl Calls for DirectCalls {
         }
     }
 
+    fn submit(&mut self) {
+        self.pending.submit();
+    }
+
     fn poll(&mut self, cx: &mut Context<'_>, http: &mut Connection) {
-        self.pending.confirm_reads();
         let mut completions = std::mem::take(&mut self.completions);
         self.pending.poll(cx, &mut completions);
         for completion in completions.drain(..) {

@@ -1,5 +1,8 @@
 //! Lease service (etcd server/etcdserver/api/v3rpc/lease.go).
 
+use std::future::poll_fn;
+use std::sync::Arc;
+
 use proto::etcdserverpb::lease_server::Lease;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
@@ -16,6 +19,7 @@ use super::call::{Call, close_reason, count_stream_failure, status};
 use super::generator::{Generator, Items};
 use super::method::Method;
 use super::propose::propose;
+use super::renewals::Renewals;
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
 use crate::handle::Error;
@@ -59,11 +63,11 @@ impl Lease for Api {
         let (call, _) = self.stream(Method::LeaseKeepAlive, request.metadata()).await?;
         let metadata = Metadata::from(request.metadata());
         let mut requests = request.into_inner();
-        let api = self.clone();
+        let api = Arc::new(self.clone());
         let stream = Generator::new(|responses| async move {
             let closed = close_reason(api.member.clone(), call.requires_leader);
             let code = tokio::select! {
-                code = keep_alive(&api, &metadata, &mut requests, &responses, &call) => code,
+                code = keep_alive(api, metadata, &mut requests, &responses, &call) => code,
                 error = closed => {
                     let status = status(error);
                     let code = status.code();
@@ -165,38 +169,48 @@ impl Api {
 
 /// Serves keep-alives until the client closes the stream. Returns the final status code.
 async fn keep_alive(
-    api: &Api,
-    metadata: &Metadata,
+    api: Arc<Api>,
+    metadata: Metadata,
     requests: &mut Streaming<LeaseKeepAliveRequest>,
     responses: &Items<Result<LeaseKeepAliveResponse, Status>>,
     call: &Call,
 ) -> Code {
-    let member = &api.member;
-    loop {
-        let id = match requests.message().await {
-            Ok(Some(request)) => request.id,
-            Ok(None) => return Code::Ok,
-            Err(status) => {
-                count_stream_failure(member, &status, "lease-keepalive");
-                return status.code();
-            }
+    let mut renewals = Renewals::new(api.clone(), metadata);
+    let mut is_open = true;
+    while is_open || !renewals.is_empty() {
+        let may_read = is_open && !renewals.is_full();
+        let outcome = tokio::select! {
+            // Requests come first, so that those which have arrived together are forwarded together.
+            biased;
+            request = requests.message(), if may_read => match request {
+                Ok(Some(request)) => {
+                    call.received();
+                    renewals.start(request.id).map(Ok)
+                }
+                Ok(None) => {
+                    is_open = false;
+                    None
+                }
+                Err(status) => {
+                    count_stream_failure(&api.member, &status, "lease-keepalive");
+                    return status.code();
+                }
+            },
+            outcome = poll_fn(|cx| renewals.poll_next(cx)) => Some(outcome),
         };
-        call.received();
-        // Taken before the renewal: the client must not see a revision at which the lease may already be revoked.
-        let header = Some(member.header());
-        // The token may expire and permissions may change during the stream, so authenticate each renewal.
-        let caller = api.caller(metadata).await;
-        let ttl = match member.renew_lease(&caller, id).await {
-            Ok(ttl) => ttl,
-            Err(Error::Refused(Refusal::LeaseNotFound)) => 0,
-            Err(error) => {
+        match outcome {
+            None => {}
+            Some(Ok(response)) => {
+                call.sent();
+                responses.send(Ok(response)).await;
+            }
+            Some(Err(error)) => {
                 let status = status(error);
                 let code = status.code();
                 responses.send(Err(status)).await;
                 return code;
             }
-        };
-        call.sent();
-        responses.send(Ok(LeaseKeepAliveResponse { header, id, ttl })).await;
+        }
     }
+    Code::Ok
 }

@@ -4,12 +4,11 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 
-use bytes::Bytes;
 use disk::RealDisk;
 use proto::etcdserverpb::Member;
 use proto::raftpb::{ConfChange, Message};
-use replica::state_machine::{FileView, Response};
-use replica::{DatabaseReport, Fatal, PersistReport};
+use replica::state_machine::{FileView, Response, Uptime};
+use replica::{DatabaseReport, Fatal, PersistReport, Proposal};
 use tokio::sync::{Notify, oneshot};
 
 use super::{Error, Reply};
@@ -18,11 +17,12 @@ use super::{Error, Reply};
 #[derive(Debug)]
 pub enum Command {
     Propose {
-        id: u64,
-        data: Bytes,
+        proposal: Proposal,
         reply: Reply<Response>,
         ticket: Option<crate::clients::audit::Ticket>,
     },
+    /// Nobody waits for the proposal with this id any longer.
+    Cancel(u64),
     /// Replies once a compaction at this revision is durable.
     WaitCompacted {
         revision: i64,
@@ -58,9 +58,10 @@ pub enum Command {
     TransferLeader {
         target: u64,
     },
-    RenewLease {
-        id: i64,
-        reply: oneshot::Sender<Result<i64, Error>>,
+    /// Replies once a quorum has confirmed that this member still led after this time.
+    ConfirmLeadership {
+        after: Uptime,
+        reply: oneshot::Sender<Result<(), Error>>,
     },
     CheckLearnerReady {
         id: u64,

@@ -14,7 +14,7 @@ const ENVELOPE_BYTES: usize = 48;
 /// An encoded `InternalRaftRequest`.
 #[derive(Debug)]
 pub struct EncodedRequest {
-    pub(super) id: u64,
+    pub id: u64,
     pub(super) data: Bytes,
     message: Range<usize>,
 }

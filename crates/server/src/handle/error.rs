@@ -20,6 +20,9 @@ pub enum Error {
     /// A timeout while this member had no connection to the leader, or the leader none to a quorum.
     #[error("etcdserver: request timed out, possibly due to connection lost")]
     TimeoutConnectionLost,
+    /// The client's deadline has passed, or a write has timed out while it waited for a leader.
+    #[error("context deadline exceeded")]
+    DeadlineExceeded,
     #[error("etcdserver: request timed out, leader transfer took too long")]
     TimeoutLeaderTransfer,
     /// Too many committed entries are not applied yet, or the admission queue is full.
@@ -88,7 +91,7 @@ impl Error {
     pub(crate) fn is_timeout(&self) -> bool {
         matches!(
             self,
-            Error::Timeout | Error::TimeoutLeaderFailure | Error::TimeoutConnectionLost
+            Error::Timeout | Error::TimeoutLeaderFailure | Error::TimeoutConnectionLost | Error::DeadlineExceeded
         )
     }
 
@@ -101,6 +104,7 @@ impl Error {
             | Error::TimeoutLeaderFailure
             | Error::TimeoutConnectionLost
             | Error::NoLeader => Code::Unavailable,
+            Error::DeadlineExceeded => Code::DeadlineExceeded,
             Error::RequestTooLarge => Code::InvalidArgument,
             Error::NotLeader | Error::BadLeaderTransferee | Error::LearnerNotReady | Error::MemberNotLearner => {
                 Code::FailedPrecondition

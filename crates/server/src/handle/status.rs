@@ -53,8 +53,6 @@ pub(crate) struct SharedStatus {
     pub proposals_failed: AtomicU64,
     /// How many worker threads wait for space on the disk.
     pub waiting_for_space: Arc<AtomicUsize>,
-    /// Until when leases may be renewed without confirming the leadership, in microseconds of the run loop's clock.
-    pub renews_until_us: AtomicU64,
 }
 
 /// The current leader as this member knows it.

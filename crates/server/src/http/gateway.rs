@@ -127,7 +127,7 @@ fn method(service: &str, name: &str) -> Option<MethodDescriptor> {
     service.methods().find(|method| method.name() == name)
 }
 
-/// The headers of the gRPC call: the token, and those with the metadata prefix.
+/// The headers of the gRPC call: the token, the timeout, and those with the metadata prefix.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     metadata.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -145,6 +145,9 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     }
     if let Some(token) = headers.get(AUTHORIZATION) {
         metadata.insert(AUTHORIZATION, token.clone());
+    }
+    if let Some(timeout) = headers.get("grpc-timeout") {
+        metadata.insert("grpc-timeout", timeout.clone());
     }
     metadata.insert("grpcgateway-accept", HeaderValue::from_static("*/*"));
     metadata

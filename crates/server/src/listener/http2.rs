@@ -9,6 +9,7 @@
 //! - A connection has one timer, for the keepalive, the oldest call, a delayed acknowledgement and the end of a pause.
 
 mod calls;
+mod refusal;
 mod request;
 mod response;
 
@@ -28,18 +29,19 @@ use http_body::Body;
 use http2::{Config, Connection, ErrorCode, Event};
 use hyper::service::Service;
 use tokio::io::{AsyncWrite as _, AsyncWriteExt as _};
-use tokio::sync::watch;
 use tokio::time::Sleep;
 use tokio_util::io::poll_read_buf;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::calls::Calls;
+pub use self::refusal::{KEEP_ALIVE_PATH, Refusal};
 use self::response::Credit;
 pub(super) use self::response::Mail;
 pub use self::response::owned_fields;
 use super::body::{BodyQueue, RequestBody, StreamBody};
 use super::serve::{HttpOptions, Stop, stopped};
 use super::stream::ClientStream;
+use crate::handle::Error;
 use crate::inbox::Inbox;
 
 /// The window of a stream. Requests can be larger than HTTP/2's default of 64 KiB.
@@ -52,6 +54,8 @@ const RESETS_MAX: u32 = 4096;
 const OUTPUT_BYTES: usize = 256 * 1024;
 /// Room for the next read.
 const INPUT_BYTES: usize = 8 * 1024;
+/// Input after which calls are submitted although more has arrived.
+const UNSUBMITTED_BYTES_MAX: usize = 64 * 1024;
 /// Buffers that have grown beyond this size are given back once they are empty.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
@@ -71,8 +75,16 @@ where
     B::Error: Into<Box<dyn StdError + Send + Sync>>,
 {
     let mut refuses = options.refuses.clone();
-    // A client regards a server without an answer to its preface as unavailable, and does not choose it for calls.
-    if refuses.as_ref().is_some_and(|refuses| *refuses.borrow()) {
+    let mut current_refusal = || {
+        refuses
+            .as_mut()
+            .map_or(Refusal::Nothing, |refuses| *refuses.borrow_and_update())
+    };
+    if current_refusal() == Refusal::AllButRenewals {
+        tokio::time::sleep(refusal::ACCEPT_DELAY).await;
+    }
+    let refusal = current_refusal();
+    if refusal == Refusal::Everything {
         return Ok(());
     }
     let http = Connection::new(Config {
@@ -95,22 +107,31 @@ where
         started: now,
         keepalive: Keepalive::new(options, now),
         timer: Box::pin(tokio::time::sleep(Duration::MAX)),
+        refusal,
+        unsubmitted_bytes: 0,
         end: None,
     };
-    let result = tokio::select! {
-        biased;
-        result = poll_fn(|cx| connection.poll(cx)) => result,
-        () = stopped(&mut stop) => {
-            connection.shut_down();
-            poll_fn(|cx| connection.poll(cx)).await
-        }
-        () = refused(&mut refuses) => {
-            connection.shut_down();
-            // Watches and keep-alives would wait for as long as this server does.
-            match tokio::time::timeout(options.grace_period, poll_fn(|cx| connection.poll(cx))).await {
-                Ok(result) => result,
-                Err(_) => return Ok(()),
+    let result = loop {
+        connection.refusal = tokio::select! {
+            biased;
+            result = poll_fn(|cx| connection.poll(cx)) => break result,
+            () = stopped(&mut stop) => {
+                connection.shut_down();
+                break poll_fn(|cx| connection.poll(cx)).await;
             }
+            refusal = refusal::changed(&mut refuses) => refusal,
+        };
+        match connection.refusal {
+            Refusal::Nothing => continue,
+            Refusal::AllButRenewals => connection.http.shut_down(),
+            Refusal::Everything => connection.shut_down(),
+        }
+        if let Ok(result) = tokio::time::timeout(options.grace_period, poll_fn(|cx| connection.poll(cx))).await {
+            break result;
+        }
+        // Watches would wait for as long as this server does.
+        if connection.refusal == Refusal::Everything || !connection.end_all_but_renewals() {
+            return Ok(());
         }
     };
     tokio::time::timeout(options.grace_period, close(connection.into_stream()))
@@ -123,15 +144,6 @@ where
 async fn close(mut io: ClientStream) -> io::Result<u64> {
     io.shutdown().await?;
     tokio::io::copy(&mut io, &mut tokio::io::sink()).await
-}
-
-async fn refused(refuses: &mut Option<watch::Receiver<bool>>) {
-    if let Some(refuses) = refuses
-        && refuses.wait_for(|refuses| *refuses).await.is_ok()
-    {
-        return;
-    }
-    std::future::pending().await
 }
 
 struct ConnectionTask<S> {
@@ -148,6 +160,9 @@ struct ConnectionTask<S> {
     started: Instant,
     keepalive: Keepalive,
     timer: Pin<Box<Sleep>>,
+    refusal: Refusal,
+    /// Input that was read since the calls were last submitted.
+    unsubmitted_bytes: usize,
     /// The result, once no more input is processed: after a protocol error, or at the end of the input. The output is written first.
     end: Option<io::Result<()>>,
 }
@@ -164,6 +179,9 @@ struct OpenRequest {
     /// `None` without a body.
     body: Option<Arc<BodyQueue>>,
     credit: Arc<Credit>,
+    needs_disk: bool,
+    /// The head of the response was sent.
+    has_head: bool,
 }
 
 impl Drop for OpenRequest {
@@ -188,6 +206,29 @@ where
         }
     }
 
+    /// Ends the calls with a task that need the disk, with the status `Unavailable`. Returns whether other streams are open.
+    fn end_all_but_renewals(&mut self) -> bool {
+        let open_streams = self.http.open_streams();
+        let ended: Vec<_> = self.requests.extract_if(|_, request| request.needs_disk).collect();
+        let headers = tonic::Status::unavailable(Error::Timeout.to_string()).into_http::<()>();
+        let headers = headers.headers();
+        for &(stream, ref request) in &ended {
+            let headers = headers.clone();
+            let mail = if request.has_head {
+                Mail::Trailers { stream, headers }
+            } else {
+                Mail::Head {
+                    stream,
+                    status: http::StatusCode::OK,
+                    headers,
+                    is_last: true,
+                }
+            };
+            mail.send(&mut self.http);
+        }
+        open_streams > ended.len()
+    }
+
     /// Cancels the remaining calls.
     fn into_stream(self) -> ClientStream {
         self.io
@@ -207,6 +248,14 @@ where
             let is_congested = written.is_pending() && self.http.is_congested();
             let may_read = self.end.is_none() && !is_congested && self.http.paused_until().is_none();
             let has_read = may_read && self.poll_read(cx)?.is_ready();
+            // Input that is waiting may cancel the calls that were just read.
+            if self.unsubmitted_bytes > 0 && (!has_read || self.unsubmitted_bytes >= UNSUBMITTED_BYTES_MAX) {
+                self.unsubmitted_bytes = 0;
+                if let (Some(calls), None) = (&mut self.calls, &self.end) {
+                    calls.submit();
+                }
+                continue;
+            }
             if !has_read && written != Poll::Ready(Written::Part) {
                 return Poll::Pending;
             }
@@ -243,7 +292,10 @@ where
         self.input.reserve(INPUT_BYTES);
         match ready!(poll_read_buf(Pin::new(&mut self.io), cx, &mut self.input))? {
             0 => self.end = Some(Ok(())),
-            _ => self.process_input(),
+            len => {
+                self.unsubmitted_bytes += len;
+                self.process_input();
+            }
         }
         Poll::Ready(Ok(()))
     }
@@ -278,6 +330,13 @@ where
 
     fn on_event(&mut self, event: Event<'_>) {
         match event {
+            // Clients retry a refused stream on another connection.
+            Event::Request { stream, .. }
+                if self.refusal == Refusal::AllButRenewals && refusal::needs_disk(self.http.request()) =>
+            {
+                self.http.shut_down();
+                self.http.reset(stream, ErrorCode::RefusedStream);
+            }
             Event::Request { stream, is_last } => {
                 let calls = self.calls.as_mut().filter(|_| !is_last);
                 if !calls.is_some_and(|calls| calls.start(stream, self.http.request())) {
@@ -329,6 +388,8 @@ where
             _task: AbortOnDropHandle::new(tokio::spawn(response)),
             body,
             credit,
+            needs_disk: refusal::needs_disk(self.http.request()),
+            has_head: false,
         };
         self.requests.insert(stream, request);
     }
@@ -337,6 +398,11 @@ where
         let mut mail = std::mem::take(&mut self.mail);
         self.inbox.poll(cx, &mut mail);
         for mail in mail.drain(..) {
+            if let Mail::Head { stream, .. } = &mail
+                && let Some(request) = self.requests.get_mut(stream)
+            {
+                request.has_head = true;
+            }
             if let Some(ended) = mail.send(&mut self.http) {
                 self.requests.remove(&ended);
             }

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 use super::body::RequestBody;
 use super::connection::{self, Connection};
-use super::http2::{self, Calls};
+use super::http2::{self, Calls, Refusal};
 use super::stream::{ClientStream, Traffic};
 use super::{Accepts, Listener};
 use crate::tls::Tls;
@@ -52,8 +52,8 @@ pub struct HttpOptions {
     /// Limit for requests in flight after the stop signal.
     pub grace_period: Duration,
     pub connections_max: usize,
-    /// While true, HTTP/2 connections are closed, so that clients use another server.
-    pub refuses: Option<watch::Receiver<bool>>,
+    /// The calls for which HTTP/2 clients are sent to another server.
+    pub refuses: Option<watch::Receiver<Refusal>>,
 }
 
 impl Default for HttpOptions {

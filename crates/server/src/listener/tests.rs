@@ -72,7 +72,7 @@ async fn connect(port: u16) -> (TcpStream, Vec<u8>) {
 async fn refuses_and_accepts_clients() {
     let listener = bind("http://127.0.0.1:0").unwrap();
     let port = listener.port().unwrap();
-    let refuses = watch::Sender::new(false);
+    let refuses = watch::Sender::new(Refusal::Nothing);
     let stop = watch::Sender::new(false);
     let options = HttpOptions {
         refuses: Some(refuses.subscribe()),
@@ -88,10 +88,10 @@ async fn refuses_and_accepts_clients() {
     }));
     let (mut connected, settings) = connect(port).await;
     assert!(!settings.is_empty());
-    refuses.send_replace(true);
+    refuses.send_replace(Refusal::Everything);
     connected.read_to_end(&mut Vec::new()).await.unwrap();
     assert!(connect(port).await.1.is_empty(), "a new client is served");
-    refuses.send_replace(false);
+    refuses.send_replace(Refusal::Nothing);
     assert!(!connect(port).await.1.is_empty());
     stop.send_replace(true);
     serving.await.unwrap();

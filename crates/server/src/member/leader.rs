@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::Member;
-use crate::handle::{Error, Leadership};
+use crate::handle::{Error, Handle, Leadership};
 use crate::peer::PeerClient;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -26,22 +26,7 @@ impl Member {
         F: Future<Output = Result<T, Error>> + Send,
     {
         let timeout = self.handle.limits().request_timeout;
-        let attempts = async {
-            loop {
-                match self.call_leader(timeout, &request).await {
-                    Err(error) if error != Error::Stopped && !is_final(&error) => {
-                        tracing::debug!(%error, "failed to forward a request to the leader; retrying");
-                    }
-                    result => return result,
-                }
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
-        };
-        match tokio::time::timeout(timeout, attempts).await {
-            Ok(result) => result,
-            Err(_) if self.leader() == 0 => Err(Error::NoLeader),
-            Err(_) => Err(Error::Timeout),
-        }
+        retry_on_leader(&self.handle, || self.call_leader(timeout, &request), is_final).await
     }
 
     /// Waits for a leader and calls it once, with its peer URLs.
@@ -73,6 +58,33 @@ impl Member {
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
+    }
+}
+
+/// Repeats a call to the leader until it succeeds, fails with an error for which `is_final` is true, or times out.
+pub(super) async fn retry_on_leader<T, F>(
+    handle: &Handle,
+    call: impl Fn() -> F,
+    is_final: impl Fn(&Error) -> bool,
+) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let attempts = async {
+        loop {
+            match call().await {
+                Err(error) if error != Error::Stopped && !is_final(&error) => {
+                    tracing::debug!(%error, "failed to forward a request to the leader; retrying");
+                }
+                result => return result,
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    };
+    match tokio::time::timeout(handle.limits().request_timeout, attempts).await {
+        Ok(result) => result,
+        Err(_) if handle.leader() == 0 => Err(Error::NoLeader),
+        Err(_) => Err(Error::Timeout),
     }
 }
 

@@ -12,7 +12,7 @@ use crate::auth::Credentials;
 use crate::handle::Error;
 use crate::listener::Connection;
 use crate::metadata::Metadata;
-use crate::peer::RequestHandler;
+use crate::peer::{BatchedRenewal, RequestHandler};
 
 /// The reference is weak because the member owns the transport that holds it.
 #[async_trait]
@@ -43,15 +43,8 @@ impl RequestHandler for Weak<Member> {
         })
     }
 
-    async fn renew_known_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Error> {
-        let member = upgrade(self)?;
-        if member.prepare_renewals(ids).await.is_err() {
-            return Ok(vec![0; ids.len()]);
-        }
-        Ok(ids
-            .iter()
-            .map(|id| member.renew_known_lease(*id).unwrap_or(0))
-            .collect())
+    async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<BatchedRenewal>, Error> {
+        upgrade(self)?.renew_batch(ids).await
     }
 
     async fn lease_time_to_live(&self, request: LeaseInternalRequest) -> Result<LeaseInternalResponse, Error> {

@@ -1,95 +1,137 @@
-//! Renewals that the leader must make for this member. Those that arrive while a request is on its way share the next one.
+//! Lease renewals (etcd server/etcdserver/v3_server.go). The lessor decides whether one can be confirmed, and for what it must wait.
 //!
-//! Invariant: only the plain case is handled here. Unknown leases, errors, and leaders that do not know such requests are left to a
-//! request for each lease, as etcd makes it.
+//! Invariants:
+//! - A renewal preserves the lease's keys, so it requires permissions for all of them, except for root.
+//! - A renewal that waits is repeated on every tick, which keeps its lease from expiring.
+
+mod forward;
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use proto::etcdserverpb::{InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest};
+use replica::state_machine::lease::Renewal;
+use replica::state_machine::{Error as Refusal, Uptime};
+use tokio::time::{sleep, timeout};
 
+pub(crate) use self::forward::{ForwardLimit, ForwardedRenewals};
 use super::Member;
+use crate::auth::Caller;
 use crate::handle::Error;
-use crate::peer::PeerClient;
-
-/// A request is smaller than the 64 KiB that a peer accepts.
-const RENEWALS_MAX: usize = 4096;
-
-#[derive(Debug, Default)]
-pub struct ForwardedRenewals {
-    state: Mutex<State>,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    waiting: Vec<Waiting>,
-    is_sending: bool,
-    /// In this term, the leader does not know these requests.
-    unsupported_term: Option<u64>,
-}
-
-#[derive(Debug)]
-struct Waiting {
-    id: i64,
-    /// Dropped if the lease was not renewed.
-    ttl: oneshot::Sender<i64>,
-}
+use crate::peer::BatchedRenewal;
 
 impl Member {
-    /// Returns the TTL in seconds. `None` does not mean that the lease is unknown.
-    pub(super) async fn renew_with_others(self: &Arc<Self>, id: i64) -> Option<i64> {
-        let (sender, ttl) = oneshot::channel();
-        {
-            let mut state = self.renewals.state.lock();
-            if state.unsupported_term == Some(self.handle.term()) {
-                return None;
-            }
-            state.waiting.push(Waiting { id, ttl: sender });
-            // Not on the caller's task: it may be cancelled while others wait.
-            if !std::mem::replace(&mut state.is_sending, true) {
-                tokio::spawn(send(self.clone()));
+    /// Renews a lease, here or on the leader, and returns its TTL in seconds.
+    pub(crate) async fn renew_lease(
+        self: &Arc<Self>,
+        caller: &Caller,
+        id: i64,
+        limit: &ForwardLimit,
+    ) -> Result<i64, Error> {
+        self.check_lease_renewal(caller, id)?;
+        if self.leader() == self.handle.member_id() {
+            // Boxed, so that the rare wait does not enlarge the future of every renewal.
+            match Box::pin(self.renew_lease_as_leader(id)).await {
+                Err(Error::NotLeader) => {}
+                result => return result,
             }
         }
-        ttl.await.ok()
+        self.forward_renewal(id, limit).await
     }
 
-    async fn renew_on_leader(&self, ids: Vec<i64>) -> Result<Option<Vec<i64>>, Error> {
-        let forward =
-            |client: PeerClient, urls: Vec<String>| async move { client.forward_lease_renewals(&urls, ids).await };
-        self.call_leader(self.handle.limits().election_timeout, forward).await
-    }
-}
-
-/// Runs until no renewals wait.
-async fn send(member: Arc<Member>) {
-    loop {
-        let waiting = member.renewals.take();
-        if waiting.is_empty() {
-            return;
+    /// Renews a lease if the caller may, and that needs no waiting. `None` does not mean that the lease is unknown.
+    pub fn renew_lease_now(&self, caller: &Caller, id: i64) -> Option<i64> {
+        self.check_lease_renewal(caller, id).ok()?;
+        match self.try_renew(id, self.uptime()) {
+            Renewal::Renewed { ttl } => Some(ttl),
+            _ => None,
         }
-        let term = member.handle.term();
-        let ids = waiting.iter().map(|renewal| renewal.id).collect();
-        match member.renew_on_leader(ids).await {
-            Ok(Some(ttls)) => {
-                for (renewal, ttl) in waiting.into_iter().zip(ttls) {
-                    if ttl > 0 {
-                        renewal.ttl.send(ttl).ok();
+    }
+
+    fn try_renew(&self, id: i64, arrived: Uptime) -> Renewal {
+        let renewal = self.leases.renew(id, arrived, self.uptime());
+        if matches!(renewal, Renewal::Renewed { .. }) {
+            self.metrics.lease_renewed.inc();
+        }
+        renewal
+    }
+
+    /// Renews a lease if this member is the leader.
+    pub(super) async fn renew_lease_as_leader(&self, id: i64) -> Result<i64, Error> {
+        let (arrived, limits) = (self.uptime(), self.handle.limits());
+        let attempts = async {
+            loop {
+                let waited = match self.try_renew(id, arrived) {
+                    Renewal::Renewed { ttl } => return Ok(ttl),
+                    Renewal::NotFound => return Err(Error::Refused(Refusal::LeaseNotFound)),
+                    Renewal::NotLeader => return Err(Error::NotLeader),
+                    Renewal::ConfirmLeadershipFirst => {
+                        timeout(limits.tick, self.handle.confirm_leadership(arrived)).await
                     }
+                    Renewal::ApplyFirst(index) => timeout(limits.tick, self.handle.wait_applied(index)).await,
+                    Renewal::ClearCheckpointFirst => timeout(limits.tick, self.clear_checkpoint(id)).await,
+                    Renewal::Expired => {
+                        sleep(limits.tick).await;
+                        continue;
+                    }
+                };
+                if let Ok(Err(error)) = waited {
+                    return Err(error);
                 }
             }
-            Ok(None) => member.renewals.state.lock().unsupported_term = Some(term),
-            Err(error) => tracing::debug!(%error, "failed to forward lease renewals to the leader"),
-        }
+        };
+        timeout(limits.request_timeout, attempts)
+            .await
+            .unwrap_or(Err(Error::Timeout))
     }
-}
 
-impl ForwardedRenewals {
-    fn take(&self) -> Vec<Waiting> {
-        let mut state = self.state.lock();
-        let len = state.waiting.len().min(RENEWALS_MAX);
-        let later = state.waiting.split_off(len);
-        let waiting = std::mem::replace(&mut state.waiting, later);
-        state.is_sending = !waiting.is_empty();
-        waiting
+    /// Otherwise a new leader would expire the lease by the checkpoint from before this renewal.
+    async fn clear_checkpoint(&self, id: i64) -> Result<(), Error> {
+        let checkpoints = vec![LeaseCheckpoint { id, remaining_ttl: 0 }];
+        let request = InternalRaftRequest {
+            lease_checkpoint: Some(LeaseCheckpointRequest { checkpoints }),
+            ..InternalRaftRequest::default()
+        };
+        self.handle.propose(request).await.map(drop)
+    }
+
+    /// Renews the leases of a follower's clients. It waits for a confirmation of the leadership, but not for single leases.
+    pub(super) async fn renew_batch(&self, ids: &[i64]) -> Result<Vec<BatchedRenewal>, Error> {
+        let arrived = self.uptime();
+        let mut renewals = vec![Renewal::ConfirmLeadershipFirst; ids.len()];
+        let limits = self.handle.limits();
+        loop {
+            for (renewal, id) in renewals.iter_mut().zip(ids) {
+                if *renewal == Renewal::ConfirmLeadershipFirst {
+                    *renewal = self.try_renew(*id, arrived);
+                }
+            }
+            if !renewals.contains(&Renewal::ConfirmLeadershipFirst) {
+                break;
+            }
+            if self.uptime() > arrived + limits.request_timeout {
+                return Err(Error::Timeout);
+            }
+            if let Ok(Err(error)) = timeout(limits.tick, self.handle.confirm_leadership(arrived)).await {
+                return Err(error);
+            }
+        }
+        let batched = |renewal| match renewal {
+            Renewal::Renewed { ttl } => Ok(BatchedRenewal::Renewed { ttl }),
+            Renewal::NotFound => Ok(BatchedRenewal::NotFound),
+            Renewal::NotLeader => Err(Error::NotLeader),
+            _ => Ok(BatchedRenewal::Skipped),
+        };
+        renewals.into_iter().map(batched).collect()
+    }
+
+    /// Requires write permission for all keys of the lease.
+    fn check_lease_renewal(&self, caller: &Caller, id: i64) -> Result<(), Error> {
+        let table = &self.auth.table;
+        let revision = table.revision();
+        if !table.is_enabled() {
+            return Ok(());
+        }
+        table.check_lease(&caller.user()?, id)?;
+        self.check_auth_revision(revision)
     }
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use proto::etcdserverpb::{HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, Member};
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 
+use super::BatchedRenewal;
 use crate::handle::Error;
 
 /// Answers what peers request besides raft. `promote` and the lease methods fail on a member that is not the leader.
@@ -13,8 +14,8 @@ pub trait RequestHandler: Send + Sync + 'static {
     /// Promotes a learner with the permissions of the token's user, and returns all members.
     async fn promote(&self, id: u64, token: Option<&str>) -> Result<Vec<Member>, Error>;
     async fn lease_renew(&self, request: LeaseKeepAliveRequest) -> Result<LeaseKeepAliveResponse, Error>;
-    /// Renews the leases for which that takes a single lookup, and returns their TTLs. The TTL of others is 0.
-    async fn renew_known_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Error>;
+    /// Renews the leases that need not wait for entries.
+    async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<BatchedRenewal>, Error>;
     async fn lease_time_to_live(&self, request: LeaseInternalRequest) -> Result<LeaseInternalResponse, Error>;
     /// Hashes the key space at a revision; 0 is the current one.
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Error>;

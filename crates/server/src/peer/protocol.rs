@@ -61,3 +61,34 @@ pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 pub fn id_header(headers: &HeaderMap, name: &str) -> Option<u64> {
     u64::from_str_radix(header(headers, name)?, 16).ok()
 }
+
+/// The result for one lease of a request to [`LEASE_RENEWALS_PATH`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BatchedRenewal {
+    /// On the wire: the TTL in seconds.
+    Renewed { ttl: i64 },
+    /// On the wire: -1. A member that does not know it treats it as 0.
+    NotFound,
+    /// On the wire: 0. The lease needs a request of its own.
+    Skipped,
+}
+
+impl From<i64> for BatchedRenewal {
+    fn from(number: i64) -> BatchedRenewal {
+        match number {
+            ttl @ 1.. => BatchedRenewal::Renewed { ttl },
+            -1 => BatchedRenewal::NotFound,
+            _ => BatchedRenewal::Skipped,
+        }
+    }
+}
+
+impl From<BatchedRenewal> for i64 {
+    fn from(renewal: BatchedRenewal) -> i64 {
+        match renewal {
+            BatchedRenewal::Renewed { ttl } => ttl,
+            BatchedRenewal::NotFound => -1,
+            BatchedRenewal::Skipped => 0,
+        }
+    }
+}

@@ -14,8 +14,8 @@ use serde_json::Value;
 
 use super::client::PeerClient;
 use super::protocol::{
-    CLUSTER_ID_HEADER, COMPRESSED_SNAPSHOT_PATH, CONSUMPTION_PATH, DRAIN_PATH, LEASE_RENEWALS_PATH, Numbers, TO_HEADER,
-    id_header,
+    BatchedRenewal, CLUSTER_ID_HEADER, COMPRESSED_SNAPSHOT_PATH, CONSUMPTION_PATH, DRAIN_PATH, LEASE_RENEWALS_PATH,
+    Numbers, TO_HEADER, id_header,
 };
 use super::{incarnations, members};
 use crate::handle::Error;
@@ -105,9 +105,12 @@ impl PeerClient {
         LeaseKeepAliveResponse::decode(body).map_err(|error| Error::Internal(error.to_string()))
     }
 
-    /// Asks the leader to renew the leases for which that takes a single lookup. Returns their TTLs, 0 for the others, and `None` if the
-    /// leader does not know such requests.
-    pub async fn forward_lease_renewals(&self, urls: &[String], ids: Vec<i64>) -> Result<Option<Vec<i64>>, Error> {
+    /// Asks the leader to renew the leases that need not wait for entries. Returns `None` if it does not know such requests.
+    pub async fn forward_lease_renewals(
+        &self,
+        urls: &[String],
+        ids: Vec<i64>,
+    ) -> Result<Option<Vec<BatchedRenewal>>, Error> {
         let body = Numbers { numbers: ids }.encode_to_vec();
         let body = match self.call_lease(urls, LEASE_RENEWALS_PATH, body).await {
             // Here it is the path that was not found.
@@ -115,7 +118,7 @@ impl PeerClient {
             body => body?,
         };
         let ttls = Numbers::decode(body).map_err(|error| Error::Internal(error.to_string()))?;
-        Ok(Some(ttls.numbers))
+        Ok(Some(ttls.numbers.into_iter().map(BatchedRenewal::from).collect()))
     }
 
     /// Asks the leader for a lease's remaining time. Errors are those of [`PeerClient::forward_lease_renew`].

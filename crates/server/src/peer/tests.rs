@@ -50,8 +50,13 @@ impl RequestHandler for FakeMember {
             _ => Err(Error::Refused(Refusal::LeaseNotFound)),
         }
     }
-    async fn renew_known_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Error> {
-        Ok(ids.iter().map(|id| if *id == 7 { 60 } else { 0 }).collect())
+    async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<BatchedRenewal>, Error> {
+        let renew = |id: &i64| match id {
+            7 => BatchedRenewal::Renewed { ttl: 60 },
+            8 => BatchedRenewal::NotFound,
+            _ => BatchedRenewal::Skipped,
+        };
+        Ok(ids.iter().map(renew).collect())
     }
     async fn lease_time_to_live(&self, _: LeaseInternalRequest) -> Result<LeaseInternalResponse, Error> {
         Err(Error::Timeout)
@@ -297,8 +302,12 @@ async fn forwards_requests_with_their_errors() {
     assert_eq!(client.forward_lease_renew(&urls, &renew(7)).await.unwrap().ttl, 60);
     let unknown = client.forward_lease_renew(&urls, &renew(8)).await.unwrap_err();
     assert_eq!(unknown.to_string(), "etcdserver: requested lease not found");
-    let ttls = client.forward_lease_renewals(&urls, vec![7, 8, 7]).await.unwrap();
-    assert_eq!(ttls, Some(vec![60, 0, 60]));
+    let ttls = client.forward_lease_renewals(&urls, vec![7, 8, 9]).await.unwrap();
+    let renewed = BatchedRenewal::Renewed { ttl: 60 };
+    assert_eq!(
+        ttls,
+        Some(vec![renewed, BatchedRenewal::NotFound, BatchedRenewal::Skipped])
+    );
     assert_eq!(client.fetch_versions(&urls).await.unwrap().cluster, "3.7.0");
     let hash = client.fetch_hash_kv(&urls, 12).await.unwrap();
     assert_eq!((hash.hash, hash.hash_revision), (0xdead_beef, 12));

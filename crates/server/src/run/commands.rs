@@ -2,7 +2,6 @@
 
 use std::time::Instant;
 
-use replica::state_machine::lease::Renewal;
 use replica::{Fatal, Input};
 
 use super::RunLoop;
@@ -15,8 +14,7 @@ impl RunLoop {
     pub(super) fn handle_command(&mut self, command: Command) -> Result<(), Fatal> {
         match command {
             Command::Propose {
-                id,
-                data,
+                proposal,
                 reply,
                 ticket,
             } => {
@@ -25,8 +23,8 @@ impl RunLoop {
                 } else if self.replica.is_overloaded() {
                     Error::TooManyRequests
                 } else {
-                    self.waiters.add_proposal(id, reply, ticket);
-                    return self.feed(Input::Propose(data));
+                    self.waiters.add_proposal(proposal.id, reply, ticket);
+                    return self.feed(Input::Propose(proposal));
                 };
                 if let Some(ticket) = ticket {
                     ticket.withdraw();
@@ -34,10 +32,15 @@ impl RunLoop {
                 self.waiters.reply(reply, Err(error));
                 Ok(())
             }
+            Command::Cancel(id) => {
+                self.waiters.cancel_proposal(id);
+                self.feed(Input::Cancel(id))
+            }
             Command::WaitCompacted { revision, reply } => {
                 self.waiters.add_compaction(revision, reply);
                 Ok(())
             }
+            Command::ProposeConfChange { reply, .. } if reply.is_closed() => Ok(()),
             Command::ProposeConfChange { change, reply } => {
                 self.waiters.add_conf_change(change.id, reply);
                 self.feed(Input::ProposeConfChange(change))
@@ -66,16 +69,9 @@ impl RunLoop {
                 Ok(())
             }
             Command::TransferLeader { target } => self.feed(Input::TransferLeader(target)),
-            // Another member may lead already, so a quorum must confirm the leadership first (etcd
-            // etcdserver/v3_server.go, ensureLeadership).
-            Command::RenewLease { id, reply } if self.replica.is_leader() && !self.shared.is_active_leader() => {
-                let number = self.waiters.add_unconfirmed_renewal(id, reply);
-                self.feed(Input::Read(number))
-            }
-            Command::RenewLease { id, reply } => {
-                self.waiters.renewals.push((id, reply));
-                self.renew_leases();
-                Ok(())
+            Command::ConfirmLeadership { after, reply } => {
+                self.waiters.add_confirmation(after, reply);
+                self.feed(Input::ConfirmLeadership(after))
             }
             Command::CheckLearnerReady { id, reply } => {
                 reply.send(self.check_learner_ready(id)).ok();
@@ -104,29 +100,6 @@ impl RunLoop {
             None => Err(Error::MemberNotFound),
             Some((matched, own)) if (matched as f64) < own as f64 * LEARNER_READY => Err(Error::LearnerNotReady),
             Some(_) => Ok(()),
-        }
-    }
-
-    /// Renews leases with a pending request. Requests for expired leases wait until the lease is revoked.
-    pub(super) fn renew_leases(&mut self) {
-        let now = self.settings.clock.elapsed();
-        let leases = self.replica.state().leases();
-        let is_leader = self.replica.is_leader();
-        let waiting = std::mem::take(&mut self.waiters.renewals);
-        for (id, reply) in waiting {
-            let result = match leases.renew(id, now) {
-                _ if !is_leader => Err(Error::NotLeader),
-                Renewal::Renewed { ttl } => Ok(ttl),
-                Renewal::NotFound => Err(Error::Refused(replica::state_machine::Error::LeaseNotFound)),
-                Renewal::NotPrimary => Err(Error::Refused(replica::state_machine::Error::NotPrimary)),
-                Renewal::ClearCheckpointFirst | Renewal::Expired => {
-                    if !reply.is_closed() {
-                        self.waiters.renewals.push((id, reply));
-                    }
-                    continue;
-                }
-            };
-            reply.send(result).ok();
         }
     }
 }

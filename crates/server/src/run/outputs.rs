@@ -31,7 +31,7 @@ impl RunLoop {
                 self.database.send(job).ok();
             }
             Output::Send(messages) => {
-                // Lease renewals wait for this index, so it must cover everything that a follower may have applied.
+                // Lease lookups wait for this index, so it must cover everything that a follower may have applied.
                 self.shared
                     .status
                     .commit
@@ -59,11 +59,8 @@ impl RunLoop {
                 self.waiters
                     .conf_change_applied(id, result.map(|members| to_proto(&members)));
             }
-            Output::ReadsReady(number) => {
-                if self.waiters.reads_ready(number) {
-                    self.renew_leases();
-                }
-            }
+            Output::ReadsReady(number) => self.waiters.reads_ready(number),
+            Output::LeadershipConfirmed(time) => self.waiters.leadership_confirmed(time),
             Output::Leader { leader, term } => self.publish_leader(leader, term),
             Output::ClusterChanged => self.publish_membership(),
             Output::Compacted(revision) => self.waiters.compacted(revision),
@@ -134,9 +131,6 @@ impl RunLoop {
             .proposals_pending
             .store(self.waiters.pending_proposals() as u64, Ordering::Relaxed);
         self.waiters.applied(applied);
-        if !self.waiters.renewals.is_empty() {
-            self.renew_leases();
-        }
     }
 }
 

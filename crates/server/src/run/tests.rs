@@ -389,7 +389,7 @@ async fn requests_time_out_without_a_quorum() {
         config.tick = Duration::from_millis(5)
     });
     let (put, read) = tokio::join!(member.put("k", "v"), member.handle.read_barrier());
-    assert_eq!(put, Err(Error::Timeout));
+    assert_eq!(put, Err(Error::DeadlineExceeded));
     assert_eq!(read, Err(Error::Timeout));
     assert_eq!(member.handle.status().proposals_failed, 1, "only the put is a proposal");
     member.stop(&net).await;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use disk::RealDisk;
 use proto::etcdserverpb::Member;
-use replica::state_machine::{self, FileView, Response};
+use replica::state_machine::{self, FileView, Response, Uptime};
 use tokio::sync::oneshot;
 
 use crate::clients::audit::Ticket;
@@ -34,9 +34,10 @@ pub(super) struct Waiters {
     compactions: BTreeMap<i64, Vec<Sender<()>>>,
     /// The last compaction that is durable.
     compacted: i64,
-    pub renewals: Vec<(i64, Sender<i64>)>,
-    /// Renewals that wait for the read with this number.
-    unconfirmed_renewals: VecDeque<(u64, i64, Sender<i64>)>,
+    /// By the time after which the leadership must be confirmed.
+    confirmations: BTreeMap<Uptime, Vec<Sender<()>>>,
+    /// The time of the last confirmation.
+    confirmed: Option<Uptime>,
     pub snapshots: Vec<Sender<FileView<RealDisk>>>,
     pub defragmentations: Vec<Sender<()>>,
     /// Connections with new results.
@@ -58,6 +59,11 @@ impl Waiters {
         self.proposals_created += 1;
         self.proposals.insert(id, reply);
         self.tickets.extend(ticket.map(|ticket| (id, (ticket, Instant::now()))));
+    }
+
+    /// The ticket stays, because the proposal may still be applied.
+    pub fn cancel_proposal(&mut self, id: u64) {
+        self.proposals.remove(&id);
     }
 
     pub fn pending_proposals(&self) -> usize {
@@ -116,30 +122,25 @@ impl Waiters {
         self.reads_created
     }
 
-    /// Returns the number of the read that confirms the leadership before the lease is renewed.
-    pub fn add_unconfirmed_renewal(&mut self, id: i64, reply: Sender<i64>) -> u64 {
-        self.reads_created += 1;
-        self.unconfirmed_renewals.push_back((self.reads_created, id, reply));
-        self.reads_created
+    pub fn add_confirmation(&mut self, after: Uptime, reply: Sender<()>) {
+        self.confirmations.entry(after).or_default().push(reply);
+        if let Some(confirmed) = self.confirmed {
+            reply_up_to(&mut self.confirmations, confirmed);
+        }
     }
 
-    /// All reads up to this number are confirmed. Returns whether `renewals` has new requests.
-    pub fn reads_ready(&mut self, up_to: u64) -> bool {
-        let waiting = self.renewals.len();
-        while self
-            .unconfirmed_renewals
-            .front()
-            .is_some_and(|(number, ..)| *number <= up_to)
-        {
-            let confirmed = self.unconfirmed_renewals.pop_front();
-            self.renewals.extend(confirmed.map(|(_, id, reply)| (id, reply)));
-        }
+    pub fn leadership_confirmed(&mut self, time: Uptime) {
+        self.confirmed = Some(time);
+        reply_up_to(&mut self.confirmations, time);
+    }
+
+    /// All reads up to this number are confirmed.
+    pub fn reads_ready(&mut self, up_to: u64) {
         while self.reads.front().is_some_and(|(number, _)| *number <= up_to) {
             if let Some((_, reply)) = self.reads.pop_front() {
                 self.reply(reply, Ok(()));
             }
         }
-        self.renewals.len() > waiting
     }
 
     pub fn add_index(&mut self, index: u64, reply: Sender<()>) {
@@ -162,8 +163,10 @@ impl Waiters {
         }
     }
 
-    /// While a disk hangs: fails all proposals, and the reads that were waiting at the last call already.
-    pub fn time_out(&mut self) {
+    /// While a disk hangs: fails all proposals, and the reads that were waiting at the last call already. Returns the ids of the
+    /// proposals.
+    pub fn time_out(&mut self) -> Vec<u64> {
+        let ids = self.proposals.keys().copied().collect();
         for (_, reply) in std::mem::take(&mut self.proposals) {
             self.reply(reply, Err(Error::Timeout));
         }
@@ -177,15 +180,15 @@ impl Waiters {
             }
         }
         self.reads_timing_out = self.reads_created;
+        ids
     }
 
     /// Removes requests whose clients have disconnected, and tickets that have waited for `timeout`.
     pub fn remove_closed(&mut self, timeout: Duration) {
         self.tickets.retain(|_, (_, since)| since.elapsed() < timeout);
-        self.proposals.retain(|_, reply| !reply.is_closed());
         self.conf_changes.retain(|_, reply| !reply.is_closed());
         self.reads.retain(|(_, reply)| !reply.is_closed());
-        self.unconfirmed_renewals.retain(|(_, _, reply)| !reply.is_closed());
+        remove_closed_in(&mut self.confirmations);
         remove_closed_in(&mut self.indexes);
         remove_closed_in(&mut self.compactions);
     }
@@ -234,7 +237,7 @@ mod tests {
         let ((write, mut written), (first, mut first_read)) = (channel(), channel());
         waiters.add_proposal(1, Reply::Task(write), None);
         waiters.add_read(Reply::Task(first));
-        waiters.time_out();
+        assert_eq!(waiters.time_out(), [1]);
         assert_eq!(written.try_recv().unwrap(), Err(Error::Timeout));
         assert!(first_read.try_recv().is_err(), "it may still be served from memory");
         let (second, mut second_read) = channel();
@@ -265,13 +268,13 @@ mod tests {
     fn removes_requests_of_disconnected_clients() {
         let mut waiters = Waiters::default();
         let (reply, result) = channel();
-        waiters.add_proposal(1, Reply::Task(reply), None);
+        waiters.add_read(Reply::Task(reply));
         let (reply, mut connected) = channel();
         waiters.add_read(Reply::Task(reply));
         drop(result);
         waiters.remove_closed(Duration::MAX);
-        assert_eq!(waiters.pending_proposals(), 0);
-        waiters.reads_ready(1);
+        assert_eq!(waiters.reads.len(), 1);
+        waiters.reads_ready(2);
         assert_eq!(connected.try_recv().unwrap(), Ok(()));
     }
 }

@@ -41,6 +41,7 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
         tick: Duration::from_millis(config.heartbeat_interval_ms),
         election_ticks: config.election_ticks(),
         pre_vote: config.pre_vote,
+        fast_renewals: config.features.fast_lease_keep_alive,
         snapshot_count: config.snapshot_count.max(1),
         catch_up_entries: config.snapshot_catchup_entries,
         commit_interval: config

@@ -9,6 +9,8 @@ use super::Time;
 use super::faults::Recovery;
 use super::snapshots::SnapshotTransfer;
 use crate::client::{Reply, Request};
+use crate::impatience::Withdrawal;
+use crate::keeper::{KeptLease, PendingRenewal};
 
 /// Clients are named by their number, and their requests by the client's turn.
 pub enum Event {
@@ -37,6 +39,12 @@ pub enum Event {
     RequestArrives(usize, u64, u64, Box<Request>),
     ReplyArrives(usize, u64, Box<Reply>),
     RequestTimeout(usize, u64),
+    /// A member learns that the client of the proposal with this id has given up.
+    Withdraw(ProcessId, u64, Withdrawal),
+    /// A client sends the next renewal of a lease.
+    KeepLease(KeptLease),
+    /// A member tries to renew a lease.
+    Renew(ProcessId, Box<PendingRenewal>),
     WatchClient(usize),
     Maintenance,
     /// A removed member stops.
@@ -64,6 +72,8 @@ impl Event {
             | Event::Leave(pid)
             | Event::IsolateLeader(pid)
             | Event::CheckBackup(pid, _)
+            | Event::Withdraw(pid, ..)
+            | Event::Renew(pid, _)
             | Event::Read(pid, ..) => Some(*pid),
             Event::Message(_)
             | Event::SnapshotArrives(_)
@@ -75,6 +85,7 @@ impl Event {
             | Event::RequestArrives(..)
             | Event::ReplyArrives(..)
             | Event::RequestTimeout(..)
+            | Event::KeepLease(_)
             | Event::WatchClient(_)
             | Event::Maintenance => None,
         }

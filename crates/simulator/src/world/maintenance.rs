@@ -5,8 +5,9 @@ use prost::Message as _;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, InternalRaftRequest, RequestHeader};
 use proto::raftpb::{ConfChange, ConfChangeType};
+use replica::state_machine::Uptime;
 use replica::state_machine::membership::{ChangeContext, Member as ClusterMember};
-use replica::{Input, Start};
+use replica::{Input, Proposal, Start};
 
 use super::{Event, MS, SECOND, Time, World};
 
@@ -37,13 +38,27 @@ impl Maintenance {
 
 impl World {
     /// Proposes a request at a member and returns its id.
-    pub(crate) fn propose(&mut self, at: u64, mut request: InternalRaftRequest) -> Option<u64> {
+    pub(crate) fn propose(&mut self, at: u64, request: InternalRaftRequest) -> Option<u64> {
+        self.propose_until(at, request, None)
+    }
+
+    /// As [`World::propose`], with a deadline by the member's clock.
+    pub(crate) fn propose_until(
+        &mut self,
+        at: u64,
+        mut request: InternalRaftRequest,
+        deadline: Option<Uptime>,
+    ) -> Option<u64> {
         let id = self.process(at)?.replica.ids().next();
         request.header = Some(RequestHeader {
             id,
             ..RequestHeader::default()
         });
-        self.feed(self.process_id(at), Input::Propose(request.encode_to_vec().into()));
+        let proposal = Proposal {
+            deadline,
+            ..Proposal::new(id, request.encode_to_vec().into())
+        };
+        self.feed(self.process_id(at), Input::Propose(proposal));
         Some(id)
     }
 

@@ -193,6 +193,7 @@ impl World {
             tick: uptime(world.tick),
             election_ticks: world.election_ticks,
             pre_vote: world.pre_vote,
+            fast_renewals: world.fast_renewals,
             snapshot_count: world.snapshot_count,
             catch_up_entries: world.catch_up_entries,
             memory_interval: world.memory_interval,

@@ -23,6 +23,11 @@ impl World {
             return self.cut_power(from.member);
         }
         self.check_promises(&message);
+        let is_proposal = kind == MessageType::MsgProp || message.r#type == MSG_BOUND_PROPOSAL;
+        if is_proposal {
+            let result = self.oracle.withdrawn.check_forwarded(&message);
+            self.check(result);
+        }
         self.stats.messages += 1;
         let link = (from.member, message.to);
         if self.blocked_links.contains(&link) {
@@ -34,7 +39,6 @@ impl World {
         if self.config.upstream_leaders && message.term % 2 == 1 {
             message.vote = 0;
         }
-        let is_proposal = kind == MessageType::MsgProp || message.r#type == MSG_BOUND_PROPOSAL;
         let may_be_late = is_proposal && !self.faults_over && self.config.late_proposals > 0;
         if may_be_late && self.random.chance(self.config.late_proposals) {
             let delay = self.random.within(0, 4 * self.config.election_timeout());
@@ -123,6 +127,17 @@ impl World {
     pub(super) fn is_connected(&self, from: u64, to: u64) -> bool {
         let is_up = |id: u64| self.members.get(&id).is_some_and(|member| member.process.is_some());
         !self.blocked_links.contains(&(from, to)) && is_up(from) && is_up(to)
+    }
+
+    /// Whether these members are running and exchange messages without loss or delay.
+    pub(crate) fn is_network_calm(&self, ids: &[u64]) -> bool {
+        let responds = |id: &u64| {
+            let member = self.members.get(id);
+            member.is_some_and(|member| {
+                member.process.is_some() && member.pauses.is_none() && member.paused_until <= self.now
+            })
+        };
+        self.config.drop == 0 && self.blocked_links.is_empty() && self.slow_links.is_empty() && ids.iter().all(responds)
     }
 
     /// Blocks a link in one direction.

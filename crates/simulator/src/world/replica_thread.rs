@@ -118,7 +118,10 @@ impl World {
                 let delay = self.random.around(self.config.transfer);
                 self.schedule(delay, Event::CheckBackup(pid, view));
             }
-            Output::Defragmented(Ok(())) | Output::Published | Output::Compacted(_) => {}
+            Output::Defragmented(Ok(()))
+            | Output::LeadershipConfirmed(_)
+            | Output::Published
+            | Output::Compacted(_) => {}
             Output::Defragmented(Err(reason)) => {
                 let name = self.name(id);
                 self.trace

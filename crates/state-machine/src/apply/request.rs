@@ -7,11 +7,12 @@
 
 use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use proto::etcdserverpb as pb;
 use proto::membershippb;
 
 use super::{EntryError, nested, v2};
+use crate::lease::LeaseEffect;
 
 macro_rules! requests {
     ($($name:ident = $field:ident: $message:ty;)*) => {
@@ -156,6 +157,37 @@ fn read_frequent(data: &Bytes) -> Option<DecodedRequest> {
         auth_revision: header.auth_revision,
         request,
     })
+}
+
+/// The leases that the data of a normal entry concerns. Other requests are not decoded.
+pub fn lease_effects(data: &Bytes) -> Vec<(i64, LeaseEffect)> {
+    if !may_concern_leases(data) {
+        return Vec::new();
+    }
+    match DecodedRequest::read(data).map(|decoded| decoded.request) {
+        Ok(Request::LeaseGrant(grant)) => vec![(grant.id, LeaseEffect::Grant)],
+        Ok(Request::LeaseRevoke(revoke)) => vec![(revoke.id, LeaseEffect::Change)],
+        Ok(Request::LeaseCheckpoint(request)) => {
+            let checkpoints = request.checkpoints.iter();
+            checkpoints
+                .map(|checkpoint| (checkpoint.id, LeaseEffect::Change))
+                .collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Whether an encoded `InternalRaftRequest` has one of the fields `lease_grant`, `lease_revoke` and `lease_checkpoint`.
+fn may_concern_leases(mut data: &[u8]) -> bool {
+    while let Ok((field, wire_type)) = decode_key(&mut data) {
+        if matches!(field, 8 | 9 | 11) || skip_field(wire_type, field, &mut data, DecodeContext::default()).is_err() {
+            return true;
+        }
+        if data.is_empty() {
+            break;
+        }
+    }
+    false
 }
 
 fn read_bare(data: &[u8]) -> Option<Result<DecodedRequest, EntryError>> {

@@ -13,25 +13,11 @@ use proto::leasepb;
 use crate::error::Error;
 
 use super::overdue::{Class, Overdue};
+use super::renewal::{Leadership, LeaseEntry, Renewal, UnappliedEntries};
 use super::{CHECKPOINT_BATCH, LeaseConfig, LeaseInfo, REVOKE_RATE, TTL_SECONDS_MAX, Uptime};
 
 /// The most leases that one call of [`Lessor::expired`] finds to be overdue, which bounds its duration.
 const EXPIRIES_MAX: usize = 50_000;
-
-/// The result of a renewal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Renewal {
-    Renewed {
-        /// In seconds.
-        ttl: i64,
-    },
-    /// A checkpoint has shortened the lease: propose a checkpoint with remaining TTL 0, then retry.
-    ClearCheckpointFirst,
-    /// The lease has expired but is not revoked yet: retry until it is gone or this member is no longer the primary.
-    Expired,
-    NotFound,
-    NotPrimary,
-}
 
 /// The number of leases granted and revoked since the start. Expired leases are revoked, too.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -68,13 +54,16 @@ impl Lease {
     }
 
     fn lifetime(&self) -> Duration {
-        let seconds = if self.remaining_ttl > 0 {
-            self.remaining_ttl
+        if self.remaining_ttl > 0 {
+            seconds(self.remaining_ttl)
         } else {
-            self.ttl
-        };
-        Duration::from_secs(seconds.max(0) as u64)
+            seconds(self.ttl)
+        }
     }
+}
+
+fn seconds(ttl: i64) -> Duration {
+    Duration::from_secs(ttl.max(0) as u64)
 }
 
 #[derive(Debug, Clone, Default)]
@@ -84,6 +73,9 @@ pub struct Lessor {
     /// The lease of each key. Never iterated, so its order does not matter.
     attached: HashMap<Bytes, i64>,
     primary: bool,
+    /// `None` if this member does not lead.
+    leadership: Option<Leadership>,
+    unapplied: UnappliedEntries,
     /// Primary only: when each lease expires or should be revoked again.
     expiring: BTreeSet<(Uptime, i64)>,
     overdue: Overdue,
@@ -106,6 +98,7 @@ impl Lessor {
     pub fn recover(&mut self, records: impl IntoIterator<Item = leasepb::Lease>) {
         let previous = std::mem::replace(self, Lessor::new(self.config));
         self.totals = previous.totals;
+        self.unapplied = previous.unapplied;
         for record in records {
             let ttl = record.ttl.max(self.config.ttl_seconds_min);
             let owner = self.count_lease_of(previous.leases.get(&record.id).map_or("", |lease| &lease.owner));
@@ -270,23 +263,55 @@ impl Lessor {
         ids.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Renews a lease. Only the primary can do this, and only before the lease expires.
-    pub fn renew(&mut self, id: i64, now: Uptime) -> Renewal {
-        if !self.primary {
-            return Renewal::NotPrimary;
-        }
-        let Some(lease) = self.leases.get(&id) else {
-            return Renewal::NotFound;
+    /// Renews a lease for a request that arrived at `arrived`.
+    pub fn renew(&mut self, id: i64, arrived: Uptime, now: Uptime) -> Renewal {
+        let Some(leadership) = self.leadership else {
+            return Renewal::NotLeader;
         };
-        let ttl = lease.ttl;
-        if lease.expiry.is_some_and(|expiry| expiry <= now) {
-            return Renewal::Expired;
+        let is_confirmed = leadership.confirmed_at >= Some(arrived);
+        let unapplied = self.unapplied.first_for(id, self.leases.contains_key(&id));
+        let Some(lease) = self.leases.get(&id) else {
+            return match unapplied {
+                Some(index) => Renewal::ApplyFirst(index),
+                // A client gives up a lease that is not found, so recent heartbeats are not enough.
+                None if is_confirmed => Renewal::NotFound,
+                None => Renewal::ConfirmLeadershipFirst,
+            };
+        };
+        let renewal = if let Some(index) = unapplied {
+            Renewal::ApplyFirst(index)
+        } else if !is_confirmed && now >= leadership.trusted_until {
+            Renewal::ConfirmLeadershipFirst
+        } else if self.config.checkpoint && lease.remaining_ttl > 0 {
+            Renewal::ClearCheckpointFirst
+        } else {
+            Renewal::Renewed { ttl: lease.ttl }
+        };
+        let Some(expiry) = lease.expiry else {
+            return renewal;
+        };
+        if expiry <= now {
+            return unapplied.map_or(Renewal::Expired, Renewal::ApplyFirst);
         }
-        if self.config.checkpoint && lease.remaining_ttl > 0 {
-            return Renewal::ClearCheckpointFirst;
+        if matches!(renewal, Renewal::Renewed { .. }) || !mutant::planted(Bug::ExpireLeasesWhileRenewalsWait) {
+            self.set_expiry(id, now.saturating_add(seconds(lease.ttl)));
         }
-        self.refresh(id, Duration::ZERO, now);
-        Renewal::Renewed { ttl }
+        renewal
+    }
+
+    /// Sets the evidence that this member leads; `None` if it does not.
+    pub fn set_leadership(&mut self, leadership: Option<Leadership>) {
+        self.leadership = leadership;
+    }
+
+    /// Makes the renewals of a lease wait for an entry, until [`Lessor::remove_unapplied`].
+    pub fn add_unapplied(&mut self, entry: LeaseEntry) {
+        self.unapplied.insert(entry);
+    }
+
+    /// The entry was applied or replaced.
+    pub fn remove_unapplied(&mut self, entry: &LeaseEntry) {
+        self.unapplied.remove(entry);
     }
 
     /// Makes this member the primary. Every lease starts again with its (checkpointed) TTL plus `extend`, because the
@@ -349,6 +374,7 @@ impl Lessor {
     /// Makes another member the primary; leases no longer expire here.
     pub fn demote(&mut self) {
         self.primary = false;
+        self.leadership = None;
         self.expiring.clear();
         self.overdue = Overdue::default();
         self.checkpoints.clear();
@@ -415,13 +441,18 @@ impl Lessor {
     }
 
     fn refresh(&mut self, id: i64, extend: Duration, now: Uptime) {
+        if let Some(lease) = self.leases.get(&id) {
+            self.set_expiry(id, now.saturating_add(extend).saturating_add(lease.lifetime()));
+        }
+    }
+
+    fn set_expiry(&mut self, id: i64, expiry: Uptime) {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
         if let Some(due) = lease.due.take() {
             self.expiring.remove(&(due, id));
         }
-        let expiry = now.saturating_add(extend).saturating_add(lease.lifetime());
         lease.expiry = Some(expiry);
         lease.due = Some(expiry);
         self.expiring.insert((expiry, id));

@@ -11,7 +11,7 @@ use proto::leasepb;
 
 use crate::mvcc::Change;
 
-use super::{LeaseConfig, LeaseInfo, Lessor, Renewal, Totals, Uptime};
+use super::{Leadership, LeaseConfig, LeaseEntry, LeaseInfo, Lessor, Renewal, Totals, Uptime};
 
 /// A handle to the lessor. Clones share the same lessor.
 #[derive(Debug, Clone)]
@@ -26,9 +26,24 @@ impl Leases {
         }
     }
 
-    /// Renews a lease, for a keep-alive on the leader.
-    pub fn renew(&self, id: i64, now: Uptime) -> Renewal {
-        self.write().renew(id, now)
+    /// See [`Lessor::renew`].
+    pub fn renew(&self, id: i64, arrived: Uptime, now: Uptime) -> Renewal {
+        self.write().renew(id, arrived, now)
+    }
+
+    /// See [`Lessor::set_leadership`].
+    pub fn set_leadership(&self, leadership: Option<Leadership>) {
+        self.write().set_leadership(leadership);
+    }
+
+    /// See [`Lessor::add_unapplied`].
+    pub fn add_unapplied(&self, entry: LeaseEntry) {
+        self.write().add_unapplied(entry);
+    }
+
+    /// See [`Lessor::remove_unapplied`].
+    pub fn remove_unapplied(&self, entry: &LeaseEntry) {
+        self.write().remove_unapplied(entry);
     }
 
     pub fn info(&self, id: i64) -> Option<LeaseInfo> {

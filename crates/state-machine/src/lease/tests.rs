@@ -51,20 +51,20 @@ fn only_the_primary_expires_leases() {
     let mut lessor = lessor();
     lessor.grant(1, 5, "", s(0)).unwrap();
     assert!(lessor.expired(s(1000), 10).is_empty());
-    assert_eq!(lessor.renew(1, s(0)), Renewal::NotPrimary);
+    assert_eq!(lessor.renew(1, s(0), s(0)), Renewal::NotLeader);
     lessor.promote(s(1), s(10));
     assert!(lessor.expired(s(15), 10).is_empty());
     assert_eq!(lessor.expired(s(16), 10), vec![1]);
-    assert_eq!(lessor.renew(1, s(16)), Renewal::Expired);
+    assert_eq!(renew_as_leader(&mut lessor, 1, s(16)), Renewal::Expired);
     // Returned once, then again after each retry interval until it is removed.
     assert!(lessor.expired(s(17), 10).is_empty());
     assert_eq!(lessor.expired(s(16 + 7), 10), vec![1]);
     lessor.demote();
     assert!(lessor.expired(s(1000), 10).is_empty());
     lessor.promote(s(1), s(100));
-    assert_eq!(lessor.renew(1, s(101)), Renewal::Renewed { ttl: 5 });
+    assert_eq!(renew_as_leader(&mut lessor, 1, s(101)), Renewal::Renewed { ttl: 5 });
     lessor.remove(1).unwrap();
-    assert_eq!(lessor.renew(1, s(101)), Renewal::NotFound);
+    assert_eq!(renew_as_leader(&mut lessor, 1, s(101)), Renewal::NotFound);
     assert!(lessor.expired(s(1000), 10).is_empty());
 }
 
@@ -141,9 +141,9 @@ fn checkpoints_survive_leader_changes() {
         assert_eq!(lessor.info(1).unwrap().ttl_seconds(s(now)), Some(left));
     }
     assert_eq!(left, 3600 - 5 * 300);
-    assert_eq!(lessor.renew(1, s(now)), Renewal::ClearCheckpointFirst);
+    assert_eq!(renew_as_leader(&mut lessor, 1, s(now)), Renewal::ClearCheckpointFirst);
     lessor.checkpoint(1, 0, s(now)).unwrap();
-    assert_eq!(lessor.renew(1, s(now)), Renewal::Renewed { ttl: 3600 });
+    assert_eq!(renew_as_leader(&mut lessor, 1, s(now)), Renewal::Renewed { ttl: 3600 });
     assert_eq!(lessor.info(1).unwrap().ttl_seconds(s(now)), Some(3600));
 }
 
@@ -179,4 +179,59 @@ fn mass_expiry_does_not_delay_other_owners() {
         assert_eq!(lessor.expired(s(11), 1), [3]);
         assert_eq!((lessor.owned_by("many"), lessor.owned_by("one")), (4998, 2));
     }
+}
+
+/// Renews a lease after a quorum has confirmed the leadership.
+fn renew_as_leader(lessor: &mut Lessor, id: i64, now: Uptime) -> Renewal {
+    lessor.set_leadership(Some(Leadership {
+        confirmed_at: Some(now),
+        ..Leadership::default()
+    }));
+    lessor.renew(id, now, now)
+}
+
+#[test]
+fn renewal_waits_only_for_entries_of_its_own_lease() {
+    let mut lessor = lessor();
+    lessor.promote(s(0), s(0));
+    for id in [1, 2] {
+        lessor.grant(id, 5, "", s(0)).unwrap();
+    }
+    let entries = [
+        (1, LeaseEffect::Change, 7),
+        (2, LeaseEffect::Grant, 8),
+        (3, LeaseEffect::Grant, 9),
+        (4, LeaseEffect::Change, 10),
+    ]
+    .map(|(lease, effect, index)| LeaseEntry { lease, effect, index });
+    entries.into_iter().for_each(|entry| lessor.add_unapplied(entry));
+    let renewals = [1, 2, 3, 4].map(|id| renew_as_leader(&mut lessor, id, s(4)));
+    let renewed = Renewal::Renewed { ttl: 5 };
+    let expected = [
+        Renewal::ApplyFirst(7),
+        renewed,
+        Renewal::ApplyFirst(9),
+        Renewal::NotFound,
+    ];
+    assert_eq!(renewals, expected);
+    // The revocation was denied, and the lease has not expired meanwhile.
+    lessor.remove_unapplied(&entries[0]);
+    assert_eq!(renew_as_leader(&mut lessor, 1, s(8)), renewed);
+}
+
+#[test]
+fn renewal_needs_recent_heartbeats_or_a_later_confirmation() {
+    let mut lessor = lessor();
+    // A new leader is not the primary yet.
+    lessor.grant(1, 5, "", s(0)).unwrap();
+    lessor.set_leadership(Some(Leadership {
+        confirmed_at: Some(s(1)),
+        trusted_until: s(3),
+    }));
+    let renewed = Renewal::Renewed { ttl: 5 };
+    assert_eq!(lessor.renew(1, s(2), s(2)), renewed);
+    assert_eq!(lessor.renew(1, s(2), s(3)), Renewal::ConfirmLeadershipFirst);
+    assert_eq!(lessor.renew(1, s(1), s(3)), renewed);
+    assert_eq!(lessor.renew(2, s(2), s(2)), Renewal::ConfirmLeadershipFirst);
+    assert_eq!(lessor.renew(2, s(1), s(2)), Renewal::NotFound);
 }

@@ -1,53 +1,41 @@
 //! Lease keep-alives: usually a renewal is a lookup in the lease table, which the task of the connection can make itself.
 //!
-//! Invariants:
-//! - Responses come in the order of the requests. While a renewal waits, the later ones of its stream do too.
-//! - A request returns to the stream's window when its response is sent, so flow control limits both in memory.
+//! Invariant: a request returns to the stream's window when a response is sent, so flow control limits both in memory.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
-use std::task::Context;
+use std::task::{Context, Poll};
 
 use bytes::{Buf as _, BytesMut};
 use http2::Connection;
 use prost::Message as _;
-use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader};
-use replica::state_machine::Error as Refusal;
-use tokio_util::task::AbortOnDropHandle;
+use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tonic::{Code, Status};
 
 use super::{HEAD, PREFIX_BYTES, TRAILERS, fail, split_prefix, write_prefix};
 use crate::grpc::Api;
 use crate::grpc::call::{Call, status};
+use crate::grpc::renewals::Renewals;
 use crate::handle::Error;
-use crate::inbox::Inbox;
 use crate::listener::owned_fields;
 use crate::metadata::Metadata;
 
 pub(super) struct KeepAlives {
     api: Arc<Api>,
     streams: HashMap<u32, KeepAliveStream>,
-    renewed: Arc<Inbox<Renewed>>,
+    /// Streams with renewals that wait.
+    waiting: HashSet<u32>,
 }
 
 struct KeepAliveStream {
     call: Call,
-    metadata: Metadata,
     unread: BytesMut,
-    /// The size of the request that is being served.
-    request_bytes: usize,
+    renewals: Renewals,
+    /// The sizes of the requests in `renewals`.
+    request_bytes: VecDeque<usize>,
     /// The client has sent its last request.
     is_last: bool,
     has_head: bool,
-    /// Renews a lease that takes longer, or that another member must renew.
-    waiting: Option<AbortOnDropHandle<()>>,
-}
-
-struct Renewed {
-    stream: u32,
-    id: i64,
-    header: ResponseHeader,
-    result: Result<i64, Error>,
 }
 
 impl KeepAlives {
@@ -55,28 +43,32 @@ impl KeepAlives {
         KeepAlives {
             api,
             streams: HashMap::new(),
-            renewed: Arc::default(),
+            waiting: HashSet::new(),
         }
     }
 
     pub fn start(&mut self, stream: u32, call: Call, metadata: Metadata) {
         let state = KeepAliveStream {
             call,
-            metadata,
             unread: BytesMut::new(),
-            request_bytes: 0,
+            renewals: Renewals::new(self.api.clone(), metadata),
+            request_bytes: VecDeque::new(),
             is_last: false,
             has_head: false,
-            waiting: None,
         };
         self.streams.insert(stream, state);
     }
 
     pub fn receive(&mut self, stream: u32, data: &[u8], is_last: bool, http: &mut Connection) {
-        if let Some(state) = self.streams.get_mut(&stream) {
-            state.unread.extend_from_slice(data);
-            state.is_last = is_last;
-            self.renew(stream, http);
+        let Some(state) = self.streams.get_mut(&stream) else {
+            return;
+        };
+        state.unread.extend_from_slice(data);
+        state.is_last = is_last;
+        if let Some(result) = state.read_requests(stream, http) {
+            self.finish(stream, result, http);
+        } else if !state.renewals.is_empty() {
+            self.waiting.insert(stream);
         }
     }
 
@@ -91,32 +83,17 @@ impl KeepAlives {
         }
     }
 
-    pub fn poll(&mut self, cx: &Context<'_>, http: &mut Connection) {
-        if self.streams.is_empty() {
-            return;
-        }
-        let mut renewed = Vec::new();
-        self.renewed.poll(cx, &mut renewed);
-        for Renewed {
-            stream,
-            id,
-            header,
-            result,
-        } in renewed
-        {
-            let Some(state) = self.streams.get_mut(&stream) else {
-                continue;
+    pub fn poll(&mut self, cx: &mut Context<'_>, http: &mut Connection) {
+        let mut finished = Vec::new();
+        self.waiting.retain(|stream| {
+            let Some(state) = self.streams.get_mut(stream) else {
+                return false;
             };
-            state.waiting = None;
-            match result {
-                Ok(ttl) => state.respond(stream, id, header, ttl, http),
-                Err(Error::Refused(Refusal::LeaseNotFound)) => state.respond(stream, id, header, 0, http),
-                Err(error) => {
-                    self.finish(stream, Err(status(error)), http);
-                    continue;
-                }
-            }
-            self.renew(stream, http);
+            finished.extend(state.send_responses(*stream, cx, http).map(|result| (*stream, result)));
+            !state.renewals.is_empty()
+        });
+        for (stream, result) in finished {
+            self.finish(stream, result, http);
         }
     }
 
@@ -125,44 +102,48 @@ impl KeepAlives {
             end(stream, state, result, http);
         }
     }
-
-    /// Serves the complete requests of a stream, up to one that must wait.
-    fn renew(&mut self, stream: u32, http: &mut Connection) {
-        let Some(state) = self.streams.get_mut(&stream) else {
-            return;
-        };
-        while state.waiting.is_none() {
-            let id = match state.next_request() {
-                Ok(Some(request)) => request.id,
-                Ok(None) if state.is_last => return self.finish(stream, Ok(()), http),
-                Ok(None) => return,
-                Err(error) => return self.finish(stream, Err(error), http),
-            };
-            state.call.received();
-            // Taken before the renewal: the client must not see a revision at which the lease may already be revoked.
-            let header = self.api.member.header();
-            // The token may expire and permissions may change during the stream, so authenticate each renewal.
-            let caller = self.api.caller_now(&state.metadata);
-            match caller.and_then(|caller| self.api.member.renew_lease_now(&caller, id)) {
-                Some(ttl) => state.respond(stream, id, header, ttl, http),
-                None => {
-                    let (api, metadata, renewed) = (self.api.clone(), state.metadata.clone(), self.renewed.clone());
-                    state.waiting = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-                        let result = api.member.renew_lease(&api.caller(&metadata).await, id).await;
-                        renewed.send(Renewed {
-                            stream,
-                            id,
-                            header,
-                            result,
-                        });
-                    })));
-                }
-            }
-        }
-    }
 }
 
 impl KeepAliveStream {
+    /// Starts the renewals whose requests are complete. Returns the result of the stream if it has ended.
+    fn read_requests(&mut self, stream: u32, http: &mut Connection) -> Option<Result<(), Status>> {
+        while !self.renewals.is_full() {
+            let unread = self.unread.len();
+            let request = match self.next_request() {
+                Ok(Some(request)) => request,
+                Ok(None) => return (self.is_last && self.renewals.is_empty()).then_some(Ok(())),
+                Err(error) => return Some(Err(error)),
+            };
+            self.call.received();
+            let request_bytes = unread - self.unread.len();
+            match self.renewals.start(request.id) {
+                Some(response) => self.respond(stream, &response, request_bytes, http),
+                None => self.request_bytes.push_back(request_bytes),
+            }
+        }
+        None
+    }
+
+    /// Sends the responses of renewals that have waited. Returns the result of the stream if it has ended.
+    fn send_responses(
+        &mut self,
+        stream: u32,
+        cx: &mut Context<'_>,
+        http: &mut Connection,
+    ) -> Option<Result<(), Status>> {
+        while let Poll::Ready(outcome) = self.renewals.poll_next(cx) {
+            let request_bytes = self.request_bytes.pop_front().unwrap_or(0);
+            match outcome {
+                Ok(response) => self.respond(stream, &response, request_bytes, http),
+                Err(error) => return Some(Err(status(error))),
+            }
+            if let Some(result) = self.read_requests(stream, http) {
+                return Some(result);
+            }
+        }
+        None
+    }
+
     fn next_request(&mut self) -> Result<Option<LeaseKeepAliveRequest>, Status> {
         let Some((is_compressed, len, received)) = split_prefix(&self.unread) else {
             return Ok(None);
@@ -173,28 +154,22 @@ impl KeepAliveStream {
         if received.len() < len {
             return Ok(None);
         }
-        self.request_bytes = PREFIX_BYTES + len;
         self.unread.advance(PREFIX_BYTES);
         let request = LeaseKeepAliveRequest::decode(self.unread.split_to(len));
         request.map(Some).map_err(|error| Status::internal(error.to_string()))
     }
 
-    fn respond(&mut self, stream: u32, id: i64, header: ResponseHeader, ttl: i64, http: &mut Connection) {
+    fn respond(&mut self, stream: u32, response: &LeaseKeepAliveResponse, request_bytes: usize, http: &mut Connection) {
         if !std::mem::replace(&mut self.has_head, true) {
             http.send_head(stream, HEAD, false);
         }
         self.call.sent();
-        let response = LeaseKeepAliveResponse {
-            header: Some(header),
-            id,
-            ttl,
-        };
         let len = response.encoded_len();
         let mut data = BytesMut::with_capacity(PREFIX_BYTES + len);
         write_prefix(len, &mut data);
         response.encode_raw(&mut data);
         http.send_data(stream, data.freeze(), false);
-        http.release_when_sent(stream, self.request_bytes);
+        http.release_when_sent(stream, request_bytes);
     }
 }
 

@@ -1,6 +1,8 @@
 //! Calls that wait for the run loop.
+//!
+//! Invariant: a write that leaves here without its result is cancelled, also when the connection ends.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::task::Context;
 use std::time::Instant;
@@ -9,7 +11,6 @@ use proto::etcdserverpb::RangeRequest;
 
 use crate::admission::Permit;
 use crate::auth::Caller;
-use crate::clients::audit::Origin;
 use crate::grpc::call::Call;
 use crate::handle::{Completion, EncodedRequest, Error, Handle};
 use crate::inbox::Inbox;
@@ -29,18 +30,20 @@ pub(super) struct PendingRead {
 pub(super) struct Pending {
     handle: Handle,
     inbox: Arc<Inbox<Completion>>,
+    /// Writes that have not been proposed yet.
+    new_writes: Vec<(EncodedRequest, PendingCall)>,
     /// By the id of the proposal.
     writes: HashMap<u64, PendingCall>,
     /// Reads that arrived since the last confirmation was requested.
     new_reads: Vec<PendingRead>,
-    /// Reads that wait for the same confirmation, by its number.
-    reads: HashMap<u64, Vec<PendingRead>>,
+    /// Reads that wait for the same confirmation, by its number, and when they time out.
+    reads: HashMap<u64, (Instant, Vec<PendingRead>)>,
     confirmations: u64,
-    /// When requests were sent to the run loop, in this order. All time out after the same duration.
-    sent: VecDeque<(Instant, Sent)>,
+    /// When the requests to the run loop time out.
+    timeouts: BTreeSet<(Instant, Sent)>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Sent {
     Write(u64),
     Reads(u64),
@@ -51,37 +54,41 @@ impl Pending {
         Pending {
             handle,
             inbox: Arc::default(),
+            new_writes: Vec::new(),
             writes: HashMap::new(),
             new_reads: Vec::new(),
             reads: HashMap::new(),
             confirmations: 0,
-            sent: VecDeque::new(),
+            timeouts: BTreeSet::new(),
         }
     }
 
-    /// Returns `None` if the request is rejected.
-    pub fn propose(&self, origin: Option<Origin>, request: EncodedRequest) -> Option<u64> {
-        self.handle.propose_encoded(origin, request, &self.inbox)
-    }
-
-    pub fn add_write(&mut self, id: u64, call: PendingCall) {
-        self.sent.push_back((call.call.started(), Sent::Write(id)));
-        self.writes.insert(id, call);
+    pub fn add_write(&mut self, request: EncodedRequest, call: PendingCall) {
+        self.new_writes.push((request, call));
     }
 
     pub fn add_read(&mut self, read: PendingRead) {
         self.new_reads.push(read);
     }
 
-    /// Requests one confirmation for all new reads.
-    pub fn confirm_reads(&mut self) {
+    /// Proposes all new writes, and requests one confirmation for all new reads.
+    pub fn submit(&mut self) {
+        for (request, pending) in self.new_writes.drain(..) {
+            let (id, call) = (request.id, &pending.call);
+            self.handle
+                .propose_encoded(call.origin.clone(), request, call.deadline, &self.inbox);
+            self.timeouts
+                .insert((write_timeout(&self.handle, call), Sent::Write(id)));
+            self.writes.insert(id, pending);
+        }
         let Some(first) = self.new_reads.first() else {
             return;
         };
         self.confirmations += 1;
         let id = self.confirmations;
-        self.sent.push_back((first.call.call.started(), Sent::Reads(id)));
-        self.reads.insert(id, std::mem::take(&mut self.new_reads));
+        let timeout = first.call.call.started() + self.handle.limits().request_timeout;
+        self.timeouts.insert((timeout, Sent::Reads(id)));
+        self.reads.insert(id, (timeout, std::mem::take(&mut self.new_reads)));
         self.handle.confirm_read(id, &self.inbox);
     }
 
@@ -91,62 +98,76 @@ impl Pending {
 
     /// `None` if the call was cancelled or has timed out.
     pub fn take_write(&mut self, id: u64) -> Option<PendingCall> {
-        let call = self.writes.remove(&id);
-        self.forget_answered();
-        call
+        let pending = self.writes.remove(&id)?;
+        let timeout = write_timeout(&self.handle, &pending.call);
+        self.timeouts.remove(&(timeout, Sent::Write(id)));
+        Some(pending)
     }
 
     pub fn take_reads(&mut self, id: u64) -> Vec<PendingRead> {
-        let reads = self.reads.remove(&id).unwrap_or_default();
-        self.forget_answered();
+        let Some((timeout, reads)) = self.reads.remove(&id) else {
+            return Vec::new();
+        };
+        self.timeouts.remove(&(timeout, Sent::Reads(id)));
         reads
     }
 
     pub fn cancel(&mut self, stream: u32) {
-        self.writes.retain(|_, call| call.stream != stream);
+        if let Some((&id, _)) = self.writes.iter().find(|(_, call)| call.stream == stream) {
+            self.take_write(id);
+            self.handle.cancel(id);
+            return;
+        }
+        self.new_writes.retain(|(_, call)| call.stream != stream);
         self.new_reads.retain(|read| read.call.stream != stream);
-        for reads in self.reads.values_mut() {
+        for (_, reads) in self.reads.values_mut() {
             reads.retain(|read| read.call.stream != stream);
         }
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        let (sent, _) = self.sent.front()?;
-        Some(*sent + self.handle.limits().request_timeout)
+        self.timeouts.first().map(|(timeout, _)| *timeout)
     }
 
     /// The calls that have waited for too long, and their errors.
     pub fn time_out(&mut self, now: Instant) -> Vec<(PendingCall, Error)> {
         let mut late = Vec::new();
         while self.deadline().is_some_and(|deadline| deadline <= now)
-            && let Some((started, sent)) = self.sent.pop_front()
+            && let Some((timeout, sent)) = self.timeouts.pop_first()
         {
-            let calls = match sent {
-                Sent::Write(id) => self.writes.remove(&id).into_iter().collect::<Vec<_>>(),
-                Sent::Reads(id) => {
-                    let reads = self.reads.remove(&id).unwrap_or_default();
-                    reads.into_iter().map(|read| read.call).collect()
+            match sent {
+                Sent::Write(id) => {
+                    self.handle.cancel(id);
+                    if let Some(pending) = self.take_write(id) {
+                        let mut error = self.handle.time_out_write(pending.call.started());
+                        if pending.call.deadline == Some(timeout) {
+                            error = Error::DeadlineExceeded;
+                        }
+                        late.push((pending, error));
+                    }
                 }
-            };
-            let is_write = matches!(sent, Sent::Write(_));
-            for call in calls {
-                late.push((call, self.handle.time_out(started, is_write)));
+                Sent::Reads(id) => {
+                    for PendingRead { call: pending, .. } in self.take_reads(id) {
+                        let error = self.handle.time_out_read(pending.call.started());
+                        late.push((pending, error));
+                    }
+                }
             }
         }
         late
     }
+}
 
-    /// Answers come nearly in the order of the requests, so this keeps the queue short.
-    fn forget_answered(&mut self) {
-        while let Some((_, sent)) = self.sent.front() {
-            let is_waiting = match sent {
-                Sent::Write(id) => self.writes.contains_key(id),
-                Sent::Reads(id) => self.reads.contains_key(id),
-            };
-            if is_waiting {
-                return;
-            }
-            self.sent.pop_front();
+impl Drop for Pending {
+    fn drop(&mut self) {
+        for id in self.writes.keys() {
+            self.handle.cancel(*id);
         }
     }
+}
+
+/// The client's deadline, or the end of the request timeout if that is earlier.
+fn write_timeout(handle: &Handle, call: &Call) -> Instant {
+    let timeout = call.started() + handle.limits().request_timeout;
+    call.deadline.map_or(timeout, |deadline| deadline.min(timeout))
 }

@@ -92,7 +92,7 @@ async fn serves_authenticated_calls_and_passes_on_unknown_tokens() {
             let mut calls = DirectCalls::new(grpc.api.clone(), grpc.message_bytes_max);
             // All three requests have their key in the first field.
             calls.run(1, &call, b"\0\0\0\0\x03\x0a\x01k", &mut http);
-            calls.pending.confirm_reads();
+            calls.submit();
             let served = (calls.deadline().is_some(), calls.passed_on.is_empty());
             assert_eq!(served, (is_direct, is_direct), "{method:?}");
         }

@@ -12,6 +12,8 @@ pub trait Calls: Send {
     /// Receives a part of the request, and returns it to the stream's window when there is room for more.
     fn receive(&mut self, stream: u32, data: &[u8], is_last: bool, http: &mut Connection);
     fn cancel(&mut self, stream: u32);
+    /// Starts the work for the requests that were received and have not been cancelled.
+    fn submit(&mut self);
     /// Writes the responses that are ready. Wakes the task when there are more.
     fn poll(&mut self, cx: &mut Context<'_>, http: &mut Connection);
     /// Closes long-lived streams on shutdown.

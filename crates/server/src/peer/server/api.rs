@@ -81,8 +81,11 @@ impl Transport {
             response.map(|response| response.encode_to_vec())
         } else if path == LEASE_RENEWALS_PATH {
             let Numbers { numbers } = Numbers::decode(body).map_err(malformed)?;
-            let ttls = handler.renew_known_leases(&numbers).await;
-            ttls.map(|numbers| Numbers { numbers }.encode_to_vec())
+            let renewals = handler.renew_leases(&numbers).await;
+            renewals.map(|renewals| {
+                let numbers = renewals.into_iter().map(i64::from).collect();
+                Numbers { numbers }.encode_to_vec()
+            })
         } else {
             let request = LeaseInternalRequest::decode(body).map_err(malformed)?;
             let response = handler.lease_time_to_live(request).await;
