@@ -120,7 +120,8 @@ bugs! {
         ExpireLeasesWhileRenewalsWait
         RenewDespiteUnappliedRevocation
         RetryCancelledProposals
-        SendProposalsAfterDeadline;
+        SendProposalsAfterDeadline
+        ConfirmChangeBeforeSync;
     /// Bugs of the operator.
     OPERATOR:
         DeletePodByCachedName

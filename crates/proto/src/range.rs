@@ -12,6 +12,11 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     vec![0]
 }
 
+/// Whether a range of the protocol cannot contain a key, because its end is not after its start.
+pub fn is_empty(key: &[u8], range_end: &[u8]) -> bool {
+    !matches!(range_end, [] | [0]) && range_end <= key
+}
+
 #[cfg(test)]
 mod tests {
     use super::prefix_end;

@@ -241,6 +241,11 @@ impl<S: Storage> RawNode<S> {
         fatal_only(self.raft.step(message_from(MessageType::MsgTransferLeader, transferee)))
     }
 
+    /// Makes a leader send heartbeats now. Does nothing on other nodes.
+    pub fn send_heartbeats(&mut self) -> Result<(), Error> {
+        fatal_only(self.raft.step(message_from(MessageType::MsgBeat, NONE)))
+    }
+
     /// Makes a leader step down, in the same term. The others elect another one after an election timeout.
     pub fn step_down(&mut self) {
         self.raft.step_down();

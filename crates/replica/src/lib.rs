@@ -14,7 +14,7 @@
 //!   apply       committed entries into the state             snapshots  commits, .snap files, snapshots to and from peers
 //!   background  what a member proposes by itself                 overload   disks that hang or are too slow
 //!   propose     proposals on their way to the leader         failover   replaces a leader that is gone
-//!   leadership  the evidence that a leader still leads
+//!   leadership  the evidence that a leader still leads  membership applies and confirms changes of the members
 //! ```
 
 mod acks;

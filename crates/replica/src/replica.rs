@@ -13,6 +13,7 @@ mod background;
 mod compaction;
 mod failover;
 mod leadership;
+mod membership;
 mod overload;
 mod persist;
 mod propose;
@@ -34,6 +35,7 @@ use self::apply::ApplyTask;
 use self::background::{BackgroundTasks, InternalProposal};
 use self::compaction::CompactionPace;
 use self::leadership::Evidence;
+use self::membership::Changes;
 use self::overload::Overload;
 use self::round::Stage;
 use self::snapshots::Snapshots;
@@ -73,6 +75,7 @@ pub struct Replica<D: Disk> {
     doubtful_since: Option<Uptime>,
     evidence: Evidence,
     lease_entries: LeaseEntries,
+    changes: Changes,
     overload: Overload,
     apply_queue: VecDeque<ApplyTask>,
     /// Jobs given to the log writer, and those it has reported.
@@ -154,6 +157,7 @@ impl<D: Disk> Replica<D> {
             doubtful_since: None,
             evidence: Evidence::default(),
             lease_entries,
+            changes: Changes::default(),
             overload: Overload::default(),
             apply_queue: VecDeque::new(),
             jobs_created: 0,

@@ -31,6 +31,8 @@ pub struct PersistJob {
     pub(crate) entries: Vec<Entry>,
     /// A snapshot of this member's own state, whose database is durable; the log before it is released.
     pub(crate) own: Option<Snapshot>,
+    /// Syncs the log even if only the commit index has changed.
+    pub(crate) must_sync: bool,
     /// Messages to raft and to peers that must wait until the job is durable.
     pub(crate) responses: Vec<Message>,
 }
@@ -105,7 +107,7 @@ impl<D: Disk> LogWriter<D> {
 
     fn write_jobs(&mut self, jobs: &[PersistJob]) -> Result<bool, Fatal> {
         for job in jobs.iter().skip(self.written) {
-            let mut due = self.sync_due;
+            let mut due = self.sync_due || job.must_sync;
             if let Some(snapshot) = &job.received {
                 if mutant::planted(Bug::StoreHardStateBeforeSnapshot) {
                     self.wal.append(&job.hard_state, &[])?;

@@ -166,6 +166,8 @@ pub struct Config {
     pub compaction_sleep_interval: Nanos,
     pub downgrade_check_time: Nanos,
     pub bootstrap_defrag_threshold_megabytes: u64,
+    /// A variable that is set, and with which Bitnami's image would enable authentication. It is not a setting of etcd.
+    pub root_password_variable: Option<&'static str>,
 }
 
 impl Default for Config {
@@ -260,6 +262,7 @@ impl Default for Config {
             compaction_sleep_interval: Nanos(0),
             downgrade_check_time: Nanos::from_secs(5),
             bootstrap_defrag_threshold_megabytes: 0,
+            root_password_variable: None,
         }
     }
 }

@@ -2,12 +2,13 @@
 //!
 //! Invariants: the exit code is 0 after a requested stop, `--help` and `--version`, 2 for an invalid command line, and
 //! 1 for all other errors, which are logged. The field `damage` of a fatal log line classifies the state of the data
-//! directory ([`replica::Damage`]), and `damaged-part` names what is corrupt.
+//! directory ([`replica::Damage`]), `damaged-part` names what is corrupt, and `remedy` what to do about it.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
+use replica::{Damage, Part};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{self, Config, Invocation, Notice, ThreadLayout};
@@ -115,6 +116,7 @@ async fn run_until_stopped(config: Config) -> ExitCode {
         return ExitCode::FAILURE;
     };
     let (name, data_dir) = (config.name.clone(), config.data_dir.display().to_string());
+    let salvage = salvage_command(&config);
     let started = tokio::select! {
         started = start::start(config) => started,
         _ = terminate.recv() => return ExitCode::SUCCESS,
@@ -130,7 +132,8 @@ async fn run_until_stopped(config: Config) -> ExitCode {
                 );
             }
             let damage = error.damage();
-            tracing::error!(fatal = true, name, %error, damage = damage.name(), damaged_part = damage.part(), "failed to start");
+            let remedy = remedy(damage, &salvage);
+            tracing::error!(fatal = true, name, %error, damage = damage.name(), damaged_part = damage.part(), remedy, "failed to start");
             return ExitCode::FAILURE;
         }
     };
@@ -160,8 +163,33 @@ async fn run_until_stopped(config: Config) -> ExitCode {
         }
         ExitReason::Failed(error) => {
             let damage = error.damage();
-            tracing::error!(fatal = true, name, %error, damage = damage.name(), damaged_part = damage.part(), "fatal error, shutting down");
+            let remedy = remedy(damage, &salvage);
+            tracing::error!(fatal = true, name, %error, damage = damage.name(), damaged_part = damage.part(), remedy, "fatal error, shutting down");
             ExitCode::FAILURE
         }
     }
+}
+
+fn salvage_command(config: &Config) -> String {
+    let mut command = format!("etcdutl salvage --data-dir {}", config.data_dir.display());
+    if let Some(wal_dir) = &config.wal_dir {
+        command += &format!(" --wal-dir {}", wal_dir.display());
+    }
+    command + " salvaged.db"
+}
+
+/// The way back for a member that no other can replace. A damaged member cannot tell whether it is one.
+fn remedy(damage: Damage, salvage: &str) -> Option<String> {
+    let Damage::Corrupt(part) = damage else {
+        return None;
+    };
+    let mut remedy = format!(
+        "if no other member has the data, run `{salvage}`, which changes nothing and reports what is lost, and then `etcdutl snapshot \
+         restore` with that file or a backup"
+    );
+    if part == Part::Database {
+        remedy += "; --on-damage=report, a compaction and a defragmentation remove damage in old revisions without a restore, but \
+                   would keep a damaged current value unnoticed";
+    }
+    Some(remedy)
 }

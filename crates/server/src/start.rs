@@ -15,6 +15,7 @@ mod limits;
 mod notify;
 mod replica_config;
 mod resolve;
+mod root_password;
 mod scrub;
 mod serve;
 mod server;
@@ -100,6 +101,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     }
     let clock = Instant::now();
     let mut replica_config = bootstrap::replica_config(&config, &peer_client).await?;
+    root_password::check_new_cluster(config.root_password_variable, &replica_config.start)?;
     replica_config.observer = Some(Arc::new(MetricsObserver::new(
         metrics.clone(),
         clock,

@@ -4,12 +4,13 @@ mod fixture;
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use fixture::process::{quorate, start_member};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, HashKvRequest, PutRequest, RangeRequest};
-use test_support::{Identity, Process, eventually, initial_cluster};
+use test_support::{Identity, Process, eventually, initial_cluster, run};
 use tonic::transport::Channel;
 
 struct Member {
@@ -62,13 +63,17 @@ impl Member {
 
     /// Waits for the fatal line, and returns its message and its damage.
     async fn fatal(&self) -> [String; 2] {
+        let line = self.fatal_line().await;
+        ["msg", "damage"].map(|field| line[field].as_str().unwrap().to_owned())
+    }
+
+    async fn fatal_line(&self) -> serde_json::Value {
         eventually("a fatal line", async || {
             let log = fs::read_to_string(self.path("data.log")).unwrap();
             let mut lines = log
                 .lines()
                 .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
-            let line = lines.find(|line| line["level"] == "fatal")?;
-            Some(["msg", "damage"].map(|field| line[field].as_str().unwrap().to_owned()))
+            lines.find(|line| line["level"] == "fatal")
         })
         .await
     }
@@ -92,6 +97,33 @@ async fn damaged_database_is_corrupt() {
     let member = Member::with_data().await;
     member.overwrite(DATABASE, 0, &[0; 8192]);
     member.assert_start_fails(&[], "corrupt").await;
+}
+
+#[tokio::test]
+async fn remedy_for_a_damaged_page_restores_the_data() {
+    let member = Member::with_data().await;
+    let file = fs::read(member.path(DATABASE)).unwrap();
+    for offset in (0..file.len()).filter(|offset| file[*offset..].starts_with(b"key3")) {
+        member.overwrite(DATABASE, offset as u64 + 100, b"w");
+    }
+    member.assert_start_fails(&[], "corrupt").await;
+    let line = member.fatal_line().await;
+    let salvage = line["remedy"].as_str().unwrap().split('`').nth(1).unwrap();
+    let etcdutl = |arguments: &str| {
+        run(Command::new(quorate())
+            .args(arguments.split(' '))
+            .current_dir(member.dir.path()))
+    };
+    etcdutl(salvage);
+    fs::rename(member.path("data"), member.path("damaged")).unwrap();
+    etcdutl("etcdutl snapshot restore salvaged.db --data-dir data");
+    let _process = member.start(&[]);
+    let read = RangeRequest {
+        key: put(3).key,
+        ..RangeRequest::default()
+    };
+    let restored = member.connect().await.range(read).await.unwrap().into_inner();
+    assert_eq!(restored.kvs[0].value, put(3).value);
 }
 
 #[tokio::test]

@@ -458,6 +458,20 @@ fn first_argument_can_be_the_program_name() {
 }
 
 #[test]
+fn new_cluster_rejects_a_root_password_that_would_have_no_effect() {
+    let dir = write_files();
+    for variable in ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"] {
+        let (code, output) = run(&quorate(), &format!("{variable}=CANARY"), dir.path());
+        assert_eq!(code, 1, "{output}");
+        assert!(
+            output.contains(&format!("{variable} is set")) && output.contains("auth enable"),
+            "{output}"
+        );
+        assert!(!output.contains("CANARY"), "{output}");
+    }
+}
+
+#[test]
 #[ignore = "needs etcd"]
 fn known_differences_remain() {
     let dir = write_files();

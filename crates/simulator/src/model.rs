@@ -179,8 +179,7 @@ impl Model {
             more = true;
         }
         if request.keys_only {
-            // etcd 3.7 reads these from its index, which has no leases.
-            kvs.iter_mut().for_each(|kv| (kv.value, kv.lease) = (Bytes::new(), 0));
+            kvs.iter_mut().for_each(|kv| kv.value.clear());
         }
         if request.count_only {
             (kvs, more) = (Vec::new(), false);

@@ -10,6 +10,7 @@
 //! - Users with the role `root` may do everything; other users have the combined permissions of their roles.
 
 mod check;
+mod empty_ranges;
 mod order;
 mod permissions;
 mod roles;
@@ -18,7 +19,8 @@ mod table;
 mod users;
 
 pub use shared::Auth;
-pub use table::{AuthTable, TOKEN_TTL};
+pub use table::{AuthTable, TOKEN_TTL, check_name_length};
+pub use users::canonical_hash;
 
 /// The user and the role required to enable authentication.
 pub const ROOT: &str = "root";

@@ -19,6 +19,7 @@ mod tree;
 pub mod txn;
 pub mod v2;
 pub mod version;
+mod wire;
 
 /// A read-only view of the database as of a commit: the source of peer snapshots and backups.
 pub use bolt::ReadTx as FileView;

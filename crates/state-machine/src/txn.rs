@@ -11,6 +11,7 @@ mod check;
 mod compare;
 mod cost;
 mod deferred;
+mod disputed;
 mod execution;
 mod plan;
 
@@ -24,6 +25,7 @@ pub use check::{
 };
 pub use cost::read_cost;
 pub use deferred::Deferred;
+pub use disputed::{has_empty_range, keeps_part_of_deleted_key};
 pub(crate) use execution::Execution;
 
 use crate::apply;
@@ -86,7 +88,7 @@ fn execute_put<D: Disk>(
         true => write.get(&request.key)?,
         false => None,
     };
-    // The key has been checked to exist. Requests that bypassed the server's validation use empty defaults.
+    // The key existed before the transaction. If that has deleted it, which servers reject, the defaults are empty.
     let (mut value, mut lease) = (request.value.clone(), request.lease);
     if request.ignore_value {
         value = previous.as_ref().map(|kv| kv.value.clone()).unwrap_or_default();

@@ -6,7 +6,6 @@ use state_machine::{ApplyOutcome, Error, Uptime};
 
 use super::Replica;
 use crate::error::Fatal;
-use crate::io::Output;
 use crate::observer::Work;
 
 /// The work after which a round applies no further entry.
@@ -29,10 +28,21 @@ impl ApplyTask {
 }
 
 impl<D: Disk> Replica<D> {
+    /// Whether [`Replica::apply_entries`] would make progress.
+    pub(super) fn can_apply(&self) -> bool {
+        let Some(task) = self.apply_queue.front() else {
+            return false;
+        };
+        let next = task.entries.as_slice().first().map(|entry| entry.index);
+        let is_withheld = next.is_some() && next == self.withheld_change();
+        self.state.is_applying() || !(is_withheld || self.state.backend().is_full())
+    }
+
     /// Applies up to `budget` entries, fewer if they need much work or the database cannot keep up. A long entry takes several calls.
     /// `usize::MAX` applies all of them in any case.
     pub(super) fn apply_entries(&mut self, budget: usize, now: Uptime) -> Result<(), Fatal> {
         let (mut left, mut work) = (budget, 0);
+        let withheld = self.withheld_change();
         while let Some(task) = self.apply_queue.front_mut() {
             if task.entries.len() == 0 {
                 let responses = std::mem::take(&mut task.responses);
@@ -44,7 +54,8 @@ impl<D: Disk> Replica<D> {
             }
             // The database cannot commit a partly applied entry, so that one continues even if the database is full.
             let continues = self.state.is_applying();
-            let must_wait = work >= ROUND_WORK || (!continues && self.state.backend().is_full());
+            let is_withheld = withheld == Some(task.entries.as_slice()[0].index);
+            let must_wait = is_withheld || work >= ROUND_WORK || (!continues && self.state.backend().is_full());
             if budget != usize::MAX && (left == 0 || must_wait) {
                 break;
             }
@@ -104,28 +115,6 @@ impl<D: Disk> Replica<D> {
             }
             None => self.results.push((applied.id, result)),
         }
-    }
-
-    fn apply_conf_change(&mut self, entry: &Entry) -> Result<(), Fatal> {
-        let applied = self.state.apply_conf_change(entry)?;
-        let Some(change) = &applied.raft_change else {
-            return Ok(());
-        };
-        let conf_state = self.raft.apply_conf_change(change.clone())?;
-        if matches!(applied.result, Some(Ok(_))) {
-            self.state.set_conf_state(conf_state);
-            self.outputs.push_back(Output::ClusterChanged);
-        }
-        if let Some(result) = applied.response(&self.state)
-            && self.ids.is_own(applied.id)
-        {
-            let id = applied.id;
-            self.outputs.push_back(Output::Configured { id, result });
-        }
-        if applied.removed_self {
-            self.outputs.push_back(Output::Removed);
-        }
-        Ok(())
     }
 
     /// The empty entry of a new leader is committed: dropped reads can be retried, and the leader's leases start to run.

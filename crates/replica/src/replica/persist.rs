@@ -26,7 +26,7 @@ impl<D: Disk> Replica<D> {
         } = message;
         let same_vote = hard_state == HardState::default() || (hard_state.term, hard_state.vote) == self.last_vote;
         if same_vote && entries.is_empty() && received.is_none() {
-            // A commit index need not be durable: it is written with the next job or tick.
+            // A commit index need not be durable, unless it commits a membership change: it is written with the next job or tick.
             if hard_state != HardState::default() {
                 self.deferred_commit = Some(hard_state);
             }
@@ -44,6 +44,7 @@ impl<D: Disk> Replica<D> {
             hard_state,
             entries,
             own: None,
+            must_sync: false,
             responses,
         });
         Ok(())
@@ -97,7 +98,7 @@ impl<D: Disk> Replica<D> {
             self.overload.unpersisted -= job.size() as u64;
             self.finish_job(job, now)?;
         }
-        Ok(())
+        self.release_synced_changes()
     }
 
     /// Continues with what a job made durable.

@@ -68,8 +68,7 @@ impl<D: Disk> Replica<D> {
             || !self.results.is_empty()
             || !self.messages.is_empty()
             || self.raft.has_ready()
-            || self.state.is_applying()
-            || (!self.apply_queue.is_empty() && !self.state.backend().is_full())
+            || self.can_apply()
             || self.reads.has_request()
             || self.is_confirmation_due()
             || self.can_propose()
@@ -137,6 +136,7 @@ impl<D: Disk> Replica<D> {
                 _ => self.messages.push(message),
             }
         }
+        self.sync_committed_change(&ready.committed_entries);
         // The campaign may be over already.
         vote_requests.retain(|request| request.term == self.raft.term());
         if !vote_requests.is_empty() {
@@ -177,6 +177,7 @@ impl<D: Disk> Replica<D> {
         let mut messages = std::mem::take(&mut self.messages);
         messages.retain(|message| message.to != self.identity.member_id && !cluster.is_removed(message.to));
         messages.iter_mut().for_each(forwarding::announce_support);
+        self.withhold_commit(&mut messages);
         self.acks.apply(&mut messages);
         if !messages.is_empty() {
             self.outputs.push_back(Output::Send(messages));

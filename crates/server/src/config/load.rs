@@ -10,6 +10,9 @@ use std::path::PathBuf;
 
 use super::{Config, DEFAULT_INITIAL_CLUSTER, Nanos, file, flag, validate};
 
+/// With these, the scripts in Bitnami's image enable authentication.
+const ROOT_PASSWORD_VARIABLES: [&str; 2] = ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"];
+
 /// What the command line requests.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant)]
@@ -101,6 +104,12 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<In
             }
         }
     }
+    let is_set = |variable: &&str| {
+        environment
+            .iter()
+            .any(|(name, value)| name == variable && !value.is_empty())
+    };
+    config.root_password_variable = ROOT_PASSWORD_VARIABLES.into_iter().find(is_set);
     apply_derived_defaults(&mut config, &mut notices);
     validate::validate(&config, &mut notices).map_err(Error::Invalid)?;
     Ok(Invocation::Run { config, notices })
@@ -118,6 +127,10 @@ fn apply_environment(
             continue;
         };
         if name == "ETCD_UNSUPPORTED_ARCH" {
+            continue;
+        }
+        // The password must not be logged.
+        if ROOT_PASSWORD_VARIABLES.contains(&name.as_str()) {
             continue;
         }
         if name == "ETCD_VERSION" {

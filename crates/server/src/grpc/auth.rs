@@ -19,6 +19,7 @@ use proto::etcdserverpb::{
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, InternalAuthenticateRequest,
     InternalRaftRequest,
 };
+use replica::state_machine::auth::{canonical_hash, check_name_length};
 use replica::state_machine::{AuthInfo, Error as Refusal};
 use tonic::{Request, Response, Status};
 
@@ -72,6 +73,7 @@ impl Auth for Api {
         self.unary(Method::UserAdd, &metadata, |caller| async move {
             // Checked before hashing, which is expensive.
             self.check_admin(&caller)?;
+            check_name_length(&request.name)?;
             let password = std::mem::take(&mut request.password);
             if !request.options.is_some_and(|options| options.no_password) {
                 request.hashed_password = self.member.auth.passwords.hash(password).await?;
@@ -104,9 +106,11 @@ impl Auth for Api {
         self.unary(Method::UserChangePassword, &metadata, |caller| async move {
             self.check_admin(&caller)?;
             let password = std::mem::take(&mut request.password);
-            if !password.is_empty() {
-                request.hashed_password = self.member.auth.passwords.hash(password).await?;
-            }
+            request.hashed_password = if password.is_empty() {
+                canonical_hash(request.hashed_password)
+            } else {
+                self.member.auth.passwords.hash(password).await?
+            };
             propose!(self, &caller, AuthUserChangePassword, auth_user_change_password: request)
         })
         .await
@@ -127,7 +131,12 @@ impl Auth for Api {
     }
 
     async fn role_add(&self, request: Request<AuthRoleAddRequest>) -> Result<Response<AuthRoleAddResponse>, Status> {
-        propose_request!(self, request, RoleAdd, AuthRoleAdd, auth_role_add)
+        let (metadata, _, request) = request.into_parts();
+        self.unary(Method::RoleAdd, &metadata, |caller| async move {
+            check_name_length(&request.name)?;
+            propose!(self, &caller, AuthRoleAdd, auth_role_add: request)
+        })
+        .await
     }
 
     async fn role_get(&self, request: Request<AuthRoleGetRequest>) -> Result<Response<AuthRoleGetResponse>, Status> {

@@ -155,6 +155,7 @@ impl DirectCalls {
         // A transaction that needs no permit is a read.
         if request.needs_permit()
             && request.check(&self.api.member).is_ok()
+            && !request.is_disputed(&self.api.member)
             && self.api.member.handle.accepts(&encoded)
             && let Some(permit) = self.api.queue.try_acquire(message.len())
             && let Ok(charge) = self.api.admit_now(&client, request.operation())

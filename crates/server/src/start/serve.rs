@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::limits;
+use super::root_password;
 use super::server::GRACE_PERIOD;
 use super::sockets::ClientProtocols;
 use crate::grpc::{Grpc, debug_authority, is_grpc};
@@ -54,7 +55,9 @@ pub(super) async fn serve_clients(
     ready: watch::Sender<bool>,
 ) {
     tokio::select! {
-        () = published(&member.handle) => {}
+        () = published(&member.handle) => {
+            root_password::warn_if_unprotected(member.config.root_password_variable, member.auth.table.is_enabled());
+        }
         () = stopped(&mut stop) => return,
     }
     let config = &member.config;

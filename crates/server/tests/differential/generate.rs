@@ -7,10 +7,18 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use prost::Message;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor, Value,
 };
+use proto::authpb::Permission;
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest, AuthUserGrantRoleRequest,
+    DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
+};
+use replica::state_machine::txn::keeps_part_of_deleted_key;
 
 #[derive(Clone, Debug)]
 pub enum Op {
@@ -32,6 +40,14 @@ pub enum Op {
     Learner,
 }
 
+/// The transaction that an operation sends, if it is well-formed.
+pub fn txn_of(op: &Op) -> Option<TxnRequest> {
+    match op {
+        Op::Call { method, request, .. } if method == "KV/Txn" => TxnRequest::decode(request.as_slice()).ok(),
+        _ => None,
+    }
+}
+
 /// A xorshift generator.
 pub struct Rng(pub u64);
 
@@ -43,11 +59,11 @@ impl Rng {
         self.0 % n
     }
 
-    fn one_in(&mut self, n: u64) -> bool {
+    pub fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
 
-    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
+    pub fn pick<T: Copy>(&mut self, from: &[T]) -> T {
         from[self.below(from.len() as u64) as usize]
     }
 }
@@ -127,6 +143,16 @@ impl Generator {
     }
 
     pub fn next(&mut self) -> Op {
+        loop {
+            let op = self.next_unchecked();
+            if !txn_of(&op).is_some_and(|txn| keeps_part_of_deleted_key(&txn)) {
+                return op;
+            }
+        }
+    }
+
+    /// The operation may be one that crashes etcd.
+    fn next_unchecked(&mut self) -> Op {
         self.generated += 1;
         if let Some(op) = self.queue.pop_front() {
             return op;
@@ -141,6 +167,8 @@ impl Generator {
             self.queue.push_back(Op::Reopen(None));
         } else if self.generated.is_multiple_of(100) {
             return Op::Checkpoint;
+        } else if self.auth_enabled && self.rng.one_in(120) {
+            self.probe_empty_ranges();
         } else if self.rng.one_in(700) {
             return Op::Learner;
         } else if self.rng.one_in(250) {
@@ -155,7 +183,7 @@ impl Generator {
         self.queue.pop_front().unwrap()
     }
 
-    fn method(&self, name: &str) -> MethodDescriptor {
+    pub fn method(&self, name: &str) -> MethodDescriptor {
         let (service, method) = name.split_once('/').unwrap();
         let service = self
             .pool
@@ -349,7 +377,7 @@ impl Generator {
     fn text(&mut self, field: &str) -> &'static str {
         match field {
             "password" => self.rng.pick(&["p", "p", "q", ""]),
-            "hashedPassword" => self.rng.pick(&["", "", "", "!!", "cA=="]),
+            "hashedPassword" => self.rng.pick(&["", "", "", "!!", "cA==", "cB==", "c\nA==", "cA"]),
             "role" => self
                 .rng
                 .pick(&["root", "reader", "writer", "reader", "writer", "nothing", ""]),
@@ -459,6 +487,82 @@ impl Generator {
         self.named("Auth/AuthEnable", &[]);
         USERS.iter().for_each(|user| self.log_in(user));
         self.queue.push_back(Op::Reopen(Some("root")));
+    }
+
+    /// Gives a user random permissions, and sends transactions that write if a range with any two bounds is permitted.
+    fn probe_empty_ranges(&mut self) {
+        self.queue.push_back(Op::Checkpoint);
+        let mut script = |method: &str, token, request: Vec<u8>| {
+            self.queue.push_back(Op::Call {
+                method: method.to_owned(),
+                request,
+                token: Some(token),
+                broken: false,
+            });
+        };
+        let rng = &mut self.rng;
+        let key = |rng: &mut Rng| Bytes::from(vec![b'p', b'a' + rng.below(40) as u8]);
+        for role in ["first", "second"] {
+            let (name, user) = (role.to_owned(), "alice".to_owned());
+            script(
+                "Auth/RoleDelete",
+                "root",
+                AuthRoleDeleteRequest { role: role.into() }.encode_to_vec(),
+            );
+            script(
+                "Auth/RoleAdd",
+                "root",
+                AuthRoleAddRequest { name: role.into() }.encode_to_vec(),
+            );
+            script(
+                "Auth/UserGrantRole",
+                "root",
+                AuthUserGrantRoleRequest { user, role: name }.encode_to_vec(),
+            );
+            for n in 0..1 + rng.below(12) {
+                let key = if n == 0 { Bytes::from("p") } else { key(rng) };
+                let range_end = match rng.below(12) {
+                    _ if n == 0 => Bytes::new(),
+                    0 => Bytes::new(),
+                    1 => Bytes::from_static(&[0]),
+                    width => vec![b'p', key[1] + (width / 2) as u8].into(),
+                };
+                let perm_type = if n == 0 { 2 } else { rng.pick(&[0, 1, 2, 2, 2]) };
+                let perm = Some(Permission {
+                    perm_type,
+                    key,
+                    range_end,
+                });
+                let grant = AuthRoleGrantPermissionRequest {
+                    name: role.into(),
+                    perm,
+                };
+                script("Auth/RoleGrantPermission", "root", grant.encode_to_vec());
+            }
+        }
+        for _ in 0..40 {
+            let put = PutRequest {
+                key: "p".into(),
+                ..PutRequest::default()
+            };
+            let (key, range_end, prev_kv) = (key(rng), key(rng), rng.one_in(3));
+            let delete = DeleteRangeRequest {
+                key,
+                range_end,
+                prev_kv,
+            };
+            let success = [Request::RequestPut(put), Request::RequestDeleteRange(delete)];
+            let success = success.map(|request| RequestOp { request: Some(request) }).into();
+            script(
+                "KV/Txn",
+                "alice",
+                TxnRequest {
+                    success,
+                    ..TxnRequest::default()
+                }
+                .encode_to_vec(),
+            );
+        }
     }
 
     /// Disarms all alarms after a few more calls.

@@ -1,19 +1,22 @@
 //! Sends the same random operations to this server and to real etcd, and compares responses, errors, watch events and
-//! hashes. Requires real etcd.
+//! hashes. `mixed` sends them to one cluster of both. Requires real etcd.
 //!
 //! QUORATE_DIFF_OPS and QUORATE_DIFF_SEED set the number of operations and the seed. With QUORATE_DIFF_MINIMIZE=1, the
 //! operations that led to the last difference are minimized.
 
+mod client;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 mod generate;
+mod mixed;
 mod pair;
+mod scramble;
 mod target;
 
 use std::collections::BTreeMap;
 
 use generate::{Generator, Op};
-use pair::{Difference, ETCD_PANICS, ONE_WROTE, Pair};
+use pair::{Difference, Pair};
 use test_support::tool;
 
 fn env_number(name: &str, default: u64) -> u64 {
@@ -43,13 +46,6 @@ async fn random_operations_match_etcd() {
         let Err(difference) = pair.run(&generator, &op).await else {
             continue;
         };
-        if [ETCD_PANICS, ONE_WROTE].contains(&difference.kind.as_str()) {
-            println!(
-                "stopped at operation {n}, seed {seed}, because of a known difference: {}",
-                difference.kind
-            );
-            break;
-        }
         let entry = found.entry(difference.kind.clone()).or_insert((0, String::new()));
         entry.0 += 1;
         if entry.0 == 1 {

@@ -1,7 +1,7 @@
 //! Both servers, and the comparison of their responses.
 //!
 //! Not compared: IDs, terms, log indexes, database sizes, tokens, the order of equal elements in a sort, the remaining
-//! time of leases, the storage version, and the errors for malformed messages.
+//! time of leases, the leases in keys-only ranges, the storage version, and the errors for malformed messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,15 +20,10 @@ use proto::etcdserverpb::{
 use test_support::{ReservedPort, TIMEOUT};
 use tonic::Code;
 
+use crate::client::Response;
 use crate::fixture::process::quorate;
 use crate::generate::{Generator, Op};
-use crate::target::{HELPER_WATCH_IDS, Response, Target};
-
-/// etcd crashes on a transaction that deletes a key and then puts it with ignore_value or ignore_lease; see COMPAT.md.
-pub const ETCD_PANICS: &str = "etcd panics";
-/// The servers disagree on the permission for a range whose end is before its start, in a transaction that also writes;
-/// see COMPAT.md.
-pub const ONE_WROTE: &str = "only one server allowed a write with an empty range";
+use crate::target::{HELPER_WATCH_IDS, Target};
 
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(120);
 /// If the servers report no progress for this long, the comparison of events is postponed.
@@ -90,7 +85,10 @@ impl Pair {
 
     async fn both(&mut self, method: &str, request: &[u8], token: Option<&str>) -> [Response; 2] {
         let [ours, theirs] = &mut self.servers;
-        let (a, b) = tokio::join!(ours.call(method, request, token), theirs.call(method, request, token));
+        let (a, b) = tokio::join!(
+            ours.client.call(method, request, token),
+            theirs.client.call(method, request, token)
+        );
         [a, b]
     }
 
@@ -216,7 +214,6 @@ impl Pair {
         let revisions =
             [ours, theirs].map(|response| response.messages.first().and_then(|message| revision(&output, message)));
         let diverged = matches!(revisions, [Some(a), Some(b)] if a != b);
-        let before = self.revision;
         if let Some(revision) = theirs.messages.first().and_then(|message| revision(&output, message)) {
             self.revision = self.revision.max(revision);
         }
@@ -224,17 +221,9 @@ impl Pair {
             return Ok(());
         }
         let is_compaction_at_zero = method == "Maintenance/HashKV" && is_hash_of_compaction_at_zero(request, theirs);
-        if is_compaction_at_zero || is_expected(method, has_inverted_range(method, request), broken, ours, theirs) {
+        if is_compaction_at_zero || is_expected(method, ours, theirs) {
             *self.errors.entry("(expected differences)".to_owned()).or_default() += 1;
-            let one_wrote = matches!(revisions, [Some(at), None] | [None, Some(at)] if at > before);
-            return match one_wrote {
-                false => Ok(()),
-                true => Err(Difference {
-                    kind: ONE_WROTE.to_owned(),
-                    text: String::new(),
-                    fatal: true,
-                }),
-            };
+            return Ok(());
         }
         let summary = |response: &Response, text: &str| match &response.error {
             Some(_) => text.to_owned(),
@@ -251,19 +240,6 @@ impl Pair {
                     || *code == Code::DeadlineExceeded
             })
         };
-        let call = Op::Call {
-            method: method.to_owned(),
-            request: request.to_vec(),
-            token: None,
-            broken,
-        };
-        if is_down(theirs) && !is_down(ours) && method == "KV/Txn" && generator.describe(&call).contains("ignore_") {
-            return Err(Difference {
-                kind: ETCD_PANICS.to_owned(),
-                text: String::new(),
-                fatal: true,
-            });
-        }
         let truncate = |text: &str| text.chars().take(1_500).collect::<String>();
         Err(Difference {
             kind,
@@ -437,8 +413,8 @@ impl Pair {
             };
             let (requests, [a, b]) = ([request(ours), request(theirs)], &mut self.servers);
             let (a, b) = tokio::join!(
-                a.call(method, &requests[0], Some("root")),
-                b.call(method, &requests[1], Some("root"))
+                a.client.call(method, &requests[0], Some("root")),
+                b.client.call(method, &requests[1], Some("root"))
             );
             self.compare(generator, method, &requests[1], false, &[a, b])?;
         }
@@ -470,55 +446,19 @@ fn is_hash_of_compaction_at_zero(request: &[u8], theirs: &Response) -> bool {
         })
 }
 
-/// Whether a request contains a range whose end is not after its start.
-fn has_inverted_range(method: &str, request: &[u8]) -> bool {
-    fn is_inverted(message: &DynamicMessage) -> bool {
-        let bytes = |name: &str| {
-            message
-                .get_field_by_name(name)
-                .and_then(|value| value.as_bytes().cloned())
-        };
-        let here = matches!((bytes("key"), bytes("range_end")), (Some(key), Some(end)) if !end.is_empty() && end[..] != [0] && end <= key);
-        here || message.fields().any(|(_, value)| match value {
-            Value::Message(inner) => is_inverted(inner),
-            Value::List(list) => list.iter().any(|value| value.as_message().is_some_and(is_inverted)),
-            _ => false,
-        })
-    }
-    let pool = prost_reflect::DescriptorPool::decode(proto::DESCRIPTORS).unwrap();
-    let (service, name) = method.split_once('/').unwrap();
-    let service = pool.get_service_by_name(&format!("etcdserverpb.{service}")).unwrap();
-    let method = service.methods().find(|method| method.name() == name).unwrap();
-    DynamicMessage::decode(method.input(), request).is_ok_and(|message| is_inverted(&message))
-}
-
 /// Whether COMPAT.md describes a difference.
-fn is_expected(method: &str, has_inverted_range: bool, broken: bool, ours: &Response, theirs: &Response) -> bool {
+fn is_expected(method: &str, ours: &Response, theirs: &Response) -> bool {
     let is_denied = |response: &Response| {
         response.error.as_ref().is_some_and(|(code, text)| {
             matches!(code, Code::Unauthenticated | Code::PermissionDenied) || text == "etcdserver: user name is empty"
         })
     };
-    // One protobuf library rejects a known field with another wire type, the other ignores it.
-    if broken && ours.error.as_ref().is_some_and(|(code, _)| *code == Code::Internal) {
-        return true;
-    }
-    // Whether etcd allows a range whose end is before its start depends on the shape of its permission tree.
-    let denied = |response: &Response| {
-        response
-            .error
-            .as_ref()
-            .is_some_and(|(code, _)| *code == Code::PermissionDenied)
-    };
-    if has_inverted_range && denied(ours) != denied(theirs) {
-        return true;
-    }
     // This server checks permissions before it validates the request.
     let checks_permissions_first = matches!(method, "Cluster/MemberAdd" | "Cluster/MemberUpdate");
     checks_permissions_first && is_denied(ours) && theirs.error.is_some()
 }
 
-fn revision(output: &MessageDescriptor, message: &Bytes) -> Option<i64> {
+pub fn revision(output: &MessageDescriptor, message: &Bytes) -> Option<i64> {
     let message = DynamicMessage::decode(output.clone(), message.clone()).ok()?;
     let header = message.get_field_by_name("header")?;
     header.as_message()?.get_field_by_name("revision")?.as_i64()
@@ -542,6 +482,7 @@ fn normalize(output: &MessageDescriptor, method: &str, request: &[u8], messages:
                 ..Default::default()
             });
         }
+        clear_leases_of_keys_only(&mut whole);
         let whole = sort_ties(request, whole.encode_to_vec().into());
         return format!("{:?}", RangeResponse::decode(whole).unwrap());
     }
@@ -557,6 +498,13 @@ fn normalize(output: &MessageDescriptor, method: &str, request: &[u8], messages:
         text += "\n";
     }
     text
+}
+
+/// etcd omits the leases if it omits the values. Few stored values are empty, so the other leases are still compared.
+fn clear_leases_of_keys_only(response: &mut RangeResponse) {
+    for kv in response.kvs.iter_mut().filter(|kv| kv.value.is_empty()) {
+        kv.lease = 0;
+    }
 }
 
 /// Sorts elements that are equal in the requested order by key. Removes those at a limit, because each server may
@@ -596,6 +544,7 @@ fn sort_ties(request: &[u8], message: Bytes) -> Bytes {
 }
 
 fn remove_variable_fields(message: &mut DynamicMessage, method: &str) {
+    clear_nested_leases(message);
     let names: Vec<String> = message
         .descriptor()
         .fields()
@@ -644,6 +593,26 @@ fn remove_variable_fields(message: &mut DynamicMessage, method: &str) {
                     list.sort_by_key(|value| format!("{value:?}"));
                 }
             }
+            _ => {}
+        }
+    }
+}
+
+/// Applies [`clear_leases_of_keys_only`] to all range responses in a message.
+fn clear_nested_leases(message: &mut DynamicMessage) {
+    if message.descriptor().name() == "RangeResponse" {
+        let mut response: RangeResponse = message.transcode_to().unwrap();
+        clear_leases_of_keys_only(&mut response);
+        message.clear();
+        return message.transcode_from(&response).unwrap();
+    }
+    for (_, value) in message.fields_mut() {
+        match value {
+            Value::Message(inner) => clear_nested_leases(inner),
+            Value::List(list) => list
+                .iter_mut()
+                .filter_map(Value::as_message_mut)
+                .for_each(clear_nested_leases),
             _ => {}
         }
     }

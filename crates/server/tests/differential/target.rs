@@ -1,67 +1,22 @@
-//! One of the two servers, with a client connection, the tokens of its users and a watch stream.
+//! One of the two servers, with a client and a watch stream.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use prost::Message;
-use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, WatchResponse};
-use test_support::{Identity, Process, TIMEOUT, eventually, initial_cluster};
+use proto::etcdserverpb::WatchResponse;
+use test_support::{Identity, Process, eventually, initial_cluster};
 use tokio::sync::mpsc;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
 
+use crate::client::{Client, RawCodec};
 use crate::fixture::process::start_member;
 
 /// IDs from here on belong to watchers that only show whether all events have arrived. Their events are not compared.
 pub const HELPER_WATCH_IDS: i64 = 1_000_000;
-
-/// Sends and receives encoded messages, because some requests are malformed.
-#[derive(Clone, Copy, Default)]
-struct RawCodec;
-
-impl Codec for RawCodec {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = RawCodec;
-    type Decoder = RawCodec;
-
-    fn encoder(&mut self) -> RawCodec {
-        RawCodec
-    }
-
-    fn decoder(&mut self) -> RawCodec {
-        RawCodec
-    }
-}
-
-impl Encoder for RawCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, item: Bytes, into: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        into.put(item);
-        Ok(())
-    }
-}
-
-impl Decoder for RawCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        let len = from.remaining();
-        Ok(Some(from.copy_to_bytes(len)))
-    }
-}
-
-/// The response to a call.
-pub struct Response {
-    pub messages: Vec<Bytes>,
-    pub error: Option<(Code, String)>,
-}
 
 struct WatchStream {
     requests: mpsc::UnboundedSender<Bytes>,
@@ -71,8 +26,7 @@ struct WatchStream {
 pub struct Target {
     _process: Process,
     _identity: Identity,
-    channel: Channel,
-    tokens: HashMap<String, String>,
+    pub client: Client,
     watch_stream: Option<WatchStream>,
     /// What each watcher received since the last comparison.
     events: BTreeMap<i64, Vec<String>>,
@@ -96,21 +50,23 @@ impl Target {
         let mut target = Target {
             _process: process,
             _identity: identity,
-            channel,
-            tokens: HashMap::new(),
+            client: Client::new(channel),
             watch_stream: None,
             events: BTreeMap::new(),
             revoked: Vec::new(),
         };
         eventually(&format!("{name} starts"), async || {
-            let status = target.call("Maintenance/Status", &[], None).await;
-            let ranged = target.call("KV/Range", b"\x0a\x01a", None).await;
+            let status = target.client.call("Maintenance/Status", &[], None).await;
+            let ranged = target.client.call("KV/Range", b"\x0a\x01a", None).await;
             status.error.is_none() && ranged.error.is_none()
         })
         .await;
         // Responses differ until the cluster version is set.
         eventually(&format!("{name} has a cluster version"), async || {
-            let response = target.call("Maintenance/Downgrade", b"\x12\x053.7.0", None).await;
+            let response = target
+                .client
+                .call("Maintenance/Downgrade", b"\x12\x053.7.0", None)
+                .await;
             response
                 .error
                 .is_none_or(|(_, text)| !text.contains("cluster version not found"))
@@ -120,83 +76,14 @@ impl Target {
         target
     }
 
-    fn request<T>(&self, message: T, token: Option<&str>) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(user) = token {
-            let token = self.tokens.get(user).map_or("not.a.token", String::as_str);
-            request.metadata_mut().insert("token", token.parse().unwrap());
-        }
-        request
-    }
-
-    fn grpc(&self) -> tonic::client::Grpc<Channel> {
-        tonic::client::Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
-    }
-
-    /// Makes one request. Reads a stream to its end.
-    pub async fn call(&mut self, method: &str, request: &[u8], token: Option<&str>) -> Response {
-        let path = http::uri::PathAndQuery::try_from(format!("/etcdserverpb.{method}")).unwrap();
-        let mut grpc = self.grpc();
-        let bytes = Bytes::copy_from_slice(request);
-        let result = tokio::time::timeout(TIMEOUT, async {
-            grpc.ready()
-                .await
-                .map_err(|error| Status::unavailable(error.to_string()))?;
-            let mut messages = Vec::new();
-            match method {
-                "KV/RangeStream" | "Lease/LeaseKeepAlive" => {
-                    let mut stream = if method == "KV/RangeStream" {
-                        grpc.server_streaming(self.request(bytes, token), path, RawCodec)
-                            .await?
-                            .into_inner()
-                    } else {
-                        let requests = self.request(tokio_stream::once(bytes), token);
-                        grpc.streaming(requests, path, RawCodec).await?.into_inner()
-                    };
-                    while let Some(message) = stream.message().await? {
-                        messages.push(message);
-                    }
-                }
-                _ => messages.push(
-                    grpc.unary(self.request(bytes, token), path, RawCodec)
-                        .await?
-                        .into_inner(),
-                ),
-            }
-            Ok::<_, Status>(messages)
-        });
-        match result.await {
-            Ok(Ok(messages)) => {
-                self.save_token(method, request, &messages);
-                Response { messages, error: None }
-            }
-            Ok(Err(status)) => Response {
-                messages: Vec::new(),
-                error: Some((status.code(), status.message().to_owned())),
-            },
-            Err(_) => Response {
-                messages: Vec::new(),
-                error: Some((Code::DeadlineExceeded, "no response".into())),
-            },
-        }
-    }
-
-    fn save_token(&mut self, method: &str, request: &[u8], messages: &[Bytes]) {
-        if method == "Auth/Authenticate" {
-            let name = AuthenticateRequest::decode(request).unwrap().name;
-            let token = AuthenticateResponse::decode(messages[0].clone()).unwrap().token;
-            self.tokens.insert(name, token);
-        }
-    }
-
     /// Replaces the watch stream.
     pub async fn open_watch_stream(&mut self, token: Option<&str>) {
         self.events.clear();
         let (requests, outgoing) = mpsc::unbounded_channel::<Bytes>();
         let (sender, responses) = mpsc::unbounded_channel();
         let outgoing = tokio_stream::wrappers::UnboundedReceiverStream::new(outgoing);
-        let request = self.request(outgoing, token);
-        let mut grpc = self.grpc();
+        let request = self.client.request(outgoing, token);
+        let mut grpc = self.client.grpc();
         tokio::spawn(async move {
             if let Err(error) = grpc.ready().await {
                 sender.send(Err(Status::unavailable(error.to_string()))).ok();

@@ -4,7 +4,9 @@
 
 use disk::Disk;
 use proto::etcdserverpb as pb;
+use proto::raftpb::Entry;
 
+use super::request::encoded_user_options;
 use super::{Action, EntryError, Request, Response};
 use crate::auth::{Auth, AuthInfo};
 use crate::error::Error;
@@ -88,7 +90,7 @@ impl<D: Disk> StateMachine<D> {
     pub(super) fn execute_auth(
         &mut self,
         request: &Request,
-        term: u64,
+        entry: &Entry,
         now: Uptime,
         actions: &mut Vec<Action>,
     ) -> Option<Result<Response, Error>> {
@@ -96,7 +98,7 @@ impl<D: Disk> StateMachine<D> {
             return None;
         }
         let applied = self.applied().index;
-        let header = || Some(self.header(term));
+        let header = || Some(self.header(entry.term));
         let auth = self.auth.clone();
         let mut table = auth.write();
         let before = (table.is_enabled(), table.revision());
@@ -127,7 +129,10 @@ impl<D: Disk> StateMachine<D> {
                 enabled: table.is_enabled(),
                 auth_revision: table.revision(),
             })),
-            Request::AuthUserAdd(add) => respond!(AuthUserAdd(AuthUserAddResponse), table.user_add(add, sink)),
+            Request::AuthUserAdd(add) => {
+                let result = table.user_add(add, encoded_user_options(&entry.data), sink);
+                respond!(AuthUserAdd(AuthUserAddResponse), result)
+            }
             Request::AuthUserDelete(delete) => {
                 respond!(AuthUserDelete(AuthUserDeleteResponse), table.user_delete(delete, sink))
             }

@@ -60,7 +60,7 @@ impl<D: Disk> StateMachine<D> {
         now: Uptime,
         actions: &mut Vec<Action>,
     ) -> Result<Started, ApplyError> {
-        if let Some(result) = self.execute_auth(&request, entry.term, now, actions) {
+        if let Some(result) = self.execute_auth(&request, entry, now, actions) {
             return Ok(Started::Done(result));
         }
         let bad = |reason: EntryError| ApplyError::Entry {

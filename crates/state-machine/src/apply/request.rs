@@ -3,16 +3,23 @@
 //! Invariants:
 //! - If a broken proposer set several requests, the first in etcd's order is used (etcd
 //!   server/etcdserver/apply/uber_applier.go).
-//! - Unknown data is an error; it is never ignored.
+//! - An entry is decoded if etcd decodes it, and to the same request. An unknown kind of request is an error.
 
 use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::encoding::{WireType, decode_key, decode_varint};
 use proto::etcdserverpb as pb;
 use proto::membershippb;
 
 use super::{EntryError, nested, v2};
 use crate::lease::LeaseEffect;
+use crate::wire;
+
+/// `lease_grant`, `lease_revoke` and `lease_checkpoint` of `InternalRaftRequest`.
+const LEASE_FIELDS: [u64; 3] = [8, 9, 11];
+/// `auth_user_add` of `InternalRaftRequest`, and its `options`.
+const USER_ADD_FIELD: u64 = 1100;
+const USER_OPTIONS_FIELD: u64 = 3;
 
 macro_rules! requests {
     ($($name:ident = $field:ident: $message:ty;)*) => {
@@ -104,7 +111,7 @@ impl DecodedRequest {
             // Up to etcd 3.5, members published their attributes in a bare v2 request.
             Err(error) => match read_bare(data) {
                 Some(request) => return request,
-                None => nested::read(data).ok_or(EntryError::Undecodable(error))?,
+                None => read_leniently(data).ok_or(EntryError::Undecodable(error))?,
             },
         };
         let header = message.header.clone();
@@ -161,7 +168,7 @@ fn read_frequent(data: &Bytes) -> Option<DecodedRequest> {
 
 /// The leases that the data of a normal entry concerns. Other requests are not decoded.
 pub fn lease_effects(data: &Bytes) -> Vec<(i64, LeaseEffect)> {
-    if !may_concern_leases(data) {
+    if !wire::has_any(data, &LEASE_FIELDS) {
         return Vec::new();
     }
     match DecodedRequest::read(data).map(|decoded| decoded.request) {
@@ -177,17 +184,17 @@ pub fn lease_effects(data: &Bytes) -> Vec<(i64, LeaseEffect)> {
     }
 }
 
-/// Whether an encoded `InternalRaftRequest` has one of the fields `lease_grant`, `lease_revoke` and `lease_checkpoint`.
-fn may_concern_leases(mut data: &[u8]) -> bool {
-    while let Ok((field, wire_type)) = decode_key(&mut data) {
-        if matches!(field, 8 | 9 | 11) || skip_field(wire_type, field, &mut data, DecodeContext::default()).is_err() {
-            return true;
-        }
-        if data.is_empty() {
-            break;
-        }
-    }
-    false
+/// The encoded options of the `AuthUserAddRequest` in the data of an entry, with their unknown fields.
+pub(super) fn encoded_user_options(data: &[u8]) -> Option<&[u8]> {
+    wire::find(wire::find(data, USER_ADD_FIELD)?, USER_OPTIONS_FIELD)
+}
+
+/// Decodes what only etcd accepts from its clients: mistyped fields, and deeply nested messages.
+fn read_leniently(data: &[u8]) -> Option<pb::InternalRaftRequest> {
+    let data = Bytes::from(wire::without_unknown_fields(".etcdserverpb.InternalRaftRequest", data)?);
+    pb::InternalRaftRequest::decode(data.clone())
+        .ok()
+        .or_else(|| nested::read(&data))
 }
 
 fn read_bare(data: &[u8]) -> Option<Result<DecodedRequest, EntryError>> {
@@ -291,6 +298,21 @@ mod tests {
             ..put.clone()
         };
         assert_eq!(read_frequent(&both.encode_to_vec().into()), None);
+    }
+
+    #[test]
+    fn ignores_mistyped_fields() {
+        // A put whose lease is a string, and a header with the id 7.
+        let decoded =
+            DecodedRequest::read(&Bytes::from_static(b"\x22\x06\x0a\x01k\x1a\x010\xa2\x06\x02\x08\x07")).unwrap();
+        let put = pb::PutRequest {
+            key: "k".into(),
+            ..Default::default()
+        };
+        assert_eq!((decoded.id, decoded.request), (7, Request::Put(put)));
+        // A revocation of lease 5, which has that field as a string too.
+        let revocation = Bytes::from_static(b"\x4a\x05\x08\x05\x0a\x010\xa2\x06\x02\x08\x07");
+        assert_eq!(lease_effects(&revocation), [(5, LeaseEffect::Change)]);
     }
 
     #[test]

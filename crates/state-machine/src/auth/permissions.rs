@@ -1,15 +1,21 @@
 //! The key ranges that a user may read and write (etcd server/auth/range_perm_cache.go).
 //!
 //! Invariants: a range is permitted if the ranges of all roles together cover it without gaps. A range without end
-//! (`range_end` is one zero byte) is only covered by permissions without end.
+//! (`range_end` is one zero byte) is only covered by permissions without end. Ranges without keys follow etcd's
+//! [search](super::empty_ranges).
+
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use proto::authpb::permission::Type;
 use proto::authpb::{Permission, Role};
+use proto::range::is_empty;
+
+use super::empty_ranges::IntervalTree;
 
 /// The start or end of a range. An empty key means no end.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct KeyBound(Bytes);
+pub(super) struct KeyBound(Bytes);
 
 impl Ord for KeyBound {
     fn cmp(&self, other: &KeyBound) -> std::cmp::Ordering {
@@ -25,9 +31,9 @@ impl PartialOrd for KeyBound {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Range {
-    begin: KeyBound,
-    end: KeyBound,
+pub(super) struct Range {
+    pub begin: KeyBound,
+    pub end: KeyBound,
 }
 
 impl Range {
@@ -54,11 +60,21 @@ pub(super) enum Access {
     Write,
 }
 
-/// The permissions of a user. The ranges are sorted, and there is a gap between any two.
+/// The permissions of a user.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Permissions {
-    read: Vec<Range>,
-    write: Vec<Range>,
+    read: Ranges,
+    write: Ranges,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Ranges {
+    /// In the order of the user's roles and their permissions.
+    granted: Vec<Range>,
+    /// Sorted, with a gap between any two.
+    merged: Vec<Range>,
+    /// Few requests need it.
+    tree: OnceLock<IntervalTree>,
 }
 
 impl Permissions {
@@ -69,19 +85,32 @@ impl Permissions {
             let range = Range::new(&permission.key, &permission.range_end);
             let kind = Type::try_from(permission.perm_type).ok();
             if matches!(kind, Some(Type::Read | Type::Readwrite)) {
-                all.read.push(range.clone());
+                all.read.granted.push(range.clone());
             }
             if matches!(kind, Some(Type::Write | Type::Readwrite)) {
-                all.write.push(range);
+                all.write.granted.push(range);
             }
         }
-        merge(&mut all.read);
-        merge(&mut all.write);
+        all.read.merged = merge(all.read.granted.clone());
+        all.write.merged = merge(all.write.granted.clone());
         all
+    }
+
+    fn ranges(&self, access: Access) -> &Ranges {
+        match access {
+            Access::Read => &self.read,
+            Access::Write => &self.write,
+        }
     }
 
     /// Whether the user may access a whole range.
     pub fn cover(&self, key: &[u8], range_end: &[u8], access: Access) -> bool {
+        if is_empty(key, range_end) {
+            let Ranges { granted, tree, .. } = self.ranges(access);
+            return tree
+                .get_or_init(|| IntervalTree::new(granted))
+                .permits(&Range::new(key, range_end));
+        }
         match (self.end_of_range_with(key, access), range_end) {
             (None, _) => false,
             (Some([]), _) | (Some(_), []) => true,
@@ -92,16 +121,13 @@ impl Permissions {
 
     /// The end of the permitted range that contains a key, which is empty if the range has no end.
     pub fn end_of_range_with(&self, key: &[u8], access: Access) -> Option<&[u8]> {
-        let ranges = match access {
-            Access::Read => &self.read,
-            Access::Write => &self.write,
-        };
+        let ranges = &self.ranges(access).merged;
         let position = ranges.partition_point(|range| range.begin.0 <= key).checked_sub(1)?;
         Some(ranges[position].end.0.as_ref()).filter(|end| end.is_empty() || key < *end)
     }
 }
 
-fn merge(ranges: &mut Vec<Range>) {
+fn merge(mut ranges: Vec<Range>) -> Vec<Range> {
     ranges.retain(|range| range.begin < range.end);
     ranges.sort_unstable();
     ranges.dedup_by(|next, merged| {
@@ -111,6 +137,7 @@ fn merge(ranges: &mut Vec<Range>) {
         }
         touches
     });
+    ranges
 }
 
 /// Whether a permission has a key and a valid range.
@@ -184,6 +211,16 @@ mod tests {
         let roles = [role(&[("a", "", Type::Read)])];
         assert!(covers(&roles, "a", "") && covers(&roles, "a", "a\0"));
         assert!(!covers(&roles, "a\0", "") && !covers(&roles, "a", "b"));
+    }
+
+    /// `tests/differential` of the server compares many more with etcd.
+    #[test]
+    fn permission_for_an_empty_range_depends_on_the_order_of_roles() {
+        let (config, events) = (role(&[("c", "d", Type::Read)]), role(&[("e", "f", Type::Read)]));
+        let roles = [config.clone(), events.clone()];
+        assert!(covers(&roles, "e2", "e1") && covers(&roles, "e2", "c1") && covers(&roles, "c1", "a"));
+        assert!(!covers(&roles, "e2", "c") && !covers(&roles, "d", "c"));
+        assert!(covers(&[events, config], "e2", "c"));
     }
 
     #[test]

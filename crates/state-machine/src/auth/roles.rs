@@ -10,7 +10,7 @@ use proto::etcdserverpb::{
 use super::ROOT;
 use super::order::sort_as_go;
 use super::permissions::is_valid;
-use super::table::{AuthTable, Writes};
+use super::table::{AuthTable, Writes, check_name_length};
 use crate::error::Error;
 use crate::schema::Bucket;
 
@@ -21,9 +21,7 @@ impl AuthTable {
         if request.name.is_empty() {
             return Err(Error::RoleEmpty);
         }
-        if request.name.len() > bolt::MAX_KEY_SIZE {
-            return Err(Error::NameTooLong);
-        }
+        check_name_length(&request.name)?;
         if self.roles.contains_key(&request.name) {
             return Err(Error::RoleAlreadyExists);
         }

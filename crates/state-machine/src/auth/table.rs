@@ -6,13 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use proto::authpb::{Role, User};
+use proto::authpb::{Role, User, UserAddOptions};
 
 use super::permissions::Permissions;
 use super::{AuthInfo, ROOT};
 use crate::error::Error;
 use crate::lease::Uptime;
 use crate::schema::{self, Bucket};
+use crate::wire;
+
+/// The field `options` of `User`, which is its last.
+const OPTIONS_FIELD: u32 = 4;
 
 /// Receives changes to store; `None` deletes the key.
 pub(crate) type Writes<'a> = &'a mut dyn FnMut(Bucket, Bytes, Option<Bytes>);
@@ -32,6 +36,9 @@ pub struct AuthTable {
     revision: u64,
     pub(super) users: BTreeMap<String, User>,
     pub(super) roles: BTreeMap<String, Role>,
+    /// The options of the users whose options have unknown fields. etcd stores those, so they are part of the
+    /// database's hash.
+    pub(super) encoded_options: BTreeMap<String, Vec<u8>>,
     /// By user. They are combined from the roles when they are first needed after a change.
     permissions: BTreeMap<String, OnceLock<Permissions>>,
     /// The users of each role.
@@ -55,6 +62,7 @@ impl AuthTable {
             revision: 0,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
+            encoded_options: BTreeMap::new(),
             permissions: BTreeMap::new(),
             tokens: BTreeMap::new(),
             holders: BTreeMap::new(),
@@ -75,8 +83,8 @@ impl AuthTable {
         roles: Vec<(Bytes, Bytes)>,
     ) -> Result<(), (&'static str, Bytes, prost::DecodeError)> {
         let text = |key: &Bytes| String::from_utf8_lossy(key).into_owned();
-        let users = users.into_iter().map(|(key, value)| match User::decode(value) {
-            Ok(user) => Ok((text(&key), user)),
+        let users = users.into_iter().map(|(key, value)| match User::decode(value.clone()) {
+            Ok(user) => Ok((text(&key), user, value)),
             Err(error) => Err(("authUsers", key, error)),
         });
         let users = users.collect::<Result<Vec<_>, _>>()?;
@@ -97,7 +105,9 @@ impl AuthTable {
             tokens,
             ..AuthTable::new(self.token_ttl)
         };
-        for (name, user) in users {
+        for (name, user, record) in users {
+            let encoded = wire::find(&record, OPTIONS_FIELD.into());
+            self.keep_unknown_options(&name, user.options.unwrap_or_default(), encoded);
             self.insert_user(name, user);
         }
         Ok(())
@@ -236,8 +246,29 @@ impl AuthTable {
 
     /// Stores a changed user. Call [`AuthTable::raise_revision`] afterwards.
     pub(super) fn put_user(&mut self, user: User, writes: Writes<'_>) {
-        writes(Bucket::AuthUsers, user.name.clone(), Some(user.encode_to_vec().into()));
-        self.insert_user(String::from_utf8_lossy(&user.name).into_owned(), user);
+        let name = String::from_utf8_lossy(&user.name).into_owned();
+        let record = match self.encoded_options.get(&name) {
+            None => user.encode_to_vec(),
+            Some(options) => {
+                let mut record = User {
+                    options: None,
+                    ..user.clone()
+                }
+                .encode_to_vec();
+                prost::encoding::bytes::encode(OPTIONS_FIELD, options, &mut record);
+                record
+            }
+        };
+        writes(Bucket::AuthUsers, user.name.clone(), Some(record.into()));
+        self.insert_user(name, user);
+    }
+
+    pub(super) fn keep_unknown_options(&mut self, user: &str, known: UserAddOptions, encoded: Option<&[u8]>) {
+        if let Some(encoded) = encoded
+            && encoded != known.encode_to_vec()
+        {
+            self.encoded_options.insert(user.to_owned(), encoded.to_vec());
+        }
     }
 
     fn insert_user(&mut self, name: String, user: User) {
@@ -289,4 +320,16 @@ impl AuthTable {
 /// Whether a user has a role. A user's roles are sorted.
 pub(super) fn has_role(user: &User, role: &str) -> bool {
     user.roles.binary_search_by(|have| have.as_str().cmp(role)).is_ok()
+}
+
+/// Checks the name of a new user or role, which becomes a key of the database. Check it before the request is
+/// proposed too, because etcd crashes on a longer one.
+///
+/// # Errors
+/// [`Error::NameTooLong`].
+pub fn check_name_length(name: &str) -> Result<(), Error> {
+    if name.len() > bolt::MAX_KEY_SIZE {
+        return Err(Error::NameTooLong);
+    }
+    Ok(())
 }

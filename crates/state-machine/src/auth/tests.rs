@@ -27,9 +27,9 @@ struct Fixture {
 
 /// Calls a method that changes the table and stores its writes.
 macro_rules! change {
-    ($fixture:expr, $method:ident $(, $request:expr)?) => {{
+    ($fixture:expr, $method:ident $(, $request:expr $(, $argument:expr)?)?) => {{
         let stored = &mut $fixture.stored;
-        $fixture.table.$method($(&$request,)? &mut |bucket, key, value| {
+        $fixture.table.$method($(&$request, $($argument,)?)? &mut |bucket, key, value| {
             match value {
                 Some(value) => stored.insert((bucket, key), value),
                 None => stored.remove(&(bucket, key)),
@@ -52,7 +52,7 @@ impl Fixture {
             hashed_password: "aGFzaA==".into(),
             ..Default::default()
         };
-        change!(self, user_add, request).unwrap();
+        change!(self, user_add, request, None).unwrap();
         for role in roles {
             let request = AuthUserGrantRoleRequest {
                 user: name.into(),
@@ -177,10 +177,13 @@ fn requests_without_effect_keep_the_revision() {
         hashed_password: "!".into(),
         ..Default::default()
     };
-    assert_eq!(change!(fixture, user_add, user("")), Err(Error::UserEmpty));
-    assert_eq!(change!(fixture, user_add, user("u")), Err(Error::UserAlreadyExists));
+    assert_eq!(change!(fixture, user_add, user(""), None), Err(Error::UserEmpty));
     assert_eq!(
-        change!(fixture, user_add, user("v")),
+        change!(fixture, user_add, user("u"), None),
+        Err(Error::UserAlreadyExists)
+    );
+    assert_eq!(
+        change!(fixture, user_add, user("v"), None),
         Err(Error::NoPasswordUser),
         "the hash is not valid base64"
     );
@@ -369,7 +372,7 @@ fn simple_tokens_expire_when_unused() {
         options,
         ..Default::default()
     };
-    change!(fixture, user_add, certificate).unwrap();
+    change!(fixture, user_add, certificate, None).unwrap();
     change!(fixture, enable).unwrap();
     assert_eq!(fixture.table.authenticate("cn", "p", 9, at(0)), Err(Error::AuthFailed));
 }

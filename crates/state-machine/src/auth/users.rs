@@ -1,7 +1,7 @@
 //! Changes to users.
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{GeneralPurpose, PAD};
 use bytes::Bytes;
 use proto::authpb::{User, UserAddOptions};
 use proto::etcdserverpb::{
@@ -10,21 +10,30 @@ use proto::etcdserverpb::{
 };
 
 use super::ROOT;
-use super::table::{AuthTable, Writes, has_role};
+use super::table::{AuthTable, Writes, check_name_length, has_role};
 use crate::error::Error;
 use crate::schema::Bucket;
 
+/// Like Go's `base64.StdEncoding`, it ignores the unused bits of the last character.
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+
 impl AuthTable {
+    /// `encoded_options` are the request's options as they are in the log.
+    ///
     /// # Errors
     /// [`Error::UserEmpty`], [`Error::NameTooLong`], [`Error::UserAlreadyExists`], [`Error::NoPasswordUser`] if the
     /// hash is not base64.
-    pub(crate) fn user_add(&mut self, request: &AuthUserAddRequest, writes: Writes<'_>) -> Result<(), Error> {
+    pub(crate) fn user_add(
+        &mut self,
+        request: &AuthUserAddRequest,
+        encoded_options: Option<&[u8]>,
+        writes: Writes<'_>,
+    ) -> Result<(), Error> {
         if request.name.is_empty() {
             return Err(Error::UserEmpty);
         }
-        if request.name.len() > bolt::MAX_KEY_SIZE {
-            return Err(Error::NameTooLong);
-        }
+        check_name_length(&request.name)?;
         if self.users.contains_key(&request.name) {
             return Err(Error::UserAlreadyExists);
         }
@@ -34,6 +43,7 @@ impl AuthTable {
         } else {
             decode_hash(&request.hashed_password)?
         };
+        self.keep_unknown_options(&request.name, options, encoded_options);
         let name = Bytes::copy_from_slice(request.name.as_bytes());
         self.put_user(
             User {
@@ -55,6 +65,7 @@ impl AuthTable {
             return Err(Error::InvalidAuthManagement);
         }
         let user = self.remove_user(&request.name).ok_or(Error::UserNotFound)?;
+        self.encoded_options.remove(&request.name);
         writes(Bucket::AuthUsers, user.name, None);
         self.raise_revision(writes);
         self.drop_tokens_of(&request.name);
@@ -131,8 +142,14 @@ impl AuthTable {
 fn decode_hash(base64: &str) -> Result<Bytes, Error> {
     // Go's decoder ignores line breaks.
     let text: String = base64.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();
-    STANDARD
-        .decode(text)
-        .map(Bytes::from)
-        .map_err(|_| Error::NoPasswordUser)
+    BASE64.decode(text).map(Bytes::from).map_err(|_| Error::NoPasswordUser)
+}
+
+/// A client's password hash in the encoding on which all members agree. Earlier versions of this server reject unused
+/// bits that are set. An invalid hash is returned unchanged, and fails on every member.
+pub fn canonical_hash(base64: String) -> String {
+    match decode_hash(&base64) {
+        Ok(hash) => BASE64.encode(hash),
+        Err(_) => base64,
+    }
 }

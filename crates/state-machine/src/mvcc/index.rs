@@ -34,8 +34,17 @@ pub(crate) struct Modification {
     pub(crate) tombstone: bool,
     /// The size of the record. Known for the latest write of a key; 0 for deletions, and if it is unknown.
     pub(crate) bytes: u32,
+    /// Known if `bytes` is, and otherwise 0.
+    pub(crate) lease: i64,
     /// The approximate size in the file, which is always known.
     pub(crate) size: StoredSize,
+}
+
+impl Modification {
+    /// Whether the index has everything of this write but its value.
+    pub(crate) fn knows_lease(&self) -> bool {
+        self.bytes != 0
+    }
 }
 
 impl History {
@@ -465,6 +474,7 @@ mod tests {
             version,
             tombstone: false,
             bytes: 0,
+            lease: 0,
             size: StoredSize::default(),
         }
     }
@@ -476,6 +486,7 @@ mod tests {
             version: 0,
             tombstone: true,
             bytes: 0,
+            lease: 0,
             size: StoredSize::default(),
         }
     }

@@ -171,12 +171,7 @@ impl Model {
         let more = kvs.len() > limit;
         kvs.truncate(limit);
         if request.keys_only {
-            for kv in &mut kvs {
-                kv.value.clear();
-                if request.sort_target() != SortTarget::Value {
-                    kv.lease = 0;
-                }
-            }
+            kvs.iter_mut().for_each(|kv| kv.value.clear());
         }
         Ok((kvs, more, count))
     }

@@ -271,7 +271,7 @@ impl<D: Disk> ReadView<D> {
         Ok(Page { kvs, next, work })
     }
 
-    /// Like [`ReadView::all`], but reads only the index, so values and leases are missing.
+    /// Like [`ReadView::all`], but reads only the index, so values are missing.
     pub fn all_without_values(&self, range: KeyRange<'_>) -> Vec<KeyValue> {
         let (found, _) = self.index.select(range, self.current, 0, false);
         found.into_iter().map(key_only).collect()
@@ -325,7 +325,7 @@ impl<D: Disk> ReadView<D> {
         if more {
             limit = request.limit as usize + usize::from(mutant::planted(Bug::ExceedRangeLimit));
         }
-        // The index contains everything but values and leases, so most orders need only the records that are returned.
+        // The index contains everything but values, so most orders need only the records that are returned.
         let mut kvs = if request.sort_target() == SortTarget::Value {
             let mut kvs = self.load_all(&found)?;
             kvs.sort_by(|a, b| directed(a.value.cmp(&b.value), request));
@@ -335,8 +335,7 @@ impl<D: Disk> ReadView<D> {
             sort(&mut found, request);
             found.truncate(limit);
             match request.keys_only {
-                // etcd 3.7 returns 0 as the lease, too.
-                true => found.into_iter().map(key_only).collect(),
+                true => self.without_values(found)?,
                 false => self.load_all(&found)?,
             }
         };
@@ -344,6 +343,19 @@ impl<D: Disk> ReadView<D> {
             kvs.iter_mut().for_each(|kv| kv.value.clear());
         }
         Ok(RangeResponse { kvs, more, ..response })
+    }
+
+    /// Reads only the records of keys that have been written again since, because the index forgets their leases.
+    fn without_values(&self, found: Vec<IndexEntry>) -> Result<Vec<KeyValue>, Error> {
+        let key_value = |entry: IndexEntry| {
+            let modification = entry.modification;
+            let mut kv = key_only(entry);
+            if !modification.knows_lease() {
+                kv.lease = self.load(&modification)?.lease;
+            }
+            Ok(kv)
+        };
+        found.into_iter().map(key_value).collect()
     }
 
     fn load(&self, &Modification { revision, .. }: &Modification) -> Result<KeyValue, Error> {
@@ -450,6 +462,7 @@ fn key_only(found: IndexEntry) -> KeyValue {
         revision,
         created,
         version,
+        lease,
         ..
     } = found.modification;
     KeyValue {
@@ -457,6 +470,7 @@ fn key_only(found: IndexEntry) -> KeyValue {
         create_revision: created,
         mod_revision: revision.main,
         version,
+        lease,
         ..KeyValue::default()
     }
 }

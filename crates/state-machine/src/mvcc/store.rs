@@ -199,6 +199,7 @@ impl<D: Disk> LoadedStore<D> {
                 version: kv.version,
                 tombstone,
                 bytes,
+                lease: kv.lease,
                 size,
             };
             // etcd ignores a second deletion in a row, too.

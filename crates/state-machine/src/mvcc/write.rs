@@ -130,6 +130,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
                 version: kv.version,
                 tombstone: false,
                 bytes: u32::try_from(bytes).unwrap_or(0),
+                lease,
                 size: StoredSize::of_record(bytes),
             }
         };
@@ -175,6 +176,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
                 version: 0,
                 tombstone: true,
                 bytes: 0,
+                lease: 0,
                 size,
             };
             let added = self.shared.with_mut(|state| state.index.add(&kv.key, deletion));

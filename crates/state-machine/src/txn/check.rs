@@ -9,6 +9,7 @@ use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
+use super::keeps_part_of_deleted_key;
 use crate::error::Error;
 use crate::mvcc::read::{default_order, has_revision_filter};
 
@@ -72,6 +73,9 @@ pub fn check_txn(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
     check_ops(request, ops_max)?;
     Writes::of(&request.success)?;
     Writes::of(&request.failure)?;
+    if keeps_part_of_deleted_key(request) {
+        return Err(Error::DuplicateKey);
+    }
     Ok(())
 }
 

@@ -34,6 +34,11 @@ pub(in crate::grpc) trait KvRequest: Message {
 
     fn validate(&self, member: &Member) -> Result<(), Error>;
 
+    /// Whether the permissions must be checked before the request is proposed, because members may disagree on them.
+    fn is_disputed(&self, _: &Member) -> bool {
+        false
+    }
+
     /// Whether admission control applies. Serializable reads depend on no other member, and long reads have a limit of their own.
     fn needs_permit(&self) -> bool;
 }
@@ -99,6 +104,10 @@ impl KvRequest for TxnRequest {
     fn validate(&self, member: &Member) -> Result<(), Error> {
         let ops_max = usize::try_from(member.config.max_txn_ops).unwrap_or(usize::MAX);
         Ok(txn::check_txn(self, ops_max)?)
+    }
+
+    fn is_disputed(&self, member: &Member) -> bool {
+        txn::has_empty_range(self) && member.auth.table.is_enabled()
     }
 
     fn needs_permit(&self) -> bool {

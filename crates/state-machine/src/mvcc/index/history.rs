@@ -1,7 +1,7 @@
 //! The changes of one key. They take most of a member's memory between two compactions.
 //!
 //! Invariant: a history is never empty, and returns exactly the changes that it was given, however it stores them.
-//! Only the exact sizes of earlier writes may be forgotten.
+//! Only the exact sizes and the leases of earlier writes may be forgotten.
 
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ pub(crate) enum History {
         first_version: i64,
         revisions: Revisions,
         newest_bytes: u32,
+        newest_lease: i64,
     },
     /// Anything else, such as deletions.
     Mixed {
@@ -107,12 +108,14 @@ impl History {
                 first_version,
                 revisions,
                 newest_bytes,
+                newest_lease,
             } => Modification {
                 revision: revisions.all()[position].unpack(),
                 created: *created,
                 version: first_version + position as i64,
                 tombstone: false,
                 bytes: if position + 1 == self.len() { *newest_bytes } else { 0 },
+                lease: if position + 1 == self.len() { *newest_lease } else { 0 },
                 size: revisions.all()[position].size(),
             },
             History::Mixed { all, .. } => all[position],
@@ -162,18 +165,20 @@ impl History {
                     first_version: newest.version,
                     revisions: Revisions::new(first, second),
                     newest_bytes: next.bytes,
+                    newest_lease: next.lease,
                 };
             }
             (
                 History::Writes {
                     revisions,
                     newest_bytes,
+                    newest_lease,
                     ..
                 },
                 Some((_, revision)),
             ) => {
                 revisions.push(revision);
-                *newest_bytes = next.bytes;
+                (*newest_bytes, *newest_lease) = (next.bytes, next.lease);
             }
             (History::Mixed { all, stored_bytes }, _) => {
                 append(all, next);
@@ -246,6 +251,7 @@ mod tests {
                 created: 0,
                 version: 7,
                 bytes: 0,
+                lease: 0,
                 size: StoredSize::of_record(5),
                 tombstone: false,
             }];
@@ -259,6 +265,7 @@ mod tests {
                     version: all[n].version + 1 + i64::from(choice == 3),
                     tombstone: choice == 1,
                     bytes: if n + 1 == LEN { 9 } else { 0 },
+                    lease: if n + 1 == LEN { 4 } else { 0 },
                     size: StoredSize::of_record(1000 * n),
                 });
                 history.push(all[n + 1]);

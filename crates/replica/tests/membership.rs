@@ -1,0 +1,56 @@
+//! Membership changes around a power cut.
+
+mod world;
+
+use proto::raftpb::{ConfChange, ConfChangeType};
+use replica::Input;
+use world::World;
+
+/// Proposes a removal, and returns its id.
+fn remove(world: &mut World, at: u64, node_id: u64) -> u64 {
+    let id = world.node(at).replica.ids().next();
+    let change = ConfChange {
+        id,
+        r#type: ConfChangeType::ConfChangeRemoveNode as i32,
+        node_id,
+        ..ConfChange::default()
+    };
+    world.feed(at, Input::ProposeConfChange(change));
+    id
+}
+
+#[test]
+fn confirmed_removal_survives_a_power_cut() {
+    for (seed, through_leader) in (1..20).flat_map(|seed| [(seed, true), (seed, false)]) {
+        let mut world = World::new(2, seed, |_| {});
+        let leader = world.elect();
+        let follower = world.ids().into_iter().find(|id| *id != leader).unwrap();
+        let at = if through_leader { leader } else { follower };
+        let id = remove(&mut world, at, follower);
+        world.pump();
+        assert!(world.node(at).configured[&id].is_ok());
+        assert!(world.nodes[&follower].removed, "the member has learned of its removal");
+        world.crash(follower);
+        world.crash(leader);
+        world.restart(leader);
+        world.elect();
+        world.must_put(leader, "k", "v");
+    }
+}
+
+#[test]
+fn nobody_confirms_a_change_while_the_leader_syncs_its_commit() {
+    let mut world = World::new(2, 1, |_| {});
+    let leader = world.elect();
+    let follower = world.ids().into_iter().find(|id| *id != leader).unwrap();
+    // The leader stores the entry, and its log hangs before the entry is committed.
+    world.hung.insert(follower);
+    let id = remove(&mut world, follower, follower);
+    world.pump();
+    world.hung = [leader].into();
+    world.ticks(3);
+    assert!(world.node(follower).configured.is_empty() && !world.nodes[&follower].removed);
+    world.hung.clear();
+    world.pump();
+    assert!(world.node(follower).configured[&id].is_ok());
+}
