@@ -3,6 +3,7 @@
 //! Every suite prints its checks and figures as it runs. The exit code is 0 only if all checks passed.
 
 mod adoption;
+mod bad_days;
 mod bad_input;
 mod bench;
 mod bench_backup;
@@ -69,6 +70,8 @@ enum Suite {
     Engines,
     /// Members killed and stalled under load: no acknowledged write is lost
     Chaos(chaos::Options),
+    /// What the same clients notice on etcd and on our server when disks, CPUs and links are slow or fail. Needs root and strace
+    BadDays(bad_days::Options),
     /// Lost directories, lost quorum, scaling, an exceeded quota, a killed operator
     Repair {
         /// [default: all]
@@ -161,6 +164,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Mixed => mixed::suite(&programs).await,
         Suite::Engines => engines::suite(&programs).await,
         Suite::Chaos(options) => chaos::suite(&programs, &options).await,
+        Suite::BadDays(options) => bad_days::suite(&programs, &options).await,
         Suite::Repair { parts } => {
             let parts = if parts.is_empty() { repair::ALL } else { &parts };
             repair::suite(&programs, parts).await

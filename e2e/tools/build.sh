@@ -3,6 +3,7 @@
 #   build.sh DIR [TARGET...]
 # Targets (default: etcd):
 #   etcd        etcd, etcdctl, etcdutl
+#   users       the clients of `e2e bad-days`
 #   suite       etcd's own tests as bin/common.test and bin/e2e.test; DIR/etcd-fixtures names the directory of their certificates
 #   benchmark   etcd's benchmark tool, and paced, the client that measures disruptions
 #   previous    the servers of etcd's previous minor versions, as bin/etcd-3.6 and bin/etcd-3.5
@@ -15,7 +16,7 @@
 # versions skips a target that is up to date.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|suite|benchmark|previous|kube|newest|helm|s3|clouds|prom|deny|all]...}" && cd "$1" && pwd)
+dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|users|suite|benchmark|previous|kube|newest|helm|s3|clouds|prom|deny|all]...}" && cd "$1" && pwd)
 shift
 bin=$dir/bin
 mkdir -p "$bin"
@@ -72,6 +73,14 @@ build_etcd() {
   # The interaction scripts that crates/raft replays.
   go mod download go.etcd.io/raft/v3
   finished etcd "$versions"
+}
+
+build_users() {
+  local versions
+  versions=$(cat "$here"/etcd/go.* "$here"/etcd/users/* | sha256sum)
+  up_to_date users "$versions" && return
+  go build -C "$here/etcd" -trimpath -buildvcs=false -ldflags '-s -w' -o "$bin/users" ./users
+  finished users "$versions"
 }
 
 build_suite() {
@@ -221,12 +230,12 @@ build_deny() {
 }
 
 [ $# -gt 0 ] || set -- etcd
-[ "$*" != all ] || set -- etcd suite benchmark previous kube newest helm s3 prom deny
+[ "$*" != all ] || set -- etcd users suite benchmark previous kube newest helm s3 prom deny
 for target in "$@"; do
   case $target in
-    etcd | suite | benchmark | previous | kube | newest | helm | s3 | clouds | prom | deny) "build_$target" ;;
+    etcd | users | suite | benchmark | previous | kube | newest | helm | s3 | clouds | prom | deny) "build_$target" ;;
     kubeadm) build_kube ;;
-    *) echo "build.sh: unknown target $target: use etcd, suite, benchmark, previous, kube, newest, helm, s3, clouds, prom, deny or all" >&2; exit 2 ;;
+    *) echo "build.sh: unknown target $target: use etcd, users, suite, benchmark, previous, kube, newest, helm, s3, clouds, prom, deny or all" >&2; exit 2 ;;
   esac
 done
 ls "$bin"

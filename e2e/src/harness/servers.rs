@@ -4,6 +4,7 @@ use crate::harness::access::Access;
 use crate::harness::process::{BackgroundProcess, command_on};
 use anyhow::Context;
 use nix::sys::signal::Signal;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use test_support::ReservedPort;
@@ -16,12 +17,23 @@ pub struct Member {
     pub name: String,
     pub data: PathBuf,
     pub client_url: String,
+    /// The advertised URL. A relay may be behind it.
     pub peer_url: String,
+    listen_peer_url: String,
+    /// A command that runs the program, and its arguments.
+    pub wrapper: Vec<String>,
     /// Without TLS.
     metrics_address: String,
     process: Option<BackgroundProcess>,
     directory: PathBuf,
-    _ports: [ReservedPort; 3],
+    ports: [ReservedPort; 3],
+}
+
+impl Member {
+    /// Where it listens for peers.
+    pub fn peer_address(&self) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.ports[1].number()).into()
+    }
 }
 
 /// The members of one new cluster.
@@ -36,6 +48,8 @@ pub struct Servers {
     pub cores: Option<String>,
     /// Whether our members alternate between both thread layouts. Otherwise the number of cores decides.
     pub mixes_thread_layouts: bool,
+    /// If it is odd, the first member has the shared layout.
+    pub first_thread_layout: usize,
 }
 
 /// A CA, and one certificate for all members and clients.
@@ -152,16 +166,19 @@ impl Servers {
         let mut members = Vec::new();
         for (n, program) in programs.iter().enumerate() {
             let ports = [ReservedPort::new(), ReservedPort::new(), ReservedPort::new()];
+            let peer_url = format!("{scheme}://127.0.0.1:{}", ports[1].number());
             members.push(Member {
                 program: program.clone(),
                 name: format!("m{n}"),
                 data: directory.join(format!("m{n}.data")),
                 client_url: format!("{scheme}://127.0.0.1:{}", ports[0].number()),
-                peer_url: format!("{scheme}://127.0.0.1:{}", ports[1].number()),
+                listen_peer_url: peer_url.clone(),
+                peer_url,
+                wrapper: Vec::new(),
                 metrics_address: format!("127.0.0.1:{}", ports[2].number()),
                 process: None,
                 directory: directory.to_owned(),
-                _ports: ports,
+                ports,
             });
         }
         Ok(Servers {
@@ -175,6 +192,7 @@ impl Servers {
             tls,
             cores: None,
             mixes_thread_layouts: true,
+            first_thread_layout: 0,
         })
     }
 
@@ -231,13 +249,16 @@ impl Servers {
     fn start_as(&mut self, n: usize, cluster_state: &str) -> anyhow::Result<()> {
         let initial = self.initial_cluster();
         let member = &mut self.members[n];
-        let mut command = command_on(self.cores.as_deref(), &member.program);
+        let wrapper = member.wrapper.iter().map(Path::new);
+        let words: Vec<&Path> = wrapper.chain([member.program.as_path()]).collect();
+        let mut command = command_on(self.cores.as_deref(), words[0]);
         command
+            .args(&words[1..])
             .arg(format!("--name={}", member.name))
             .arg(format!("--data-dir={}", member.data.display()))
             .arg(format!("--listen-client-urls={}", member.client_url))
             .arg(format!("--advertise-client-urls={}", member.client_url))
-            .arg(format!("--listen-peer-urls={}", member.peer_url))
+            .arg(format!("--listen-peer-urls={}", member.listen_peer_url))
             .arg(format!("--initial-advertise-peer-urls={}", member.peer_url))
             .arg(format!("--listen-metrics-urls=http://{}", member.metrics_address))
             .arg(format!("--initial-cluster={initial}"))
@@ -246,7 +267,7 @@ impl Servers {
             .args(&self.flags);
         if self.mixes_thread_layouts {
             // Unlike an unknown flag, etcd ignores it.
-            command.env("ETCD_THREAD_LAYOUT", ["dedicated", "shared"][n % 2]);
+            command.env("ETCD_THREAD_LAYOUT", ["dedicated", "shared"][(self.first_thread_layout + n) % 2]);
         }
         let log = member.directory.join(format!("{}.log", member.name));
         member.process = Some(BackgroundProcess::start(command, &log)?);

@@ -1,0 +1,99 @@
+//! The same clients on etcd and on our server, with slow and stalled disks, long entries, starved CPUs, slow links, partitions and
+//! crashes. It counts what the clients notice. Needs root and strace.
+//!
+//! Invariants:
+//! - A check fails if our server causes a kind of harm under a condition under which etcd causes none.
+//! - Failed calls and pauses are printed, never asserted.
+
+mod conditions;
+mod day;
+mod relay;
+mod users;
+
+use self::conditions::Condition;
+use self::users::Outcome;
+use crate::harness::process::Programs;
+use crate::harness::report::Report;
+use clap::ValueEnum as _;
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// [default: all]
+    #[arg(value_enum)]
+    conditions: Vec<Condition>,
+    /// Runs of each condition on each server
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
+    rounds: u64,
+    /// The clients' seed in the first round
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
+/// The sum of all rounds of a condition.
+struct Row {
+    condition: Condition,
+    etcd: Outcome,
+    quorate: Outcome,
+}
+
+impl Row {
+    fn check(&self, report: &mut Report) {
+        let is_harmless = |count: fn(&Outcome) -> usize| count(&self.quorate) == 0 || count(&self.etcd) > 0;
+        let is_no_worse = is_harmless(|outcome| outcome.lost_leases)
+            && is_harmless(|outcome| outcome.second_holders)
+            && (is_harmless(|outcome| outcome.returned_writes) || self.condition.delays_messages())
+            && self.quorate.wrong_events == 0;
+        let details = format!("\n          etcd: {}\n       quorate: {}", self.etcd, self.quorate);
+        report.check_that(self.condition.description(), is_no_worse, details);
+    }
+
+    fn to_markdown(&self) -> String {
+        let pair = |cell: fn(&Outcome) -> String| format!("{} / {}", cell(&self.etcd), cell(&self.quorate));
+        let cells = [
+            self.condition.description().to_owned(),
+            pair(|outcome| outcome.lost_leases.to_string()),
+            pair(|outcome| outcome.second_holders.to_string()),
+            pair(|outcome| outcome.returned_writes.to_string()),
+            pair(|outcome| outcome.failed_calls.values().sum::<usize>().to_string()),
+            pair(|outcome| format!("{:.1}", outcome.longest_pause_ms / 1000.0)),
+        ];
+        format!("| {} |", cells.join(" | "))
+    }
+}
+
+pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
+    let mut report = Report::new("bad-days");
+    let etcd = programs.upstream("etcd")?;
+    let conditions = match options.conditions.as_slice() {
+        [] => Condition::value_variants(),
+        conditions => conditions,
+    };
+    let mut rows = Vec::new();
+    for &condition in conditions {
+        let mut row = Row {
+            condition,
+            etcd: Outcome::default(),
+            quorate: Outcome::default(),
+        };
+        for seed in (options.seed..).take(options.rounds as usize) {
+            let theirs = day::run(programs, &etcd, condition, seed);
+            let ours = day::run(programs, &programs.server, condition, seed);
+            // At the same time, the noise of the machine is the same for both. Long entries would be that noise.
+            let (theirs, ours) = if condition == Condition::LongEntries {
+                (theirs.await, ours.await)
+            } else {
+                tokio::join!(theirs, ours)
+            };
+            row.etcd.add(theirs?);
+            row.quorate.add(ours?);
+        }
+        row.check(&mut report);
+        rows.push(row);
+    }
+    println!("\n| etcd / Quorate | Leases lost | Second holders | Cancelled writes that returned | Failed calls | Longest pause, s |");
+    println!("|---|---|---|---|---|---|");
+    for row in &rows {
+        println!("{}", row.to_markdown());
+    }
+    Ok(report.finish())
+}

@@ -1,0 +1,168 @@
+//! One condition in a new cluster of three members with default timeouts.
+
+use super::conditions::{Condition, Fault};
+use super::relay::{Links, Network};
+use super::users::{Outcome, Settings, Users};
+use crate::harness::hanging_disk::HangingDisk;
+use crate::harness::process::{Programs, signal_user_of};
+use crate::harness::servers::Servers;
+use anyhow::{Context, ensure};
+use nix::sys::signal::Signal;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+/// The clients run for this long before the fault.
+const BEFORE: Duration = Duration::from_secs(2);
+/// They continue for a TTL after it, in which leases that were not renewed expire, and delayed writes arrive.
+const AFTER: Duration = Duration::from_secs(7);
+
+/// The fields are dropped in this order.
+struct Day {
+    servers: Servers,
+    network: Network,
+    disks: Vec<HangingDisk>,
+    directory: TempDir,
+    fault: Fault,
+    victims: &'static [usize],
+}
+
+pub async fn run(programs: &Programs, server: &Path, condition: Condition, seed: u64) -> anyhow::Result<Outcome> {
+    let context = || format!("{}, {condition:?}, seed {seed}", server.display());
+    let mut day = Day::prepare(server, condition, seed).await.with_context(context)?;
+    let outcome = day.observe(programs, seed).await;
+    outcome.with_context(|| format!("{}\n{}", context(), day.servers.log_tail()))
+}
+
+impl Day {
+    async fn prepare(server: &Path, condition: Condition, seed: u64) -> anyhow::Result<Day> {
+        let directory = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
+        let mut day = Day {
+            servers: Servers::new(directory.path(), &vec![server.to_owned(); 3], &[])?,
+            network: Network::new(),
+            disks: Vec::new(),
+            directory,
+            fault: condition.fault(),
+            victims: condition.victims().members(),
+        };
+        // The victim has another layout in each round.
+        day.servers.first_thread_layout = seed as usize;
+        for (n, member) in day.servers.members.iter_mut().enumerate() {
+            let is_victim = day.victims.contains(&n);
+            match day.fault {
+                Fault::SlowDisk(delay) if is_victim => member.wrapper = slow_syncs(delay),
+                Fault::StalledDisk if is_victim => {
+                    let mount_point = member.data.clone();
+                    day.disks.push(HangingDisk::mount(&mount_point, 512).await?);
+                    member.data = mount_point.join("data");
+                }
+                Fault::SlowLinks(_) | Fault::Disconnected | Fault::Silent => {
+                    member.peer_url = day.network.add_member(member.peer_address(), is_victim).await?;
+                }
+                _ => {}
+            }
+        }
+        Ok(day)
+    }
+
+    async fn observe(&mut self, programs: &Programs, seed: u64) -> anyhow::Result<Outcome> {
+        self.start_members().await?;
+        let endpoints = self.servers.access().endpoints;
+        let mut reachable = endpoints.clone();
+        if self.fault.makes_unreachable() {
+            reachable.remove(self.victims[0]);
+        }
+        let settings = Settings {
+            endpoints,
+            reachable,
+            seed,
+            sends_long_entries: self.fault == Fault::LongEntries,
+        };
+        let mut users = Users::start(programs, &settings).await?;
+        sleep(BEFORE).await;
+        self.make_first_member_lead().await?;
+        users.toggle_bad_time().await?;
+        self.inject_fault().await?;
+        users.toggle_bad_time().await?;
+        sleep(AFTER).await;
+        users.finish().await
+    }
+
+    async fn start_members(&mut self) -> anyhow::Result<()> {
+        for n in 0..3 {
+            self.servers.start(n)?;
+            self.network.set_victim(self.servers.pid(self.victims[0]));
+        }
+        self.make_first_member_lead().await
+    }
+
+    async fn make_first_member_lead(&self) -> anyhow::Result<()> {
+        let (access, timeout) = (self.servers.access(), Duration::from_secs(60));
+        let end = Instant::now() + timeout;
+        loop {
+            let leader = access.wait_for_leader(3, timeout).await?;
+            if leader.endpoint == access.endpoints[0] {
+                return Ok(());
+            }
+            ensure!(Instant::now() < end, "the first member does not become the leader");
+            let statuses = access.statuses().await;
+            if let Some(first) = statuses.iter().find(|member| member.endpoint == access.endpoints[0]) {
+                // It fails during an election. The next attempt finds the new leader.
+                access.client_at(&leader.endpoint).await?.move_leader(first.id).await.ok();
+            }
+        }
+    }
+
+    /// Returns when the fault has ended.
+    async fn inject_fault(&mut self) -> anyhow::Result<()> {
+        let (duration, victim) = (self.fault.duration(), self.victims[0]);
+        match self.fault {
+            Fault::None | Fault::SlowDisk(_) | Fault::LongEntries => sleep(duration).await,
+            Fault::StalledDisk => {
+                self.disks.iter_mut().try_for_each(|disk| disk.hang(duration))?;
+                for disk in &mut self.disks {
+                    disk.wait_until_it_responds().await?;
+                }
+            }
+            Fault::Starved => {
+                let end = Instant::now() + duration;
+                while Instant::now() < end {
+                    self.freeze(victim, Duration::from_millis(450)).await?;
+                    sleep(Duration::from_millis(50)).await;
+                }
+            }
+            Fault::SlowLinks(delay) => self.disturb(Links::Delayed(delay), duration).await,
+            Fault::Disconnected => self.disturb(Links::Closed, duration).await,
+            Fault::Silent => self.disturb(Links::Stalled, duration).await,
+            Fault::Frozen => self.freeze(victim, duration).await?,
+            Fault::Crashed => {
+                self.servers.stop(victim, Signal::SIGKILL).await?;
+                sleep(duration).await;
+                self.servers.start(victim)?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn disturb(&self, links: Links, duration: Duration) {
+        self.network.set(links);
+        sleep(duration).await;
+        self.network.set(Links::HEALTHY);
+    }
+
+    async fn freeze(&self, member: usize, duration: Duration) -> anyhow::Result<()> {
+        let pid = self.servers.pid(member).context("the member is not running")?;
+        ensure!(signal_user_of(self.directory.path(), pid, Signal::SIGSTOP), "the member has exited");
+        sleep(duration).await;
+        signal_user_of(self.directory.path(), pid, Signal::SIGCONT);
+        Ok(())
+    }
+}
+
+/// The start of a command line whose syncs return late. With `-D`, the server keeps the process ID, and strace ends with it.
+fn slow_syncs(delay: Duration) -> Vec<String> {
+    let inject = format!("inject=fdatasync:delay_exit={}", delay.as_micros());
+    let words = ["strace", "-D", "-f", "-qq", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", &inject];
+    words.map(str::to_owned).into()
+}

@@ -1,0 +1,125 @@
+//! The network between members: each advertises a relay in front of its peer port.
+//!
+//! Invariant: a connection is affected if the victim is at either end. The caller is found by its socket, because not all of etcd's
+//! requests name their sender.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+/// The state of the victim's links.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Links {
+    Delayed(Duration),
+    Closed,
+    Stalled,
+}
+
+impl Links {
+    pub const HEALTHY: Links = Links::Delayed(Duration::ZERO);
+}
+
+/// The relays end when it is dropped.
+pub struct Network {
+    links: watch::Sender<Links>,
+    victim_pid: watch::Sender<Option<i32>>,
+    relays: JoinSet<()>,
+}
+
+impl Network {
+    pub fn new() -> Network {
+        Network {
+            links: watch::Sender::new(Links::HEALTHY),
+            victim_pid: watch::Sender::new(None),
+            relays: JoinSet::new(),
+        }
+    }
+
+    /// Starts a relay to a member's peer address, and returns the URL to advertise.
+    pub async fn add_member(&mut self, address: SocketAddr, is_victim: bool) -> anyhow::Result<String> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let relay = listener.local_addr()?;
+        let (links, victim_pid) = (self.links.subscribe(), self.victim_pid.subscribe());
+        self.relays.spawn(async move {
+            let healthy = watch::Sender::new(Links::HEALTHY);
+            let mut connections = JoinSet::new();
+            while let Ok((caller, from)) = listener.accept().await {
+                while connections.try_join_next().is_some() {}
+                let pid = *victim_pid.borrow();
+                let is_affected = is_victim || pid.is_some_and(|pid| has_connection(pid, from, relay));
+                let links = if is_affected { links.clone() } else { healthy.subscribe() };
+                connections.spawn(connect(caller, address, links));
+            }
+        });
+        Ok(format!("http://{relay}"))
+    }
+
+    /// Call it as soon as the victim's process exists.
+    pub fn set_victim(&self, pid: Option<i32>) {
+        self.victim_pid.send_replace(pid);
+    }
+
+    pub fn set(&self, links: Links) {
+        self.links.send_replace(links);
+    }
+}
+
+/// Whether a process has the calling end of a connection on the loopback address.
+fn has_connection(pid: i32, from: SocketAddr, to: SocketAddr) -> bool {
+    // proc_net(5): the addresses are the second and third column, and the socket's inode is the tenth.
+    let addresses = [from, to].map(|address| format!("0100007F:{:04X}", address.port()));
+    let table = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
+    let mut rows = table.lines().map(|row| row.split_ascii_whitespace().collect::<Vec<_>>());
+    let Some(row) = rows.find(|row| row.len() > 9 && row[1..3] == addresses && row[9] != "0") else {
+        return false;
+    };
+    let socket = format!("socket:[{}]", row[9]);
+    let mut files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    files.any(|file| std::fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == socket.as_str()))
+}
+
+async fn connect(caller: TcpStream, address: SocketAddr, links: watch::Receiver<Links>) -> std::io::Result<()> {
+    let callee = TcpStream::connect(address).await?;
+    caller.set_nodelay(true)?;
+    callee.set_nodelay(true)?;
+    let ((from_caller, to_caller), (from_callee, to_callee)) = (caller.into_split(), callee.into_split());
+    let mut closed = links.clone();
+    tokio::select! {
+        biased;
+        _ = closed.wait_for(|links| *links == Links::Closed) => Ok(()),
+        result = copy(from_caller, to_callee, links.clone()) => result,
+        result = copy(from_callee, to_caller, links) => result,
+    }
+}
+
+/// Copies one direction of a connection until it ends. A delay does not limit the throughput.
+async fn copy(mut source: OwnedReadHalf, mut sink: OwnedWriteHalf, mut links: watch::Receiver<Links>) -> std::io::Result<()> {
+    let (sender, mut in_transit) = mpsc::channel::<(Instant, Vec<u8>)>(4096);
+    let read = async move {
+        let mut buffer = vec![0; 64 * 1024];
+        while let Ok(len @ 1..) = source.read(&mut buffer).await {
+            if sender.send((Instant::now(), buffer[..len].to_vec())).await.is_err() {
+                break;
+            }
+        }
+        Ok(())
+    };
+    let write = async move {
+        while let Some((sent, data)) = in_transit.recv().await {
+            let state = links.wait_for(|links| *links != Links::Stalled).await.map(|links| *links);
+            match state {
+                Ok(Links::HEALTHY) => {}
+                Ok(Links::Delayed(delay)) => sleep_until(sent + delay).await,
+                _ => break,
+            }
+            sink.write_all(&data).await?;
+        }
+        Ok(())
+    };
+    tokio::try_join!(read, write).map(drop)
+}
