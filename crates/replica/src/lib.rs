@@ -42,6 +42,7 @@ pub use forwarding::MSG_BOUND_PROPOSAL;
 pub use ids::RequestIds;
 pub use io::{DatabaseJob, DatabaseReport, Input, Output, Proposal};
 pub use observer::{Observer, Work};
+pub use proposals::request_id;
 pub use raft;
 pub use replica::Replica;
 pub use state_machine;

@@ -173,7 +173,7 @@ impl Proposals {
 }
 
 /// Reads `header.ID` of an encoded `InternalRaftRequest`, and skips all other fields.
-fn request_id(data: &[u8]) -> Option<u64> {
+pub fn request_id(data: &[u8]) -> Option<u64> {
     #[derive(prost::Message)]
     struct Request {
         #[prost(message, optional, tag = "100")]

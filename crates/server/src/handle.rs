@@ -14,6 +14,7 @@ mod snapshot;
 mod status;
 mod transport;
 mod waiter;
+mod withdrawals;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub(crate) use self::status::SharedStatus;
 pub use self::status::{Leadership, Membership, Status};
 pub use self::transport::{OutgoingSnapshot, PeerSender};
 pub use self::waiter::{unattended, with_deadline};
+pub(crate) use self::withdrawals::Withdrawals;
 use crate::inbox::Inbox;
 use crate::listener::Refusal;
 use crate::metrics::Metrics;
@@ -66,6 +68,7 @@ pub(crate) struct Shared {
     pub membership: RwLock<Arc<Membership>>,
     pub leadership: watch::Sender<Leadership>,
     pub refuses_clients: watch::Sender<Refusal>,
+    pub withdrawals: Withdrawals,
     pub peers: Arc<dyn PeerSender>,
     pub snapshot_dir: PathBuf,
     pub metrics: Arc<Metrics>,

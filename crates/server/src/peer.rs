@@ -16,7 +16,6 @@ mod link;
 pub mod members;
 mod pool;
 mod protocol;
-mod queue;
 mod requests;
 mod server;
 mod snapshot;

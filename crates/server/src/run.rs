@@ -32,7 +32,7 @@ use self::drain::Drain;
 use self::waiters::Waiters;
 use crate::config::ThreadLayout;
 use crate::handle::{
-    Command, CommandSender, CommandSignal, Handle, Leadership, Limits, PeerSender, Shared, SharedStatus,
+    Command, CommandSender, CommandSignal, Handle, Leadership, Limits, PeerSender, Shared, SharedStatus, Withdrawals,
 };
 use crate::listener::Refusal;
 use crate::metrics::Metrics;
@@ -169,6 +169,7 @@ fn shared_state(replica: &Replica<RealDisk>, peers: &Arc<dyn PeerSender>, settin
         status: SharedStatus::default(),
         membership: RwLock::default(),
         leadership: tokio::sync::watch::Sender::new(leadership),
+        withdrawals: Withdrawals::default(),
         refuses_clients: tokio::sync::watch::Sender::default(),
         peers: peers.clone(),
         snapshot_dir: config.snap_dir(),

@@ -1,6 +1,6 @@
 //! Proposals: the checks before them, and their cancellation.
 //!
-//! Invariant: the run loop learns of every proposal whose client has stopped waiting, so that it is not sent later.
+//! Invariant: the run loop and the peer transport learn of every proposal whose client has stopped waiting, so that it is not sent later.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use prost::Message as _;
 use proto::etcdserverpb::{InternalRaftRequest, Member, RequestHeader};
-use proto::raftpb::ConfChange;
+use proto::raftpb::{ConfChange, Message};
 use replica::Proposal;
 
 use super::waiter::{self, Waiter};
@@ -101,7 +101,13 @@ impl Handle {
 
     /// Withdraws a proposal whose client has stopped waiting. It may still be applied if it has been sent.
     pub fn cancel(&self, id: u64) {
+        self.shared.withdrawals.insert(id);
         self.send(Command::Cancel(id)).ok();
+    }
+
+    /// Removes the cancelled proposals from a message that is about to be written to a peer. `None` if nothing is left to send.
+    pub fn without_cancelled(&self, message: Message) -> Option<Message> {
+        self.shared.withdrawals.filter(message)
     }
 
     fn check_proposal(&self, bytes: usize, apply_gap_max: u64) -> Result<(), Error> {

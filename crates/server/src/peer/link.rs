@@ -5,12 +5,14 @@
 //!   streams that the peer has dialled (see [`SendQueue`]).
 //! - A message is sent once: on its stream if that is attached, otherwise by the pipeline (one POST per message),
 //!   otherwise it is dropped.
+//! - A proposal that is cancelled while it waits here is not sent.
 //! - Every message that could not be sent is reported to raft as unreachable, and every lost snapshot as failed; raft
 //!   sends again.
 //! - Dropping a link ends its tasks.
 
 mod pipeline;
 mod probe;
+mod queue;
 mod redial;
 mod state;
 mod stream;
@@ -23,12 +25,12 @@ use proto::raftpb::{Message, MessageType};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+pub use self::queue::SendQueue;
 use self::state::LinkState;
 use super::client::PeerClient;
 use super::codec::StreamKind;
 use super::incarnations::Incarnations;
 use super::protocol::COMPRESSED_SNAPSHOT_PATH;
-use super::queue::SendQueue;
 use super::snapshot;
 use super::statistics::Statistics;
 use crate::handle::{Handle, OutgoingSnapshot};
@@ -69,14 +71,7 @@ impl Link {
         let state = Arc::new(LinkState::new(shared, peer_id, urls));
         let mut tasks = JoinSet::new();
         let pipeline = pipeline::spawn(&state, &mut tasks);
-        let queue = |kind| {
-            let (on_broken, on_sent) = (state.clone(), state.clone());
-            SendQueue::new(
-                kind,
-                move || on_broken.report_unreachable(),
-                move |bytes| on_sent.statistics.sent(bytes),
-            )
-        };
+        let queue = |kind| SendQueue::new(kind, state.clone());
         Link {
             message_queue: queue(StreamKind::Message),
             msgapp_queue: queue(StreamKind::MsgApp),
@@ -145,7 +140,7 @@ impl Link {
             };
             let statistics = state.statistics.clone();
             let body = snapshot::encode(outgoing, compresses, move |bytes| statistics.sent(bytes));
-            match pipeline::post(&state, path, "application/octet-stream", body).await {
+            match pipeline::post(&state, path, "application/octet-stream", || Some(body)).await {
                 Ok(()) => {
                     tracing::info!(index, to, bytes = size, "sent database snapshot");
                     state.statistics.snapshot_sent(started.elapsed());

@@ -9,7 +9,10 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::RwLock;
-use proto::etcdserverpb::{HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, Member};
+use prost::Message as _;
+use proto::etcdserverpb::{
+    HashKvResponse, InternalRaftRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, Member, RequestHeader,
+};
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use proto::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use replica::state_machine::Error as Refusal;
@@ -110,6 +113,7 @@ async fn start_node(id: u64) -> Node {
         membership: RwLock::default(),
         leadership: tokio::sync::watch::Sender::new(leadership),
         refuses_clients: tokio::sync::watch::Sender::default(),
+        withdrawals: handle::Withdrawals::default(),
         peers: transport.clone(),
         snapshot_dir: dir.path().to_owned(),
         metrics: Arc::new(crate::metrics::Metrics::new(false)),
@@ -312,4 +316,48 @@ async fn forwards_requests_with_their_errors() {
     let hash = client.fetch_hash_kv(&urls, 12).await.unwrap();
     assert_eq!((hash.hash, hash.hash_revision), (0xdead_beef, 12));
     assert!(client.fetch_members(&[]).await.is_err());
+}
+
+/// A proposal of member 1 for each request ID.
+fn proposals(ids: &[u64]) -> Message {
+    let entry = |&id: &u64| {
+        let request = InternalRaftRequest {
+            header: Some(RequestHeader {
+                id,
+                ..RequestHeader::default()
+            }),
+            ..InternalRaftRequest::default()
+        };
+        Entry {
+            data: request.encode_to_vec().into(),
+            ..Entry::default()
+        }
+    };
+    Message {
+        r#type: MessageType::MsgProp.into(),
+        from: 1,
+        to: 2,
+        entries: ids.iter().map(entry).collect(),
+        ..Message::default()
+    }
+}
+
+// On a single thread, nothing is written before the test waits.
+#[tokio::test]
+async fn cancelled_proposals_leave_the_queues() {
+    for has_stream in [false, true] {
+        let (a, b) = start_pair().await;
+        let link = a.transport.link(2).unwrap();
+        eventually("the stream is attached", async || {
+            !has_stream || link.queue(StreamKind::Message).is_attached()
+        })
+        .await;
+        assert_eq!(link.queue(StreamKind::Message).is_attached(), has_stream);
+        a.transport.send(vec![proposals(&[1]), proposals(&[2, 3])]);
+        (1..=2).for_each(|id| a.transport.handle().unwrap().cancel(id));
+        match eventually("a message arrives", async || b.commands.try_recv().ok()).await {
+            Command::Deliver(message) => assert_eq!(message, proposals(&[3])),
+            other => panic!("expected proposals, got {other:?}"),
+        }
+    }
 }

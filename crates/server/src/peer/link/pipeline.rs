@@ -29,14 +29,18 @@ async fn run(state: Arc<LinkState>, messages: Arc<Mutex<mpsc::Receiver<Message>>
     loop {
         let message = messages.lock().await.recv().await;
         let Some(message) = message else { return };
-        let bytes = message.encode_to_vec();
-        let size = bytes.len() as u64;
-        match post(&state, "/raft", "application/protobuf", full_body(bytes)).await {
+        let (is_snapshot, mut size) = (message.r#type() == MessageType::MsgSnap, 0);
+        let body = || {
+            let bytes = state.without_cancelled(message)?.encode_to_vec();
+            size = bytes.len() as u64;
+            Some(full_body(bytes))
+        };
+        match post(&state, "/raft", "application/protobuf", body).await {
             Ok(()) => state.statistics.sent(size),
             Err(_) => {
                 state.statistics.send_failed();
                 state.report_unreachable();
-                if message.r#type() == MessageType::MsgSnap {
+                if is_snapshot {
                     state.report_snapshot(false);
                 }
             }
@@ -44,8 +48,14 @@ async fn run(state: Arc<LinkState>, messages: Arc<Mutex<mpsc::Receiver<Message>>
     }
 }
 
-/// Makes one POST on a new connection, and returns when the peer has processed it.
-pub(super) async fn post(state: &LinkState, path: &str, content_type: &str, body: PeerBody) -> io::Result<()> {
+/// Makes one POST on a new connection, and returns when the peer has processed it. `body` is called once the connection
+/// exists, and returns `None` if there is nothing to send any more.
+pub(super) async fn post(
+    state: &LinkState,
+    path: &str,
+    content_type: &str,
+    body: impl FnOnce() -> Option<PeerBody>,
+) -> io::Result<()> {
     let result = try_post(state, path, content_type, body).await;
     match &result {
         Ok(()) => state.set_active(),
@@ -54,10 +64,16 @@ pub(super) async fn post(state: &LinkState, path: &str, content_type: &str, body
     result
 }
 
-async fn try_post(state: &LinkState, path: &str, content_type: &str, body: PeerBody) -> io::Result<()> {
+async fn try_post(
+    state: &LinkState,
+    path: &str,
+    content_type: &str,
+    body: impl FnOnce() -> Option<PeerBody>,
+) -> io::Result<()> {
     let url = state.url().ok_or_else(|| io::Error::other("the peer has no URL"))?;
     let client = &state.shared.client;
     let mut connection = client.connect(&url).await?;
+    let Some(body) = body() else { return Ok(()) };
     let mut request = client.request(Method::POST, &url, path, body)?;
     set_header(request.headers_mut(), "content-type", content_type)?;
     state

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
+use proto::raftpb::Message;
 
 use super::Shared;
 use crate::peer::statistics::Statistics;
@@ -110,6 +111,13 @@ impl LinkState {
         if let Some(unreachable_for) = due {
             let peer = format!("{:x}", self.peer_id);
             tracing::warn!(peer, url, error, ?unreachable_for, "cannot reach a peer");
+        }
+    }
+
+    pub fn without_cancelled(&self, message: Message) -> Option<Message> {
+        match self.shared.handle.get() {
+            Some(handle) => handle.without_cancelled(message),
+            None => Some(message),
         }
     }
 

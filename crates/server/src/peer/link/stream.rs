@@ -12,13 +12,13 @@ use hyper::body::Incoming;
 use proto::raftpb::Message;
 use tokio::time::{sleep, timeout};
 
+use super::queue::SendQueue;
 use super::redial::Redial;
 use super::state::LinkState;
 use crate::handle::Error;
 use crate::peer::codec::{Decoder, StreamKind};
 use crate::peer::incarnations;
 use crate::peer::protocol::{TO_HEADER, full_body, set_header};
-use crate::peer::queue::SendQueue;
 
 /// A stream without data for this long has ended (etcd's ConnReadTimeout); the peer sends a heartbeat every third of
 /// it.

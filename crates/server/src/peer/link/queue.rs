@@ -20,7 +20,8 @@ use parking_lot::Mutex;
 use proto::raftpb::Message;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use super::codec::{Encoder, StreamKind};
+use super::state::LinkState;
+use crate::peer::codec::{Encoder, StreamKind};
 
 /// etcd's streamBufSize.
 const MESSAGES_MAX: usize = 4096;
@@ -34,8 +35,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(5000 / 3);
 pub struct SendQueue {
     kind: StreamKind,
     state: Arc<Mutex<State>>,
-    on_broken: Arc<dyn Fn() + Send + Sync>,
-    on_sent: Arc<dyn Fn(u64) + Send + Sync>,
+    link: Arc<LinkState>,
 }
 
 #[derive(Default)]
@@ -48,17 +48,11 @@ struct State {
 }
 
 impl SendQueue {
-    /// `on_broken` is called when a connection ends with unsent messages, `on_sent` with the number of bytes sent.
-    pub fn new(
-        kind: StreamKind,
-        on_broken: impl Fn() + Send + Sync + 'static,
-        on_sent: impl Fn(u64) + Send + Sync + 'static,
-    ) -> SendQueue {
+    pub(super) fn new(kind: StreamKind, link: Arc<LinkState>) -> SendQueue {
         SendQueue {
             kind,
             state: Arc::default(),
-            on_broken: Arc::new(on_broken),
-            on_sent: Arc::new(on_sent),
+            link,
         }
     }
 
@@ -141,7 +135,9 @@ impl Body for StreamBody {
                 let Some(message) = state.messages.pop_front() else {
                     break;
                 };
-                this.encoder.encode(&message, &mut this.buffer);
+                if let Some(message) = this.queue.link.without_cancelled(message) {
+                    this.encoder.encode(&message, &mut this.buffer);
+                }
             }
             if this.buffer.is_empty() {
                 state.waker = Some(cx.waker().clone());
@@ -156,7 +152,7 @@ impl Body for StreamBody {
             this.heartbeat.reset();
         }
         let frame = this.buffer.split().freeze();
-        (this.queue.on_sent)(frame.len() as u64);
+        this.queue.link.statistics.sent(frame.len() as u64);
         Poll::Ready(Some(Ok(Frame::data(frame))))
     }
 }
@@ -172,7 +168,7 @@ impl Drop for StreamBody {
         state.messages.clear();
         drop(state);
         if has_unsent {
-            (self.queue.on_broken)();
+            self.queue.link.report_unreachable();
         }
     }
 }
