@@ -14,11 +14,11 @@ COUNT ?= 2000
 # The main job: install, create, lose a volume, scale, lose quorum, back up continuously to S3, restore.
 KUBE_SHORT = install quick-start volume-deleted scale acknowledged quorum-lost continuous rbac
 SUITES ?= ci simulate-operator schema-edits mutants fuzz powercuts e2e-local e2e-stores e2e-kube e2e-gitops e2e-kubernetes-store e2e-dockerfile \
-  e2e-install overload chaos conformance
+  e2e-install overload chaos bad-days conformance
 
 .PHONY: ci test-all list-suites schema-edits e2e-dockerfile e2e-install \
   help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-fleet simulate-upgrade mutants fuzz powercuts \
-  e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bench bench-size large conformance
+  e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bad-days bench bench-size large conformance
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:[^#]*## /\t/' | expand -t 24
@@ -134,6 +134,10 @@ overload: release ## offer four times the load that three members can serve, and
 
 chaos: release ## 50 kills, 10 stalls and 10 blackouts under load
 	$(E2E) chaos
+
+bad-days: release ## count what clients notice on etcd and on our server when disks, CPUs and links are slow or fail (needs root and strace)
+	e2e/tools/build.sh $(TOOLS) etcd users
+	$(E2E) bad-days
 
 bench: ## benchmark etcd and our server in turn, fully optimised
 	e2e/tools/build.sh $(TOOLS) etcd benchmark

@@ -2,7 +2,8 @@
 //! crashes. It counts what the clients notice. Needs root and strace.
 //!
 //! Invariants:
-//! - A check fails if our server causes a kind of harm under a condition under which etcd causes none.
+//! - A check fails if our server causes a kind of harm under a condition under which etcd causes none. A cancelled write
+//!   may return only if the network has delayed it.
 //! - Failed calls and pauses are printed, never asserted.
 
 mod conditions;
@@ -41,7 +42,7 @@ impl Row {
         let is_harmless = |count: fn(&Outcome) -> usize| count(&self.quorate) == 0 || count(&self.etcd) > 0;
         let is_no_worse = is_harmless(|outcome| outcome.lost_leases)
             && is_harmless(|outcome| outcome.second_holders)
-            && (is_harmless(|outcome| outcome.returned_writes) || self.condition.delays_messages())
+            && (self.quorate.returned_writes == 0 || self.condition.delays_messages())
             && self.quorate.wrong_events == 0;
         let details = format!("\n          etcd: {}\n       quorate: {}", self.etcd, self.quorate);
         report.check_that(self.condition.description(), is_no_worse, details);
@@ -90,7 +91,9 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         row.check(&mut report);
         rows.push(row);
     }
-    println!("\n| etcd / Quorate | Leases lost | Second holders | Cancelled writes that returned | Failed calls | Longest pause, s |");
+    println!(
+        "\n| etcd / Quorate | Leases lost | Second holders | Cancelled writes that returned | Failed calls | Longest pause, s |"
+    );
     println!("|---|---|---|---|---|---|");
     for row in &rows {
         println!("{}", row.to_markdown());

@@ -17,6 +17,7 @@ pub enum Condition {
     DisconnectedLeader,
     DisconnectedFollower,
     SilentLeader,
+    SilentFollower,
     FrozenLeader,
     FrozenFollower,
     CrashedLeader,
@@ -77,6 +78,7 @@ impl Condition {
             Condition::DisconnectedLeader => ("The leader is disconnected for 5 s", Fault::Disconnected, Leader),
             Condition::DisconnectedFollower => ("A follower is disconnected for 5 s", Fault::Disconnected, Follower),
             Condition::SilentLeader => ("The leader's links stall for 5 s", Fault::Silent, Leader),
+            Condition::SilentFollower => ("A follower's links stall for 5 s", Fault::Silent, Follower),
             Condition::FrozenLeader => ("The leader is frozen for 5 s", Fault::Frozen, Leader),
             Condition::FrozenFollower => ("A follower is frozen for 5 s", Fault::Frozen, Follower),
             Condition::CrashedLeader => ("The leader is killed, and returns after 5 s", Fault::Crashed, Leader),
@@ -104,7 +106,10 @@ impl Condition {
 impl Fault {
     /// Whether no server could renew leases through the victim. The clients with sessions then use only the other members.
     pub fn makes_unreachable(self) -> bool {
-        matches!(self, Fault::Disconnected | Fault::Silent | Fault::Frozen | Fault::Crashed)
+        matches!(
+            self,
+            Fault::Disconnected | Fault::Silent | Fault::Frozen | Fault::Crashed
+        )
     }
 
     /// A lasting fault takes two TTLs. An outage ends within the request timeout, so that the member still has the abandoned writes.

@@ -109,7 +109,12 @@ impl Day {
             let statuses = access.statuses().await;
             if let Some(first) = statuses.iter().find(|member| member.endpoint == access.endpoints[0]) {
                 // It fails during an election. The next attempt finds the new leader.
-                access.client_at(&leader.endpoint).await?.move_leader(first.id).await.ok();
+                access
+                    .client_at(&leader.endpoint)
+                    .await?
+                    .move_leader(first.id)
+                    .await
+                    .ok();
             }
         }
     }
@@ -153,7 +158,10 @@ impl Day {
 
     async fn freeze(&self, member: usize, duration: Duration) -> anyhow::Result<()> {
         let pid = self.servers.pid(member).context("the member is not running")?;
-        ensure!(signal_user_of(self.directory.path(), pid, Signal::SIGSTOP), "the member has exited");
+        ensure!(
+            signal_user_of(self.directory.path(), pid, Signal::SIGSTOP),
+            "the member has exited"
+        );
         sleep(duration).await;
         signal_user_of(self.directory.path(), pid, Signal::SIGCONT);
         Ok(())
@@ -163,6 +171,18 @@ impl Day {
 /// The start of a command line whose syncs return late. With `-D`, the server keeps the process ID, and strace ends with it.
 fn slow_syncs(delay: Duration) -> Vec<String> {
     let inject = format!("inject=fdatasync:delay_exit={}", delay.as_micros());
-    let words = ["strace", "-D", "-f", "-qq", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", &inject];
+    let words = [
+        "strace",
+        "-D",
+        "-f",
+        "-qq",
+        "--seccomp-bpf",
+        "-o",
+        "/dev/null",
+        "-e",
+        "trace=fdatasync",
+        "-e",
+        &inject,
+    ];
     words.map(str::to_owned).into()
 }

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
 
 /// The state of the victim's links.
@@ -51,8 +51,13 @@ impl Network {
             while let Ok((caller, from)) = listener.accept().await {
                 while connections.try_join_next().is_some() {}
                 let pid = *victim_pid.borrow();
-                let is_affected = is_victim || pid.is_some_and(|pid| has_connection(pid, from, relay));
-                let links = if is_affected { links.clone() } else { healthy.subscribe() };
+                let lookup = move || is_victim || pid.is_some_and(|pid| has_connection(pid, from, relay));
+                let is_affected = spawn_blocking(lookup).await.unwrap_or(true);
+                let links = if is_affected {
+                    links.clone()
+                } else {
+                    healthy.subscribe()
+                };
                 connections.spawn(connect(caller, address, links));
             }
         });
@@ -74,12 +79,17 @@ fn has_connection(pid: i32, from: SocketAddr, to: SocketAddr) -> bool {
     // proc_net(5): the addresses are the second and third column, and the socket's inode is the tenth.
     let addresses = [from, to].map(|address| format!("0100007F:{:04X}", address.port()));
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
-    let mut rows = table.lines().map(|row| row.split_ascii_whitespace().collect::<Vec<_>>());
+    let mut rows = table
+        .lines()
+        .map(|row| row.split_ascii_whitespace().collect::<Vec<_>>());
     let Some(row) = rows.find(|row| row.len() > 9 && row[1..3] == addresses && row[9] != "0") else {
         return false;
     };
     let socket = format!("socket:[{}]", row[9]);
-    let mut files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let mut files = std::fs::read_dir(format!("/proc/{pid}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
     files.any(|file| std::fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == socket.as_str()))
 }
 
@@ -98,7 +108,11 @@ async fn connect(caller: TcpStream, address: SocketAddr, links: watch::Receiver<
 }
 
 /// Copies one direction of a connection until it ends. A delay does not limit the throughput.
-async fn copy(mut source: OwnedReadHalf, mut sink: OwnedWriteHalf, mut links: watch::Receiver<Links>) -> std::io::Result<()> {
+async fn copy(
+    mut source: OwnedReadHalf,
+    mut sink: OwnedWriteHalf,
+    mut links: watch::Receiver<Links>,
+) -> std::io::Result<()> {
     let (sender, mut in_transit) = mpsc::channel::<(Instant, Vec<u8>)>(4096);
     let read = async move {
         let mut buffer = vec![0; 64 * 1024];
@@ -111,7 +125,10 @@ async fn copy(mut source: OwnedReadHalf, mut sink: OwnedWriteHalf, mut links: wa
     };
     let write = async move {
         while let Some((sent, data)) = in_transit.recv().await {
-            let state = links.wait_for(|links| *links != Links::Stalled).await.map(|links| *links);
+            let state = links
+                .wait_for(|links| *links != Links::Stalled)
+                .await
+                .map(|links| *links);
             match state {
                 Ok(Links::HEALTHY) => {}
                 Ok(Links::Delayed(delay)) => sleep_until(sent + delay).await,

@@ -41,7 +41,9 @@ impl fmt::Display for Outcome {
             "{} leases lost, {} second holders, {} writes returned, {} wrong events, longest pause {:.0} ms",
             self.lost_leases, self.second_holders, self.returned_writes, self.wrong_events, self.longest_pause_ms
         )?;
-        self.failed_calls.iter().try_for_each(|(code, calls)| write!(f, ", {calls} {code}"))
+        self.failed_calls
+            .iter()
+            .try_for_each(|(code, calls)| write!(f, ", {calls} {code}"))
     }
 }
 
@@ -88,7 +90,11 @@ impl Users {
 
     pub async fn finish(mut self) -> anyhow::Result<Outcome> {
         drop(self.input);
-        let summary = self.output.next_line().await?.context("users exited without a summary")?;
+        let summary = self
+            .output
+            .next_line()
+            .await?
+            .context("users exited without a summary")?;
         Ok(serde_json::from_str(&summary)?)
     }
 }

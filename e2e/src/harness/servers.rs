@@ -267,7 +267,10 @@ impl Servers {
             .args(&self.flags);
         if self.mixes_thread_layouts {
             // Unlike an unknown flag, etcd ignores it.
-            command.env("ETCD_THREAD_LAYOUT", ["dedicated", "shared"][(self.first_thread_layout + n) % 2]);
+            command.env(
+                "ETCD_THREAD_LAYOUT",
+                ["dedicated", "shared"][(self.first_thread_layout + n) % 2],
+            );
         }
         let log = member.directory.join(format!("{}.log", member.name));
         member.process = Some(BackgroundProcess::start(command, &log)?);
