@@ -12,7 +12,7 @@ use replica::{Damage, Part};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{self, Config, Invocation, Notice, ThreadLayout};
-use crate::run::ExitReason;
+use crate::run::{ExitReason, STACK_BYTES};
 use crate::start;
 
 /// Runs a member until it is stopped. `arguments` are etcd's flags, without the program's name.
@@ -83,7 +83,7 @@ fn serve(config: Config, notices: &[Notice]) -> ExitCode {
     runtime.enable_all().thread_name("server");
     if config.effective_thread_layout() == ThreadLayout::Shared {
         // A second thread would take over tasks all the time, because each request wakes some.
-        runtime.worker_threads(1);
+        runtime.worker_threads(1).thread_stack_size(STACK_BYTES);
     }
     let runtime = match runtime.build() {
         Ok(runtime) => runtime,

@@ -38,6 +38,7 @@ use crate::listener::Refusal;
 use crate::metrics::Metrics;
 
 pub use self::observer::MetricsObserver;
+pub(crate) use self::threads::STACK_BYTES;
 
 /// Commands handled before a round, so that ticks are not late under load.
 const COMMANDS_MAX: usize = 4096;

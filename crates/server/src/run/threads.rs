@@ -18,6 +18,9 @@ use super::log_messages;
 use crate::handle::{Command, CommandSender};
 use crate::metrics::Metrics;
 
+/// For threads that may apply entries. etcd's log can hold transactions with 5,000 levels, each of which takes a few KiB. Unused
+/// pages of a stack take no memory.
+pub const STACK_BYTES: usize = 64 << 20;
 /// Approximate limit for the entries in one sync, because the first of them waits for all others.
 const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Time between two attempts to write to a full disk.
@@ -104,7 +107,10 @@ pub(super) fn spawn<R: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> R + Send + 'static,
 ) -> io::Result<JoinHandle<R>> {
-    thread::Builder::new().name(name.to_owned()).spawn(body)
+    thread::Builder::new()
+        .name(name.to_owned())
+        .stack_size(STACK_BYTES)
+        .spawn(body)
 }
 
 /// Writes all waiting jobs with one sync.

@@ -10,9 +10,7 @@ use std::time::{Duration, Instant};
 use prost::Message as _;
 use prost_reflect::DynamicMessage;
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{
-    CompactionRequest, HashKvRequest, HashKvResponse, HashResponse, PutRequest, RequestOp, StatusResponse, TxnRequest,
-};
+use proto::etcdserverpb::{CompactionRequest, HashKvRequest, HashKvResponse, HashResponse, StatusResponse, TxnRequest};
 use test_support::{TIMEOUT, tool};
 use tonic::transport::Channel;
 
@@ -40,9 +38,10 @@ struct State {
 }
 
 impl Mixed {
-    async fn start(third: PathBuf) -> Mixed {
+    async fn start(third: PathBuf, txn_ops_max: usize) -> Mixed {
         let mut cluster = Cluster::new([tool("etcd"), quorate(), third]);
         let flags = [
+            &format!("--max-txn-ops={txn_ops_max}"),
             "--bcrypt-cost=4",
             "--log-level=warn",
             "--unsafe-no-fsync",
@@ -134,7 +133,7 @@ async fn members_of_both_servers_apply_random_requests_alike() {
     );
     let previous = std::env::var_os("QUORATE_PREVIOUS_SERVER").map(PathBuf::from);
     let targets: &[usize] = if previous.is_some() { &[1] } else { &[0, 0, 1, 2] };
-    let mut mixed = Mixed::start(previous.unwrap_or_else(quorate)).await;
+    let mut mixed = Mixed::start(previous.unwrap_or_else(quorate), 128).await;
     let mut generator = Generator::new(seed);
     // A compaction at such a revision crashes etcd; see COMPAT.md.
     let mut rewrites = BTreeSet::new();
@@ -192,24 +191,17 @@ async fn members_of_both_servers_apply_random_requests_alike() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
 async fn applies_transactions_that_are_nested_too_deeply_for_our_clients() {
-    let mut mixed = Mixed::start(quorate()).await;
-    let put = PutRequest {
-        key: "deep".into(),
-        ..PutRequest::default()
+    let mut mixed = Mixed::start(quorate(), 10_000).await;
+    let field = |number: u8, value: Vec<u8>| {
+        let mut encoded = vec![number << 3 | 2];
+        prost::encode_length_delimiter(value.len(), &mut encoded).unwrap();
+        [encoded, value].concat()
     };
-    let mut request = Request::RequestPut(put);
-    for _ in 0..127 {
-        let success = vec![RequestOp { request: Some(request) }];
-        request = Request::RequestTxn(TxnRequest {
-            success,
-            ..TxnRequest::default()
-        });
-    }
-    let Request::RequestTxn(txn) = request else {
-        unreachable!()
-    };
+    // `success` is field 2 of a transaction. In an operation, a put is field 2, and a transaction is field 4.
+    let put = field(2, field(2, field(1, b"deep".into())));
+    let txn = (0..2_000).fold(put, |nested, _| field(2, field(4, nested)));
     // Its compares are a number.
-    let mistyped = [&[0x08, 1], txn.encode_to_vec().as_slice()].concat();
+    let mistyped = [&[0x08, 1], txn.as_slice()].concat();
     assert_eq!(mixed.call(0, "KV/Txn", &mistyped, None).await.error, None);
     assert_eq!(mixed.assert_same("after the transaction").await, 5);
 }
