@@ -2,8 +2,8 @@
 //! crashes. It counts what the clients notice. Needs root and strace.
 //!
 //! Invariants:
-//! - A check fails if our server causes a kind of harm under a condition under which etcd causes none. A cancelled write
-//!   may return only if the network has delayed it.
+//! - Our server must lose no lease and cause no second holder. Only if an election has to time out may it do so where etcd does too.
+//! - A cancelled write may return only if the network has delayed it.
 //! - Failed calls and pauses are printed, never asserted.
 
 mod conditions;
@@ -39,7 +39,9 @@ struct Row {
 
 impl Row {
     fn check(&self, report: &mut Report) {
-        let is_harmless = |count: fn(&Outcome) -> usize| count(&self.quorate) == 0 || count(&self.etcd) > 0;
+        let has_election = self.condition.needs_election_timeout();
+        let is_harmless =
+            |count: fn(&Outcome) -> usize| count(&self.quorate) == 0 || (has_election && count(&self.etcd) > 0);
         let is_no_worse = is_harmless(|outcome| outcome.lost_leases)
             && is_harmless(|outcome| outcome.second_holders)
             && (self.quorate.returned_writes == 0 || self.condition.delays_messages())

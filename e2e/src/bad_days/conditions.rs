@@ -97,6 +97,11 @@ impl Condition {
         self.parts().2
     }
 
+    /// Whether the leader fails unnoticed. Two split votes then take longer than a lease lasts, on either server.
+    pub fn needs_election_timeout(self) -> bool {
+        self.victims() == Victims::Leader && matches!(self.fault(), Fault::Disconnected | Fault::Silent | Fault::Frozen)
+    }
+
     /// Whether a write can be on its way to the leader for long. It may then arrive after a newer one, on either server.
     pub fn delays_messages(self) -> bool {
         matches!(self.fault(), Fault::Starved | Fault::SlowLinks(_) | Fault::Silent)

@@ -3,13 +3,16 @@
 //! Invariant: a connection is affected if the victim is at either end. The caller is found by its socket, because not all of etcd's
 //! requests name their sender.
 
+use anyhow::Context;
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+use std::fs::DirEntry;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 /// The state of the victim's links.
@@ -51,8 +54,7 @@ impl Network {
             while let Ok((caller, from)) = listener.accept().await {
                 while connections.try_join_next().is_some() {}
                 let pid = *victim_pid.borrow();
-                let lookup = move || is_victim || pid.is_some_and(|pid| has_connection(pid, from, relay));
-                let is_affected = spawn_blocking(lookup).await.unwrap_or(true);
+                let is_affected = is_victim || pid.is_some_and(|pid| has_connection(pid, from, relay).unwrap_or(false));
                 let links = if is_affected {
                     links.clone()
                 } else {
@@ -74,23 +76,16 @@ impl Network {
     }
 }
 
-/// Whether a process has the calling end of a connection on the loopback address.
-fn has_connection(pid: i32, from: SocketAddr, to: SocketAddr) -> bool {
-    // proc_net(5): the addresses are the second and third column, and the socket's inode is the tenth.
-    let addresses = [from, to].map(|address| format!("0100007F:{:04X}", address.port()));
-    let table = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
-    let mut rows = table
-        .lines()
-        .map(|row| row.split_ascii_whitespace().collect::<Vec<_>>());
-    let Some(row) = rows.find(|row| row.len() > 9 && row[1..3] == addresses && row[9] != "0") else {
-        return false;
+/// Whether a process has the calling end of a connection. Fails if it has exited. /proc/net/tcp is too slow for this.
+fn has_connection(pid: i32, from: SocketAddr, to: SocketAddr) -> anyhow::Result<bool> {
+    let process = pidfd_open(Pid::from_raw(pid).context("no process")?, PidfdFlags::empty())?;
+    let addresses = |file: DirEntry| {
+        let number = file.file_name().to_str()?.parse().ok()?;
+        let socket = std::net::TcpStream::from(pidfd_getfd(&process, number, PidfdGetfdFlags::empty()).ok()?);
+        Some((socket.local_addr().ok()?, socket.peer_addr().ok()?))
     };
-    let socket = format!("socket:[{}]", row[9]);
-    let mut files = std::fs::read_dir(format!("/proc/{pid}/fd"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    files.any(|file| std::fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == socket.as_str()))
+    let files = std::fs::read_dir(format!("/proc/{pid}/fd"))?.flatten();
+    Ok(files.filter_map(addresses).any(|addresses| addresses == (from, to)))
 }
 
 async fn connect(caller: TcpStream, address: SocketAddr, links: watch::Receiver<Links>) -> std::io::Result<()> {

@@ -19,7 +19,7 @@ const (
 	steadyKey     = "/steady"
 	steadyTimeout = 2 * time.Second
 	// The pause before an impatient client writes its next value. A write that is merely on its way arrives within it.
-	retryPause = 250 * time.Millisecond
+	retryPause = time.Second
 )
 
 // callSteadily sends 50 puts and 50 linearizable reads a second to all members.
