@@ -23,7 +23,7 @@ pub struct Options {
     /// Few requests, 1 and 100 clients, one round
     #[arg(long)]
     pub quick: bool,
-    /// Only workloads whose name contains this. `kubernetes`, `disruption` (failed and removed members), `operations` (by the operator), `overhead` (of statistics and the audit log), `backup` (needs zstd) and `continuous` (backup) select those parts
+    /// Only workloads whose name contains this. `apiserver` (a real one), `tenant` (a small control plane at rest), `kubernetes`, `disruption` (failed and removed members), `operations` (by the operator), `overhead` (of statistics and the audit log), `backup` (needs zstd) and `continuous` (backup) select those parts
     #[arg(long)]
     pub only: Option<String>,
     /// Comma-separated numbers of clients [default: 1,100,1000]
@@ -41,7 +41,10 @@ pub struct Options {
     /// Processors of the load generator [default: all]
     #[arg(long, value_name = "LIST", value_parser = parse_cores)]
     pub client_cores: Option<String>,
-    /// Directory of kube-apiserver, for one run through it
+    /// Nodes of the `apiserver` benchmark. Each has 20 pods
+    #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..))]
+    pub nodes: u32,
+    /// Directory of the Kubernetes programs, for `apiserver` and `tenant`
     #[arg(long, env = "QUORATE_KUBE_BIN_DIR")]
     pub kube_bin_dir: Option<std::path::PathBuf>,
     /// Print a table, or a JSON document; checks then go to standard error

@@ -2,19 +2,18 @@
 //!
 //! Invariant: times are printed, never asserted. A ratio is the median of the ratios of the rounds.
 
-mod api_server;
+pub mod cluster;
 pub mod load;
 
+use self::cluster::Cluster;
 use self::load::Figures;
 use crate::bench::{Options, Output, median};
 use crate::harness::process::Programs;
 use crate::harness::report::Report;
-use crate::harness::servers::{Servers, Tls};
 use std::path::Path;
 use std::time::Duration;
 
 const TIME: Duration = Duration::from_secs(9);
-const QUOTA: &str = "--quota-backend-bytes=8589934592";
 
 /// A configuration of our server.
 struct Variant {
@@ -55,45 +54,6 @@ const COLUMNS: [Column; 5] = [
     ("CPU ms of a list", |figures| figures.list_cpu_ms),
 ];
 
-struct Cluster {
-    servers: Servers,
-    tls: Tls,
-    directory: tempfile::TempDir,
-}
-
-impl Cluster {
-    async fn start(program: &Path, flags: &[&str], has_auth: bool, options: &Options) -> anyhow::Result<Cluster> {
-        // The disk may still be writing for the previous cluster.
-        nix::unistd::sync();
-        let directory = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
-        let tls = Tls::generate(directory.path())?;
-        let programs = vec![program.to_owned(); 3];
-        let mut servers = Servers::with_tls(
-            directory.path(),
-            &programs,
-            &[flags, &[QUOTA]].concat(),
-            Some(tls.clone()),
-        )?;
-        servers.cores.clone_from(&options.member_cores);
-        servers.mixes_thread_layouts = false;
-        servers.start_all().await?;
-        if has_auth {
-            // As for an API server, the user is the name in the certificate. Compactions need the role root.
-            let (mut client, user) = (servers.access().client().await?, Tls::COMMON_NAME);
-            for user in ["root", user] {
-                client.user_add(user, "unused", None).await?;
-                client.user_grant_role(user, "root").await?;
-            }
-            client.auth_enable().await?;
-        }
-        Ok(Cluster {
-            servers,
-            tls,
-            directory,
-        })
-    }
-}
-
 async fn measure(program: &Path, flags: &[&str], has_auth: bool, options: &Options) -> anyhow::Result<Figures> {
     let cluster = Cluster::start(program, flags, has_auth, options).await?;
     load::measure(&cluster.servers, TIME, true).await
@@ -107,7 +67,7 @@ fn report_round(report: &mut Report, round: usize) {
     );
 }
 
-fn ratio<T>(ours: &[T], theirs: &[T], figure: impl Fn(&T) -> f64) -> f64 {
+pub fn ratio<T>(ours: &[T], theirs: &[T], figure: impl Fn(&T) -> f64) -> f64 {
     median(
         ours.iter()
             .zip(theirs)
@@ -126,7 +86,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     let mut report = options.output.report("bench, load of Kubernetes");
     let mut theirs: [Vec<Figures>; 2] = Default::default();
     let mut ours: [Vec<Figures>; 4] = Default::default();
-    let (mut uncompacted, mut through_api) = (Vec::new(), [Vec::new(), Vec::new()]);
+    let mut uncompacted = Vec::new();
     for round in 1..=options.rounds.max(1) {
         for has_auth in [false, true] {
             theirs[usize::from(has_auth)].push(measure(&etcd, &[], has_auth, options).await?);
@@ -140,17 +100,6 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         }
         let cluster = Cluster::start(server, &[VARIANTS[0].layout], false, options).await?;
         uncompacted.push(load::measure(&cluster.servers, TIME, false).await?);
-        drop(cluster);
-        if let Some(directory) = options.kube_bin_dir.as_ref().filter(|_| round == 1) {
-            for (program, results) in [&etcd, server].into_iter().zip(&mut through_api) {
-                let Cluster {
-                    servers,
-                    tls,
-                    directory: state,
-                } = &Cluster::start(program, &[], false, options).await?;
-                results.push(api_server::measure(&directory.join("kube-apiserver"), state.path(), servers, tls).await?);
-            }
-        }
         report_round(&mut report, round);
     }
     if options.output == Output::Json {
@@ -163,7 +112,6 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
             "etcd": { "plain": theirs[0], "auth": theirs[1] },
             "quorate": variants,
             "without_compactions": uncompacted,
-            "api_server": { "etcd": through_api[0], "quorate": through_api[1] },
         });
         println!("{document:#}");
         return Ok(report.finish());
@@ -200,30 +148,6 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         "CPU us per write of the leader's threads, dedicated",
         threads.collect::<Vec<_>>().join(", "),
     );
-    match &through_api {
-        [theirs, _] if theirs.is_empty() => {
-            report.figure("through kube-apiserver", "not measured without --kube-bin-dir")
-        }
-        [theirs, ours] => {
-            report.figure(
-                "through kube-apiserver: CPU us of the store per patch",
-                comparison(ours, theirs, |run| run.store_cpu_us_per_patch),
-            );
-            report.figure(
-                "through kube-apiserver: p50 ms",
-                comparison(ours, theirs, |run| run.p50_ms),
-            );
-            report.figure(
-                "through kube-apiserver: p99 ms",
-                comparison(ours, theirs, |run| run.p99_ms),
-            );
-            let [theirs, ours] = [theirs, ours].map(|runs| runs.iter().map(|run| run.ended_watches).sum::<usize>());
-            report.figure(
-                "through kube-apiserver: watches that it ended, in all rounds",
-                format!("{theirs} {ours}"),
-            );
-        }
-    }
     Ok(report.finish())
 }
 

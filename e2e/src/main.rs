@@ -7,6 +7,7 @@ mod bad_days;
 mod bad_input;
 mod bench;
 mod bench_backup;
+mod bench_control_plane;
 mod bench_disruption;
 mod bench_history;
 mod bench_kubernetes;
@@ -188,6 +189,8 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
 
 async fn benchmarks(programs: &Programs, options: &bench::Options) -> anyhow::Result<bool> {
     match options.only.as_deref() {
+        Some("apiserver") => bench_control_plane::api_server(programs, options).await,
+        Some("tenant") => bench_control_plane::tenant(programs, options).await,
         Some("kubernetes") => bench_kubernetes::suite(programs, options).await,
         Some("disruption") => bench_disruption::members(programs, options).await,
         Some("operations") => bench_disruption::operator(programs, options).await,
@@ -195,7 +198,9 @@ async fn benchmarks(programs: &Programs, options: &bench::Options) -> anyhow::Re
         Some("backup") => bench_backup::suite(programs, options.rounds, options.quick).await,
         Some("continuous") => bench_history::suite(programs, options.rounds).await,
         None if !options.quick && options.output == bench::Output::Table => {
-            Ok(bench_kubernetes::suite(programs, options).await?
+            Ok(bench_control_plane::api_server(programs, options).await?
+                && bench_control_plane::tenant(programs, options).await?
+                && bench_kubernetes::suite(programs, options).await?
                 && bench::suite(programs, options).await?
                 && bench_disruption::members(programs, options).await?
                 && bench_disruption::operator(programs, options).await?
@@ -261,6 +266,7 @@ async fn all(programs: &Programs, seconds: u64) -> anyhow::Result<bool> {
                     clients: Vec::new(),
                     rounds: 1,
                     member_cores: None,
+                    nodes: 5000,
                     kube_bin_dir: None,
                     client_cores: None,
                     tls: false,

@@ -251,6 +251,11 @@ pub fn rss_mib(pid: i32) -> Option<f64> {
     memory_mib(pid, "VmRSS:")
 }
 
+/// Resident memory that no file backs. The kernel cannot reclaim it.
+pub fn own_memory_mib(pid: i32) -> Option<f64> {
+    memory_mib(pid, "RssAnon:")
+}
+
 /// The most resident memory since the start, or since [`reset_peak_memory`].
 pub fn peak_memory_mib(pid: i32) -> Option<f64> {
     memory_mib(pid, "VmHWM:")

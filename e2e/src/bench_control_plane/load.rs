@@ -1,0 +1,225 @@
+//! What kubelets and controllers send: renewals of node Leases, pods that come and go, and watches.
+//!
+//! Invariant: requests start at a fixed rate, however long earlier ones take.
+
+use super::ledger::{self, Ledger, State};
+use super::objects::{self, Kind, VERSION};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use http::Method;
+use kube::Client;
+use kube::api::PartialObjectMeta;
+use serde_json::{Value, json};
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// A kubelet's interval and timeout.
+pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// A pod is created after this many renewals. With 5,000 nodes, these are ten a second.
+const RENEWALS_PER_POD: u32 = 50;
+const POD_STEP: Duration = Duration::from_secs(1);
+/// Concurrent requests while objects are first created.
+const CREATORS: usize = 32;
+
+/// What the clients have noticed.
+#[derive(Debug, Default)]
+pub struct Calls {
+    /// Of the successful requests.
+    pub times: Vec<Duration>,
+    pub errors: Vec<String>,
+}
+
+#[derive(Default)]
+struct Record {
+    ledger: Ledger,
+    calls: Calls,
+    /// By node. A kubelet reads its Lease only after an error.
+    lease_versions: HashMap<String, String>,
+}
+
+pub struct Load {
+    nodes: u32,
+    counter: AtomicU64,
+    record: Mutex<Record>,
+}
+
+impl Load {
+    pub fn new(nodes: u32) -> Load {
+        Load {
+            nodes,
+            counter: AtomicU64::new(0),
+            record: Mutex::default(),
+        }
+    }
+
+    fn record(&self) -> MutexGuard<'_, Record> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn next_number(&self) -> u64 {
+        self.counter.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn node_name(&self, n: u32) -> String {
+        format!("node-{}", n % self.nodes)
+    }
+
+    /// Returns the calls since the last time.
+    pub fn take_calls(&self) -> Calls {
+        std::mem::take(&mut self.record().calls)
+    }
+
+    /// Compares all objects with what was written.
+    pub async fn verify(&self, client: &Client) -> anyhow::Result<String> {
+        let stored = ledger::list(client).await?;
+        self.record().ledger.compare(&stored)
+    }
+
+    pub async fn create_nodes(&self, client: &Client) -> anyhow::Result<()> {
+        let create = async |n| {
+            let name = self.node_name(n);
+            self.write(client, Method::POST, Kind::Node, &name, objects::node(&name))
+                .await?;
+            self.renew(client, &name).await
+        };
+        stream::iter(0..self.nodes)
+            .map(create)
+            .buffer_unordered(CREATORS)
+            .try_collect()
+            .await
+    }
+
+    pub async fn create_pods(&self, client: &Client, count: u32) -> anyhow::Result<()> {
+        let create = async |n| self.create_pod(client, n).await.map(drop);
+        stream::iter(0..count)
+            .map(create)
+            .buffer_unordered(CREATORS)
+            .try_collect()
+            .await
+    }
+
+    /// Sends the load for some time, and then waits for the requests that have started. Their errors are in [`Load::take_calls`].
+    pub async fn run(self: &Arc<Load>, client: &Client, time: Duration, has_pods: bool) {
+        let (mut watches, mut requests) = (JoinSet::new(), JoinSet::new());
+        // Those of the node controller, the scheduler and the controller manager.
+        for kind in [Kind::Lease, Kind::Node, Kind::Pod, Kind::Pod] {
+            watches.spawn(watch(client.clone(), kind));
+        }
+        let (started, interval) = (Instant::now(), RENEWAL_INTERVAL / self.nodes);
+        for n in (0..).take_while(|n| *n * interval < time) {
+            sleep_until(started + n * interval).await;
+            let (load, own_client) = (Arc::clone(self), client.clone());
+            requests.spawn(async move { load.renew(&own_client, &load.node_name(n)).await });
+            if has_pods && n % RENEWALS_PER_POD == 0 {
+                let (load, own_client) = (Arc::clone(self), client.clone());
+                requests.spawn(async move { load.run_pod(&own_client, n).await });
+            }
+        }
+        requests.join_all().await;
+    }
+
+    async fn renew(&self, client: &Client, node: &str) -> anyhow::Result<()> {
+        let known = self.record().lease_versions.remove(node);
+        let resource_version = match known {
+            Some(version) => version,
+            None => {
+                let request = http::Request::get(format!("{}/{node}", Kind::Lease.path())).body(Vec::new())?;
+                self.send(client, request).await?
+            }
+        };
+        let lease = objects::lease(node, &resource_version);
+        let resource_version = self.write(client, Method::PUT, Kind::Lease, node, lease).await?;
+        self.record().lease_versions.insert(node.to_owned(), resource_version);
+        Ok(())
+    }
+
+    async fn create_pod(&self, client: &Client, node: u32) -> anyhow::Result<String> {
+        let name = format!(
+            "shop-7d9f8c6b5d-{:08x}",
+            self.next_number().wrapping_mul(0x9e37_79b1) as u32
+        );
+        let pod = objects::pod(&self.node_name(node));
+        self.write(client, Method::POST, Kind::Pod, &name, pod).await?;
+        Ok(name)
+    }
+
+    /// Creates a pod, changes it twice, and deletes it.
+    async fn run_pod(&self, client: &Client, node: u32) -> anyhow::Result<()> {
+        let name = self.create_pod(client, node).await?;
+        for method in [Method::PATCH, Method::PATCH, Method::DELETE] {
+            sleep(POD_STEP).await;
+            self.write(client, method, Kind::Pod, &name, json!({})).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends and records a write. Returns the new resource version.
+    async fn write(
+        &self,
+        client: &Client,
+        method: Method,
+        kind: Kind,
+        name: &str,
+        mut body: Value,
+    ) -> anyhow::Result<String> {
+        let state: State = (method != Method::DELETE).then(|| self.next_number());
+        match state {
+            Some(version) => {
+                body["metadata"]["name"] = name.into();
+                body["metadata"]["annotations"][VERSION] = version.to_string().into();
+            }
+            None => body["gracePeriodSeconds"] = 0.into(),
+        }
+        let path = match method {
+            Method::POST => kind.path().to_owned(),
+            _ => format!("{}/{name}", kind.path()),
+        };
+        let content_type = match method {
+            Method::PATCH => "application/merge-patch+json",
+            _ => "application/json",
+        };
+        let request = http::Request::builder()
+            .method(method)
+            .uri(path)
+            .header("content-type", content_type);
+        let result = self.send(client, request.body(body.to_string().into_bytes())?).await;
+        self.record().ledger.record(kind, name, state, result.is_ok());
+        result
+    }
+
+    /// Returns the object's resource version. It is empty if a read finds no object.
+    async fn send(&self, client: &Client, request: http::Request<Vec<u8>>) -> anyhow::Result<String> {
+        let (is_read, started) = (request.method() == Method::GET, Instant::now());
+        let result = match timeout(RENEWAL_INTERVAL, client.request::<PartialObjectMeta>(request)).await {
+            Ok(Ok(object)) => Ok(object.metadata.resource_version.unwrap_or_default()),
+            Ok(Err(kube::Error::Api(status))) if is_read && status.is_not_found() => Ok(String::new()),
+            Ok(Err(error)) => Err(anyhow::Error::from(error)),
+            Err(elapsed) => Err(elapsed.into()),
+        };
+        match &result {
+            Ok(_) => self.record().calls.times.push(started.elapsed()),
+            Err(error) => self.record().calls.errors.push(error.to_string()),
+        }
+        result
+    }
+}
+
+/// Discards the events. The API server ends a watch that falls behind, and clients then open another.
+async fn watch(client: Client, kind: Kind) -> anyhow::Result<()> {
+    let path = format!(
+        "{}?watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan",
+        kind.path()
+    );
+    loop {
+        let request = http::Request::get(&path).header("accept", "application/vnd.kubernetes.protobuf");
+        if let Ok(events) = client.request_stream(request.body(Vec::new())?).await {
+            futures_util::io::copy_buf(events, &mut futures_util::io::sink())
+                .await
+                .ok();
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+}
