@@ -10,6 +10,7 @@
 mod client;
 pub mod codec;
 mod dial;
+mod failures;
 mod handler;
 mod incarnations;
 mod link;

@@ -23,6 +23,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 
 use super::dial::{self, Proxies};
+use super::failures::Failures;
 use super::incarnations;
 use super::pool::ConnectionPool;
 use super::protocol::{
@@ -56,6 +57,7 @@ pub struct PeerClient {
     /// Limit for connecting, and for waiting for a response.
     timeout: Duration,
     pool: ConnectionPool,
+    pub(super) failures: Failures,
     proxies: Proxies,
 }
 
@@ -82,6 +84,7 @@ impl PeerClient {
             tls,
             timeout: DEFAULT_TIMEOUT,
             pool: ConnectionPool::default(),
+            failures: Failures::default(),
             proxies: Proxies::from_environment(),
         }
     }

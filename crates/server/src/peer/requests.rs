@@ -32,14 +32,7 @@ pub struct Versions {
 impl PeerClient {
     /// Fetches the cluster ID and the members from another member.
     pub async fn fetch_members(&self, urls: &[String]) -> io::Result<(u64, Vec<Member>)> {
-        let mut last_error = no_urls();
-        for url in urls {
-            match self.fetch_members_from(url).await {
-                Ok(members) => return Ok(members),
-                Err(error) => last_error = error,
-            }
-        }
-        Err(last_error)
+        self.failures.try_each(urls, |url| self.fetch_members_from(url)).await
     }
 
     async fn fetch_members_from(&self, url: &str) -> io::Result<(u64, Vec<Member>)> {
@@ -199,14 +192,8 @@ impl PeerClient {
     async fn post(&self, urls: &[String], path: &str, body: Vec<u8>) -> io::Result<Response<Bytes>> {
         let headers = [("content-type", "application/protobuf")];
         let body = Bytes::from(body);
-        let mut result = Err(no_urls());
-        for url in urls {
-            result = self.call_pooled(Method::POST, url, path, &headers, body.clone()).await;
-            if result.is_ok() {
-                break;
-            }
-        }
-        result
+        let call = |url| self.call_pooled(Method::POST, url, path, &headers, body.clone());
+        self.failures.try_each(urls, call).await
     }
 
     /// Returns the response of the first URL that responds.
@@ -218,23 +205,13 @@ impl PeerClient {
         headers: &[(&'static str, &str)],
         body: Bytes,
     ) -> io::Result<Response<Bytes>> {
-        let mut last_error = no_urls();
-        for url in urls {
-            match self.call(method.clone(), url, path, headers, body.clone()).await {
-                Ok(response) => return Ok(response),
-                Err(error) => last_error = error,
-            }
-        }
-        Err(last_error)
+        let call = |url| self.call(method.clone(), url, path, headers, body.clone());
+        self.failures.try_each(urls, call).await
     }
 }
 
 fn body_text(response: &Response<Bytes>) -> String {
     String::from_utf8_lossy(response.body()).trim().to_owned()
-}
-
-fn no_urls() -> io::Error {
-    io::Error::other("the peer has no URLs")
 }
 
 fn internal(error: io::Error) -> Error {
