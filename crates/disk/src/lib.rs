@@ -6,6 +6,7 @@
 //! - Nothing is durable until [`File::sync_data`] (contents, length) or [`Disk::sync_dir`] (names) has returned `Ok`.
 //! - A failed sync is fatal to the process: the pages may look clean and still be lost. Never retry it.
 
+mod cached;
 pub mod memory;
 mod real;
 
@@ -13,6 +14,7 @@ use std::fmt::Debug;
 use std::io;
 use std::path::Path;
 
+pub use cached::without_waiting;
 pub use memory::{MemoryDisk, MemoryFile};
 pub use real::{RealDisk, RealFile, disable_sync};
 
@@ -68,7 +70,7 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
 
 /// An open file. Methods take `&self`, so that readers and one writer can share it.
 pub trait File: Debug + Send + Sync + 'static {
-    /// Reads up to `buf.len()` bytes at `offset`, fewer only at the end of the file.
+    /// Reads up to `buf.len()` bytes at `offset`, fewer only at the end of the file. Respects [`without_waiting`].
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Like [`File::read_at`], but from the device instead of the system's page cache, as far as the file system allows.
     fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {

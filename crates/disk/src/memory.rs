@@ -58,6 +58,7 @@ struct State {
     ignore_syncs: bool,
     ignored_syncs: u64,
     failed_syncs: u64,
+    is_cold: bool,
     bytes_read: u64,
     /// Whether a crash may leave a sector half old and half new.
     tear_sectors: bool,
@@ -112,6 +113,7 @@ impl MemoryDisk {
             ignore_syncs: false,
             ignored_syncs: 0,
             failed_syncs: 0,
+            is_cold: false,
             bytes_read: 0,
             tear_sectors: true,
             torn_sectors: 0,
@@ -178,6 +180,11 @@ impl MemoryDisk {
     /// If set, syncs return `Ok` without making anything durable.
     pub fn set_ignore_syncs(&self, ignore: bool) {
         self.state().ignore_syncs = ignore;
+    }
+
+    /// If set, every read needs the device, as [`without_waiting`](crate::without_waiting) sees it.
+    pub fn set_cold(&self, is_cold: bool) {
+        self.state().is_cold = is_cold;
     }
 
     /// Number of ignored syncs.
@@ -576,6 +583,9 @@ impl MemoryFile {
 impl File for MemoryFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut state = self.state()?;
+        if state.is_cold && !crate::cached::may_wait() {
+            return Err(crate::cached::miss());
+        }
         state.bytes_read += buf.len() as u64;
         let inode = state.inodes.get(&self.inode).ok_or(io::ErrorKind::NotFound)?;
         Ok(inode.live.read(buf, offset))

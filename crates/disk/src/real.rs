@@ -14,7 +14,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::{Disk, File, LockKind, Open};
+use crate::{Disk, File, LockKind, Open, cached};
 
 /// The file system of the operating system.
 #[derive(Debug, Clone, Copy, Default)]
@@ -128,6 +128,10 @@ impl File for RealFile {
     }
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        if !cached::may_wait() {
+            // Other errors occur again when the read is repeated.
+            return system::read_cached(&self.file, buf, offset).ok_or_else(cached::miss);
+        }
         let mut done = 0;
         while done < buf.len() {
             match self.file.read_at(&mut buf[done..], offset + done as u64) {
@@ -234,6 +238,21 @@ mod tests {
                 .try_lock(LockKind::Flock)
                 .is_err()
         );
+    }
+
+    #[test]
+    fn read_without_waiting_returns_the_data_or_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = RealDisk.open(&dir.path().join("f"), Open::CreateNew).unwrap();
+        file.write_all_at(&[7; 8192], 0).unwrap();
+        let read = |offset| {
+            let mut buf = [0; 4096];
+            file.read_exact_at(&mut buf, offset).map(|()| buf).ok()
+        };
+        // It depends on the file system whether the first read can succeed.
+        assert!(crate::without_waiting(|| read(100)).is_none_or(|buf| buf == Some([7; 4096])));
+        assert_eq!(crate::without_waiting(|| read(8000)), None);
+        assert_eq!(read(100), Some([7; 4096]));
     }
 
     #[test]

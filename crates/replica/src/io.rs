@@ -64,6 +64,8 @@ pub enum Input<D: Disk> {
     Persisted(PersistReport),
     /// A [`DatabaseJob`] has finished.
     Database(DatabaseReport<D>),
+    /// The job of [`Output::Prefetch`] has finished.
+    Prefetched,
     /// Messages to this member were dropped.
     Unreachable(u64),
     /// This member's process appears to have exited. A wrong report can cause an election, but is safe.
@@ -96,6 +98,8 @@ pub enum Output<D: Disk> {
     Persist(PersistJob),
     /// Run this job on any thread, one at a time and in order; return [`Input::Database`].
     Database(DatabaseJob<D>),
+    /// Run this job on a thread that may wait for the disk; return [`Input::Prefetched`]. No entry is applied meanwhile.
+    Prefetch(state_machine::txn::Prefetch),
     /// Send these to the members that they name.
     Send(Vec<Message>),
     /// Send a `MsgSnap` and then the database as of its index; return [`Input::SnapshotSent`].

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mutant::Bug;
 use prost::Message as _;
-use proto::raftpb::Entry;
+use proto::raftpb::{ConfChange, Entry, EntryType};
 use state_machine::Uptime;
 
 /// Where a proposal may be appended.
@@ -52,6 +52,8 @@ struct InFlight {
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
     queued: VecDeque<Proposal>,
+    /// Membership changes and their deadlines. They are sent once.
+    changes: VecDeque<(ConfChange, Uptime)>,
     /// By request id.
     in_flight: BTreeMap<u64, InFlight>,
     created: u64,
@@ -70,6 +72,18 @@ impl Proposals {
         });
     }
 
+    pub fn push_change(&mut self, change: ConfChange, deadline: Uptime) {
+        self.changes.push_back((change, deadline));
+    }
+
+    pub fn next_change(&self) -> Option<&ConfChange> {
+        self.changes.front().map(|(change, _)| change)
+    }
+
+    pub fn mark_change_sent(&mut self) {
+        self.changes.pop_front();
+    }
+
     pub fn queued(&self) -> impl Iterator<Item = &Bytes> {
         self.queued.iter().map(|proposal| &proposal.data)
     }
@@ -83,6 +97,7 @@ impl Proposals {
     /// Drops the queued proposals that must not be sent now. `leads` is the term that this member leads. Forwarded proposals are passed on
     /// only within `relay_time` of their arrival.
     pub fn drop_stale(&mut self, leads: Option<u64>, relay_time: Duration, now: Uptime) {
+        self.changes.retain(|(_, deadline)| now < *deadline);
         self.queued.retain(|proposal| {
             let is_in_scope = match proposal.scope {
                 Scope::Term(term) => leads == Some(term),
@@ -97,6 +112,7 @@ impl Proposals {
     pub fn cancel(&mut self, id: u64) {
         let was_sent = !mutant::planted(Bug::RetryCancelledProposals) && self.in_flight.remove(&id).is_some();
         if !was_sent {
+            self.changes.retain(|(change, _)| change.id != id);
             self.queued.retain(|proposal| proposal.scope != Scope::Awaited(id));
         }
     }
@@ -119,7 +135,7 @@ impl Proposals {
     pub fn observe_committed(&mut self, entries: &[Entry]) {
         for entry in entries.iter().filter(|entry| entry.r#type == 0) {
             if !self.in_flight.is_empty()
-                && let Some(id) = request_id(&entry.data)
+                && let Some(id) = request_id(entry)
             {
                 self.in_flight.remove(&id);
             }
@@ -172,8 +188,8 @@ impl Proposals {
     }
 }
 
-/// Reads `header.ID` of an encoded `InternalRaftRequest`, and skips all other fields.
-pub fn request_id(data: &[u8]) -> Option<u64> {
+/// The id of an entry's request or membership change. Skips all other fields of a request.
+pub fn request_id(entry: &Entry) -> Option<u64> {
     #[derive(prost::Message)]
     struct Request {
         #[prost(message, optional, tag = "100")]
@@ -184,5 +200,9 @@ pub fn request_id(data: &[u8]) -> Option<u64> {
         #[prost(uint64, tag = "1")]
         id: u64,
     }
-    Some(Request::decode(data).ok()?.header?.id)
+    match entry.r#type() {
+        EntryType::EntryNormal => Some(Request::decode(&*entry.data).ok()?.header?.id),
+        EntryType::EntryConfChange => Some(ConfChange::decode(&*entry.data).ok()?.id),
+        EntryType::EntryConfChangeV2 => None,
+    }
 }

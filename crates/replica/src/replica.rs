@@ -95,6 +95,8 @@ pub struct Replica<D: Disk> {
     outputs: VecDeque<Output<D>>,
     /// Results of clients' proposals that are not in an output yet.
     results: Vec<(u64, Result<Response, Error>)>,
+    /// The entry that is being applied waits for [`Input::Prefetched`].
+    is_prefetching: bool,
     /// Proposals of this member itself, by request id.
     internal_proposals: BTreeMap<u64, InternalProposal>,
     /// Messages that leave at the end of [`Replica::decide`].
@@ -171,6 +173,7 @@ impl<D: Disk> Replica<D> {
             stage: Stage::default(),
             outputs: VecDeque::new(),
             results: Vec::new(),
+            is_prefetching: false,
             internal_proposals: BTreeMap::new(),
             messages: Vec::new(),
             acks: AckFilter::default(),
@@ -195,18 +198,12 @@ impl<D: Disk> Replica<D> {
             Input::Message(message) => self.receive(message, now)?,
             Input::Propose(proposal) => self.queue_own(proposal, now),
             Input::Cancel(id) => self.proposals.cancel(id),
-            Input::ProposeConfChange(change) => {
-                let id = change.id;
-                if let Err(error) = self.raft.propose_conf_change(change) {
-                    let result = Err(Error::Other(error.to_string()));
-                    ignore_rejection(Err(error))?;
-                    self.outputs.push_back(Output::Configured { id, result });
-                }
-            }
+            Input::ProposeConfChange(change) => self.proposals.push_change(change, now + self.config.request_timeout()),
             Input::Read(number) => self.reads.add(number),
             Input::ConfirmLeadership(time) => self.evidence.request_confirmation(time),
             Input::Persisted(report) => self.persisted(report, now)?,
             Input::Database(report) => self.database_job_done(report, now)?,
+            Input::Prefetched => self.prefetched(),
             Input::Unreachable(id) => self.raft.report_unreachable(id)?,
             Input::PeerGone(id) => self.peer_gone(id)?,
             Input::SnapshotSent { member_id, ok } => self.snapshot_sent(member_id, ok, now)?,

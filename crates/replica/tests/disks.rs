@@ -5,8 +5,9 @@ mod world;
 use std::path::Path;
 
 use disk::MemoryDisk;
+use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use proto::raftpb::MessageType;
-use replica::{Config, Replica, Start};
+use replica::{Config, Input, Replica, Start};
 use world::World;
 
 /// Ticks of an election timeout.
@@ -151,6 +152,38 @@ fn leader_with_hanging_database_hands_over() {
     assert!(!world.node(old).replica.is_leader());
     let new = world.leader().expect("another leader");
     world.must_put(new, "after", "1");
+}
+
+#[test]
+fn leader_with_hanging_reads_hands_over_and_applies_the_entry_later() {
+    let mut world = World::new(3, 36, |config| config.state.backend.file.cache_bytes = 0);
+    let old = world.elect();
+    world.must_put(old, "k", "kept");
+    world.ticks(3);
+    world.nodes[&old].disk.set_cold(true);
+    let put = PutRequest {
+        key: "k".into(),
+        ignore_value: true,
+        ..PutRequest::default()
+    };
+    let id = world.propose(
+        old,
+        InternalRaftRequest {
+            put: Some(put),
+            ..Default::default()
+        },
+    );
+    world.ticks(TIMEOUT / 2);
+    assert_eq!(world.leader(), Some(old));
+    world.ticks(TIMEOUT);
+    assert!(world.leader().is_some_and(|new| new != old));
+    assert!(!world.node(old).results.contains_key(&id));
+
+    world.node(old).prefetch.take().expect("the entry waits").run();
+    world.feed(old, Input::Prefetched);
+    assert!(world.node(old).results[&id].is_ok());
+    assert_eq!(world.get(old, "k").as_deref(), Some("kept"));
+    world.assert_same();
 }
 
 /// Reads, writes and restarts continue with what is left.

@@ -54,3 +54,30 @@ fn nobody_confirms_a_change_while_the_leader_syncs_its_commit() {
     world.pump();
     assert!(world.node(follower).configured[&id].is_ok());
 }
+
+#[test]
+fn change_waits_for_a_leader_unless_it_is_cancelled() {
+    for is_cancelled in [false, true] {
+        let mut world = World::new(3, 1, |_| {});
+        let leader = world.elect();
+        let followers: Vec<u64> = world.ids().into_iter().filter(|id| *id != leader).collect();
+        let (at, victim) = (followers[0], followers[1]);
+        world.cut.insert(at);
+        world.ticks(25);
+        assert_eq!(world.node(at).replica.leader(), 0);
+        let id = remove(&mut world, at, victim);
+        if is_cancelled {
+            world.feed(at, Input::Cancel(id));
+        }
+        world.cut.clear();
+        world.ticks(5);
+        assert_eq!(
+            world.node(at).configured.get(&id).map(Result::is_ok),
+            (!is_cancelled).then_some(true)
+        );
+        assert_eq!(
+            world.node(leader).replica.members().len(),
+            if is_cancelled { 3 } else { 2 }
+        );
+    }
+}

@@ -184,7 +184,7 @@ fn remedy(damage: Damage, salvage: &str) -> Option<String> {
         return None;
     };
     let mut remedy = format!(
-        "if no other member has the data, run `{salvage}`, which changes nothing and reports what is lost, and then `etcdutl snapshot \
+        "if no other member has the data, run `{salvage}` (Quorate's etcdutl), which changes nothing and reports what is lost, and then `etcdutl snapshot \
          restore` with that file or a backup"
     );
     if part == Part::Database {

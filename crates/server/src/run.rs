@@ -93,7 +93,7 @@ pub fn start(
     let stopping = threads::Stopping::new(shared.status.waiting_for_space.clone());
     let log = threads::start_log_writer(writer, sender.clone(), settings.metrics.clone(), stopping.clone())?;
     let metrics = settings.metrics.clone();
-    let database = threads::start_database_writer(sender, metrics, database_jobs.clone(), stopping.clone())?;
+    let database = threads::start_database_writer(sender.clone(), metrics, database_jobs.clone(), stopping.clone())?;
     let watches = threads::WatchThread::start(replica.state().store().watch_hub(), settings.clock)?;
     let (exit, exited) = oneshot::channel();
     let mut run_loop = RunLoop {
@@ -105,6 +105,8 @@ pub fn start(
         drain: Drain::default(),
         replica,
         commands,
+        sender,
+        runtime: runtime.clone(),
         shared,
         peers,
         settings,
@@ -190,6 +192,8 @@ enum Progress {
 struct RunLoop {
     replica: Replica<RealDisk>,
     commands: mpsc::Receiver<Command>,
+    sender: CommandSender,
+    runtime: tokio::runtime::Handle,
     shared: Arc<Shared>,
     peers: Arc<dyn PeerSender>,
     settings: Settings,
@@ -300,10 +304,11 @@ impl RunLoop {
                 self.feed(Input::Cancel(id))?;
             }
         }
-        self.drain.tick(self.waiters.finished_requests());
-        let refuses = if is_removed || self.drain.is_active(now) {
+        self.drain.tick(self.waiters.finished_requests(), now);
+        let is_draining = self.drain.is_active(now, self.shared.limits.election_timeout);
+        let refuses = if is_removed {
             Refusal::Everything
-        } else if stalled && !self.replica.is_leader() && self.replica.leader() != 0 {
+        } else if is_draining || (stalled && !self.replica.is_leader() && self.replica.leader() != 0) {
             Refusal::AllButRenewals
         } else {
             Refusal::Nothing

@@ -7,6 +7,7 @@
 //! - Servers validate requests with the functions in [`check`]; execution also handles requests that were not
 //!   validated.
 
+mod budget;
 mod check;
 mod compare;
 mod cost;
@@ -20,6 +21,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{PutRequest, PutResponse, ResponseHeader, ResponseOp, TxnRequest, TxnResponse};
 
+pub use budget::{Budget, Prefetch, STEP_WORK};
 pub use check::{
     check_delete_range, check_put, check_range, check_range_stream, check_txn, is_read_only, is_serializable,
 };
@@ -37,74 +39,34 @@ use plan::{Plan, Step};
 /// Returns whether a lease exists.
 pub type LeaseExists<'a> = &'a dyn Fn(i64) -> bool;
 
-/// The work that one step may do, in keys. This takes a few milliseconds.
-pub const STEP_WORK: usize = 1024;
-
-/// The work that is left in a step.
-#[derive(Debug)]
-pub struct Budget(usize);
-
-impl Budget {
-    pub fn new(work: usize) -> Budget {
-        Budget(work)
-    }
-
-    pub fn left(&self) -> usize {
-        self.0
-    }
-
-    pub fn is_spent(&self) -> bool {
-        self.0 == 0
-    }
-
-    pub fn spend(&mut self, work: usize) {
-        self.0 = self.0.saturating_sub(work);
-    }
+/// Whether a put reads the key's previous value. Otherwise [`put`] can execute it.
+pub(crate) fn reads_previous(request: &PutRequest) -> bool {
+    request.ignore_value || request.ignore_lease || request.prev_kv
 }
 
-/// Executes a put.
+/// Executes a put that reads nothing.
 ///
 /// # Errors
-/// [`Error::LeaseNotFound`], [`Error::KeyNotFound`], [`Error::Storage`]. Nothing changes in these cases.
-pub fn put<D: Disk>(
+/// [`Error::LeaseNotFound`]. Nothing changes then.
+pub(crate) fn put<D: Disk>(
     write: &mut WriteTxn<'_, D>,
     request: &PutRequest,
     leases: LeaseExists<'_>,
     budget: &mut Budget,
 ) -> Result<PutResponse, Error> {
     // Fast path: most puts need no view.
-    if request.lease != 0 || request.ignore_value || request.ignore_lease {
+    if request.lease != 0 {
         plan::check_put(&write.view(), request, leases)?;
     }
-    execute_put(write, request, budget)
+    Ok(write_value(write, request.clone(), budget))
 }
 
-fn execute_put<D: Disk>(
-    write: &mut WriteTxn<'_, D>,
-    request: &PutRequest,
-    budget: &mut Budget,
-) -> Result<PutResponse, Error> {
-    let previous = match request.ignore_value || request.ignore_lease || request.prev_kv {
-        true => write.get(&request.key)?,
-        false => None,
-    };
-    // The key existed before the transaction. If that has deleted it, which servers reject, the defaults are empty.
-    let (mut value, mut lease) = (request.value.clone(), request.lease);
-    if request.ignore_value {
-        value = previous.as_ref().map(|kv| kv.value.clone()).unwrap_or_default();
+fn write_value<D: Disk>(write: &mut WriteTxn<'_, D>, request: PutRequest, budget: &mut Budget) -> PutResponse {
+    budget.spend(work(1, request.value.len() as u64));
+    PutResponse {
+        header: header(write.put(request.key, request.value, request.lease)),
+        prev_kv: None,
     }
-    if request.ignore_lease {
-        lease = previous.as_ref().map(|kv| kv.lease).unwrap_or_default();
-    }
-    budget.spend(work(
-        1,
-        (value.len() + previous.as_ref().map_or(0, |kv| kv.value.len())) as u64,
-    ));
-    let revision = write.put(request.key.clone(), value, lease);
-    Ok(PutResponse {
-        header: header(revision),
-        prev_kv: previous.filter(|_| request.prev_kv),
-    })
 }
 
 /// Executes a whole transaction, including its reads.

@@ -327,6 +327,10 @@ impl Load<'_> {
         match output {
             Output::Persist(job) => self.log.send(job).unwrap_or_default(),
             Output::Database(job) => self.database.send(job).unwrap_or_default(),
+            Output::Prefetch(job) => {
+                job.run();
+                self.feed(Input::Prefetched)?;
+            }
             Output::Defragmented(result) => result.map_err(Failure::Io)?,
             Output::ReadsReady(_) if self.next.is_none() => {
                 let revision = check(&self.replica, self.arguments)?;

@@ -1,12 +1,14 @@
 //! File operations that only Linux has.
 
 use std::fs::{File, OpenOptions};
-use std::io;
+use std::io::{self, IoSliceMut};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, FcntlArg, PosixFadviseAdvice, fcntl, posix_fadvise};
+use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
+use rustix::io::{ReadWriteFlags, preadv2};
 
 /// Direct I/O needs buffers, offsets and lengths that are multiples of the device's block size.
 const DIRECT_ALIGNMENT: usize = 4096;
@@ -29,6 +31,18 @@ pub fn read_direct(file: &File, buf: &mut [u8], offset: u64) -> io::Result<()> {
     direct.read_exact_at(aligned, offset - skipped as u64)?;
     buf.copy_from_slice(&aligned[skipped..][..buf.len()]);
     Ok(())
+}
+
+/// Fills the buffer from the page cache, or returns `None`. Not every file system supports that: ext4, XFS and Btrfs do.
+pub fn read_cached(file: &File, buf: &mut [u8], offset: u64) -> Option<usize> {
+    let len = buf.len();
+    let read = match preadv2(file, &mut [IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT) {
+        Err(rustix::io::Errno::NOTSUP) if fstatfs(file).ok()?.filesystem_type() == TMPFS_MAGIC => {
+            file.read_at(buf, offset).ok()?
+        }
+        read => read.ok()?,
+    };
+    (read == len).then_some(len)
 }
 
 pub fn evict(file: &File, offset: u64, len: u64) {

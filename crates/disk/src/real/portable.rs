@@ -7,6 +7,10 @@ pub fn read_direct(_file: &File, _buf: &mut [u8], _offset: u64) -> io::Result<()
     Err(io::ErrorKind::Unsupported.into())
 }
 
+pub fn read_cached(_file: &File, _buf: &mut [u8], _offset: u64) -> Option<usize> {
+    None
+}
+
 pub fn evict(_file: &File, _offset: u64, _len: u64) {}
 
 pub fn allocate(_file: &File, _len: u64) -> io::Result<()> {

@@ -6,6 +6,7 @@ use state_machine::{ApplyOutcome, Error, Uptime};
 
 use super::Replica;
 use crate::error::Fatal;
+use crate::io::Output;
 use crate::observer::Work;
 
 /// The work after which a round applies no further entry.
@@ -35,7 +36,7 @@ impl<D: Disk> Replica<D> {
         };
         let next = task.entries.as_slice().first().map(|entry| entry.index);
         let is_withheld = next.is_some() && next == self.withheld_change();
-        self.state.is_applying() || !(is_withheld || self.state.backend().is_full())
+        !self.is_prefetching && (self.state.is_applying() || !(is_withheld || self.state.backend().is_full()))
     }
 
     /// Applies up to `budget` entries, fewer if they need much work or the database cannot keep up. A long entry takes several calls.
@@ -55,13 +56,16 @@ impl<D: Disk> Replica<D> {
             // The database cannot commit a partly applied entry, so that one continues even if the database is full.
             let continues = self.state.is_applying();
             let is_withheld = withheld == Some(task.entries.as_slice()[0].index);
-            let must_wait = is_withheld || work >= ROUND_WORK || (!continues && self.state.backend().is_full());
+            let must_wait = is_withheld
+                || self.is_prefetching
+                || work >= ROUND_WORK
+                || (!continues && self.state.backend().is_full());
             if budget != usize::MAX && (left == 0 || must_wait) {
                 break;
             }
             let entry = task.entries.as_slice()[0].clone();
             match entry.r#type {
-                0 => work += self.apply_normal(&entry, now)?,
+                0 => work += self.apply_normal(&entry, budget == usize::MAX, now)?,
                 _ => self.apply_conf_change(&entry)?,
             }
             if !self.state.is_applying() {
@@ -79,7 +83,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Runs one step of an entry, and returns its work.
-    fn apply_normal(&mut self, entry: &Entry, now: Uptime) -> Result<usize, Fatal> {
+    fn apply_normal(&mut self, entry: &Entry, may_wait: bool, now: Uptime) -> Result<usize, Fatal> {
         if let Some(observer) = &self.config.observer
             && !self.state.is_applying()
         {
@@ -88,6 +92,10 @@ impl<D: Disk> Replica<D> {
         let step = self.state.apply_step(entry, now, |id| self.ids.is_own(id))?;
         if let Some(applied) = step.outcome {
             self.entry_applied(entry, applied, now);
+        }
+        if let Some(prefetch) = step.prefetch.filter(|_| !may_wait) {
+            self.is_prefetching = true;
+            self.outputs.push_back(Output::Prefetch(prefetch));
         }
         Ok(step.work)
     }

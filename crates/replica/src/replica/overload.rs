@@ -86,7 +86,8 @@ impl<D: Disk> Replica<D> {
         let log_moves = self.jobs_persisted == self.jobs_created || self.jobs_persisted > overload.persisted;
         overload.persisted = self.jobs_persisted;
         overload.log_hangs = if log_moves { 0 } else { overload.log_hangs + 1 };
-        let apply_moves = !applies_slowly || applied > overload.applied || self.state.is_applying();
+        let is_waiting = self.is_prefetching || (applies_slowly && !self.state.is_applying());
+        let apply_moves = !is_waiting || applied > overload.applied;
         overload.applied = applied;
         overload.apply_hangs = if apply_moves { 0 } else { overload.apply_hangs + 1 };
         if log_moves {
@@ -99,6 +100,11 @@ impl<D: Disk> Replica<D> {
             self.hand_over_if_disk_hangs()?;
         }
         Ok(())
+    }
+
+    pub(super) fn prefetched(&mut self) {
+        self.is_prefetching = false;
+        self.overload.apply_hangs = 0;
     }
 
     fn hand_over_if_disk_hangs(&mut self) -> Result<(), Fatal> {

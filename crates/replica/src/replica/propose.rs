@@ -4,7 +4,7 @@
 
 use disk::Disk;
 use mutant::Bug;
-use proto::raftpb::Entry;
+use proto::raftpb::{ConfChange, Entry};
 use state_machine::Uptime;
 
 use super::{Replica, ignore_rejection};
@@ -40,15 +40,38 @@ impl<D: Disk> Replica<D> {
     }
 
     pub(super) fn can_propose(&self) -> bool {
-        let is_held = self.proposals_blocked || self.holds_proposals() || self.is_resuming();
-        !is_held && self.leader() != raft::NONE && self.proposals.are_due(self.term())
+        self.has_due_requests() || self.due_change().is_some()
+    }
+
+    fn can_reach_leader(&self) -> bool {
+        !self.proposals_blocked && !self.is_resuming() && self.leader() != raft::NONE
+    }
+
+    fn has_due_requests(&self) -> bool {
+        self.proposals.are_due(self.term()) && self.can_reach_leader() && !self.holds_proposals()
+    }
+
+    fn due_change(&self) -> Option<&ConfChange> {
+        self.proposals.next_change().filter(|_| self.can_reach_leader())
+    }
+
+    /// Leadership is being transferred, for example: proposals wait as they do without a leader.
+    fn block_proposals(&mut self, error: raft::Error) -> Result<(), Fatal> {
+        self.proposals_blocked = true;
+        ignore_rejection(Err(error))
     }
 
     /// Proposes all waiting requests at once: one append, one write, one message per peer.
     pub(super) fn propose(&mut self, now: Uptime) -> Result<(), Fatal> {
         let (term, is_leader) = (self.term(), self.is_leader());
         self.drop_stale_proposals(now);
-        if !self.can_propose() {
+        while let Some(change) = self.due_change().cloned() {
+            match self.raft.propose_conf_change(change) {
+                Ok(()) => self.proposals.mark_change_sent(),
+                Err(error) => self.block_proposals(error)?,
+            }
+        }
+        if !self.has_due_requests() {
             return Ok(());
         }
         let data = self.proposals.queued().cloned();
@@ -63,11 +86,7 @@ impl<D: Disk> Replica<D> {
                 let is_bound = is_leader || mutant::planted(Bug::RetryUnboundProposals);
                 self.proposals.mark_sent(is_bound.then_some(term));
             }
-            Err(error) => {
-                ignore_rejection(Err(error))?;
-                // Leadership is being transferred, for example: they wait as they do without a leader.
-                self.proposals_blocked = true;
-            }
+            Err(error) => self.block_proposals(error)?,
         }
         Ok(())
     }

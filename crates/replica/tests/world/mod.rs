@@ -33,6 +33,8 @@ pub struct Running {
     pub jobs: Vec<PersistJob>,
     /// Jobs that have not run yet. On slow disks only [`World::commit`] runs them.
     pub commits: VecDeque<DatabaseJob<MemoryDisk>>,
+    /// Only a test runs it.
+    pub prefetch: Option<replica::state_machine::txn::Prefetch>,
     pub results: BTreeMap<u64, ProposalResult>,
     pub configured: BTreeMap<u64, Result<Vec<Member>, Error>>,
     /// Proposals whose outcome is unknown.
@@ -166,6 +168,7 @@ impl World {
             writer,
             jobs: Vec::new(),
             commits: VecDeque::new(),
+            prefetch: None,
             results: BTreeMap::new(),
             configured: BTreeMap::new(),
             unknown: Vec::new(),
@@ -238,6 +241,7 @@ impl World {
         match output {
             Output::Persist(job) => self.node(id).jobs.push(job),
             Output::Database(job) => self.node(id).commits.push_back(job),
+            Output::Prefetch(job) => self.node(id).prefetch = Some(job),
             Output::Send(messages) => {
                 assert!(messages.iter().all(|message| message.to != id));
                 self.queue.extend(messages);

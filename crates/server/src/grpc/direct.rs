@@ -191,7 +191,7 @@ impl DirectCalls {
                     let call = PendingCall { stream, call, permit };
                     self.pending.add_read(PendingRead { call, caller, request });
                 }
-                None => self.range(stream, call, &caller, &request, http),
+                None => self.range(stream, call, caller, request, http),
             }
         } else {
             self.pass_on(stream, metadata, request);
@@ -199,16 +199,28 @@ impl DirectCalls {
         Ok(())
     }
 
-    fn range(&self, stream: u32, call: Call, caller: &Caller, request: &RangeRequest, http: &mut Connection) {
-        match self.api.member.range_now(call.started(), caller, request) {
-            Ok(response) => {
+    fn range(&mut self, stream: u32, call: Call, caller: Caller, request: RangeRequest, http: &mut Connection) {
+        match self.api.member.range_now(call.started(), &caller, &request) {
+            Some(Ok(response)) => {
                 self.api
-                    .origin(caller)
+                    .origin(&caller)
                     .inspect(|origin| origin.reads(request.operation()));
                 self.respond(stream, call, &response, http);
             }
-            Err(error) => self.reject(stream, call, error, http),
+            Some(Err(error)) => self.reject(stream, call, error, http),
+            None => self.continue_on_task(stream, |api, sender| {
+                write::range_later(api, call, caller, request, sender)
+            }),
         }
+    }
+
+    fn continue_on_task<F>(&mut self, stream: u32, rest: impl FnOnce(Arc<Api>, Sender) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let inbox = self.parts.clone();
+        let task = tokio::spawn(rest(self.api.clone(), Sender { stream, inbox }));
+        self.passed_on.insert(stream, AbortOnDropHandle::new(task));
     }
 
     fn respond(&self, stream: u32, mut call: Call, message: &(impl Message + Billable), http: &mut Connection) {
@@ -229,16 +241,14 @@ impl DirectCalls {
 
     /// Lets the service handle a call, on a task of its own.
     fn pass_on<R: Unary>(&mut self, stream: u32, metadata: &Metadata, request: R) {
-        let (api, metadata, inbox) = (self.api.clone(), metadata.clone(), self.parts.clone());
-        let task = tokio::spawn(async move {
-            let sender = Sender { stream, inbox };
+        let metadata = metadata.clone();
+        self.continue_on_task(stream, |api, sender| async move {
             let result = match api.serve(metadata, request).await {
                 Ok(response) => R::send_response(response.into_inner(), &api.member, &sender).await,
                 Err(status) => return sender.send(Part::Rejected(status)),
             };
             sender.send(Part::End(result));
         });
-        self.passed_on.insert(stream, AbortOnDropHandle::new(task));
     }
 
     fn on_completion(&mut self, completion: Completion, http: &mut Connection) {
@@ -260,7 +270,7 @@ impl DirectCalls {
                 for PendingRead { call, caller, request } in self.pending.take_reads(id) {
                     let PendingCall { stream, call, permit } = call;
                     match &result {
-                        Ok(()) => self.range(stream, call, &caller, &request, http),
+                        Ok(()) => self.range(stream, call, caller, request, http),
                         Err(error) => self.reject(stream, call, error.clone(), http),
                     }
                     drop(permit);

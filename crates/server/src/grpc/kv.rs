@@ -20,7 +20,7 @@ use super::call::status;
 use super::generator::Generator;
 use super::limits::{Billable, patience, settle};
 use super::method::Method;
-use super::propose::{propose, unexpected};
+use super::propose::unexpected;
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
 use crate::handle::{Error, Response as Applied};
@@ -162,8 +162,9 @@ impl Api {
     /// Adds the deferred reads and the header to the response to a deletion or a transaction.
     pub(super) async fn complete(&self, response: Applied) -> Result<Applied, Error> {
         let mut response = self.member.complete(response).await?;
-        if let Applied::DeleteRange(DeleteRangeResponse { header, .. }) | Applied::Txn(TxnResponse { header, .. }) =
-            &mut response
+        if let Applied::Put(PutResponse { header, .. })
+        | Applied::DeleteRange(DeleteRangeResponse { header, .. })
+        | Applied::Txn(TxnResponse { header, .. }) = &mut response
         {
             self.member.fill_header(header);
         }
@@ -192,7 +193,14 @@ impl Execute for PutRequest {
     type Response = PutResponse;
 
     async fn execute(self, api: &Api, caller: &Caller) -> Result<PutResponse, Error> {
-        propose!(api, caller, Put, put: self)
+        let request = InternalRaftRequest {
+            put: Some(self),
+            ..InternalRaftRequest::default()
+        };
+        match api.write("Put", caller, request).await? {
+            Applied::Put(response) => Ok(response),
+            other => Err(unexpected(&other)),
+        }
     }
 }
 

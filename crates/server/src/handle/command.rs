@@ -76,6 +76,7 @@ pub enum Command {
     Versions(Vec<(u64, Option<String>)>),
     Persisted(Result<PersistReport, Fatal>),
     Database(Result<DatabaseReport<RealDisk>, Fatal>),
+    Prefetched,
     Stop,
 }
 

@@ -31,7 +31,7 @@ impl Handle {
     }
 
     /// Hands over the leadership, sends clients to other members, and waits until their requests are finished. Clients are accepted
-    /// again after the request timeout.
+    /// again an election timeout later.
     pub async fn drain(&self) -> Result<(), Error> {
         tracing::info!("draining clients before this member is removed");
         // A slow transfer must leave time to send the clients elsewhere.

@@ -173,7 +173,19 @@ impl Handle {
     /// learner readiness); every member repeats those that depend on the membership when it applies the change.
     pub async fn propose_conf_change(&self, mut change: ConfChange) -> Result<Vec<Member>, Error> {
         change.id = self.next_id();
-        let members = self.request(|reply| Command::ProposeConfChange { change, reply }).await;
+        let mut cancel = CancelOnDrop {
+            handle: self,
+            id: Some(change.id),
+        };
+        let Some(members) = self
+            .reply_in_time(|reply| Command::ProposeConfChange { change, reply })
+            .await
+        else {
+            self.shared.status.proposals_failed.fetch_add(1, Ordering::Relaxed);
+            // etcd has no timeout of its own here, and waits until the client's deadline.
+            return Err(Error::DeadlineExceeded);
+        };
+        cancel.id = None;
         members.inspect_err(|error| self.count_failed_proposal(error))
     }
 

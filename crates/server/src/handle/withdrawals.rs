@@ -29,7 +29,7 @@ impl Withdrawals {
         }
         let ids = self.ids.lock();
         if !ids.is_empty() {
-            let is_wanted = |entry: &Entry| replica::request_id(&entry.data).is_none_or(|id| !ids.contains(&id));
+            let is_wanted = |entry: &Entry| replica::request_id(entry).is_none_or(|id| !ids.contains(&id));
             message.entries.retain(is_wanted);
         }
         (!message.entries.is_empty()).then_some(message)

@@ -1,6 +1,6 @@
 //! Reads of the key space: ranges, read-only transactions and hashes.
 //!
-//! Invariant: reads that may take long run on threads of their own, never on the async threads.
+//! Invariant: reads that may take long, or that need the disk, run on threads of their own, never on the async threads.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,10 +42,29 @@ impl Member {
         self.finish_range(started, request, result)
     }
 
-    /// As [`Member::range`], for a short range that is serializable or already confirmed.
-    pub fn range_now(&self, started: Instant, caller: &Caller, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        let listing = self.finish_range(started, request, self.read_short(Some(caller), request))?;
-        Ok(listing.response)
+    /// As [`Member::range`], for a short range that is serializable or already confirmed. `None` if it needs the disk.
+    pub fn range_now(
+        &self,
+        started: Instant,
+        caller: &Caller,
+        request: &RangeRequest,
+    ) -> Option<Result<RangeResponse, Error>> {
+        let result = self.read_short(Some(caller), request).transpose()?;
+        Some(
+            self.finish_range(started, request, result)
+                .map(|listing| listing.response),
+        )
+    }
+
+    /// Serves a range that [`Member::range_now`] could not.
+    pub async fn range_later(
+        &self,
+        started: Instant,
+        caller: &Caller,
+        request: &RangeRequest,
+    ) -> Result<RangeResponse, Error> {
+        let result = self.read_long(Some(caller), request).await;
+        self.read_all(self.finish_range(started, request, result)?).await
     }
 
     /// The whole response, in memory.
@@ -115,17 +134,27 @@ impl Member {
         if !request.serializable {
             self.handle.read_barrier().await?;
         }
-        if is_short(request) {
-            return self.read_short(caller, request);
+        if is_short(request)
+            && let Some(listing) = self.read_short(caller, request)?
+        {
+            return Ok(listing);
         }
+        self.read_long(caller, request).await
+    }
+
+    async fn read_long(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<Listing<RealDisk>, Error> {
         let read = self.authorize_range(caller, request)?;
         let (kv, request) = (self.kv.clone(), request.clone());
         self.check_read(read, self.long_reads.run(move || kv.list(&request)).await?)
     }
 
-    fn read_short(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<Listing<RealDisk>, Error> {
+    /// `None` if the read needs the disk.
+    fn read_short(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<Option<Listing<RealDisk>>, Error> {
         let read = self.authorize_range(caller, request)?;
-        self.check_read(read, self.kv.range(request).map(Listing::from))
+        let result = disk::without_waiting(|| self.kv.range(request));
+        result
+            .map(|result| self.check_read(read, result.map(Listing::from)))
+            .transpose()
     }
 
     /// Without a caller, permissions are not checked.

@@ -1,7 +1,5 @@
 //! Handles the commands of [`Handle`](crate::handle::Handle) and the worker threads.
 
-use std::time::Instant;
-
 use replica::{Fatal, Input};
 
 use super::RunLoop;
@@ -40,7 +38,6 @@ impl RunLoop {
                 self.waiters.add_compaction(revision, reply);
                 Ok(())
             }
-            Command::ProposeConfChange { reply, .. } if reply.is_closed() => Ok(()),
             Command::ProposeConfChange { change, reply } => {
                 self.waiters.add_conf_change(change.id, reply);
                 self.feed(Input::ProposeConfChange(change))
@@ -58,8 +55,7 @@ impl RunLoop {
             Command::Unreachable(id) => self.feed(Input::Unreachable(id)),
             Command::PeerGone(id) => self.feed(Input::PeerGone(id)),
             Command::Drain { reply } => {
-                let until = Instant::now() + self.shared.limits.request_timeout;
-                self.drain.start(until, reply);
+                self.drain.start(reply);
                 Ok(())
             }
             Command::SnapshotSent { member_id, ok } => self.feed(Input::SnapshotSent { member_id, ok }),
@@ -88,6 +84,7 @@ impl RunLoop {
             Command::Versions(versions) => self.feed(Input::Versions(versions)),
             Command::Persisted(result) => self.feed(Input::Persisted(result?)),
             Command::Database(result) => self.feed(Input::Database(result?)),
+            Command::Prefetched => self.feed(Input::Prefetched),
             Command::Stop => Ok(()),
         }
     }

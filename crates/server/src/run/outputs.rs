@@ -11,7 +11,7 @@ use replica::Output;
 use replica::state_machine::membership;
 
 use super::{RunLoop, log_messages};
-use crate::handle::{Error, Leadership, Membership, OutgoingSnapshot};
+use crate::handle::{Command, Error, Leadership, Membership, OutgoingSnapshot};
 
 /// A removed member stops after this time, so that it can still inform the others of its removal.
 const REMOVED_DELAY: Duration = Duration::from_secs(1);
@@ -29,6 +29,13 @@ impl RunLoop {
             Output::Database(job) => {
                 self.database_jobs.fetch_add(1, Ordering::Relaxed);
                 self.database.send(job).ok();
+            }
+            Output::Prefetch(job) => {
+                let commands = self.sender.clone();
+                self.runtime.spawn_blocking(move || {
+                    job.run();
+                    commands.send(Command::Prefetched).ok();
+                });
             }
             Output::Send(messages) => {
                 // Lease lookups wait for this index, so it must cover everything that a follower may have applied.

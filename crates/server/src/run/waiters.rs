@@ -64,6 +64,7 @@ impl Waiters {
     /// The ticket stays, because the proposal may still be applied.
     pub fn cancel_proposal(&mut self, id: u64) {
         self.proposals.remove(&id);
+        self.conf_changes.remove(&id);
     }
 
     pub fn pending_proposals(&self) -> usize {

@@ -144,6 +144,7 @@ impl World {
     pub(crate) fn add_member(&mut self, id: u64, name: &str, start: Start) {
         let seed = self.random.any();
         let disk = MemoryDisk::new(seed);
+        disk.set_cold(seed % 2 == 1);
         let created = disk
             .create_dir_all(Path::new("/data"))
             .and_then(|()| disk.sync_dir(Path::new("/")));
@@ -223,7 +224,7 @@ impl World {
         config.state.backend.batch_bytes_max = world.batch_bytes as usize;
         config.state.backend.batch_ops_max = world.batch_ops;
         config.state.backend.file.page_size = world.page_size;
-        config.state.backend.file.cache_bytes = 256 << 10;
+        config.state.backend.file.cache_bytes = [0, 256 << 10, 256 << 10][(id % 3) as usize];
         config.state.backend.file.growth_bytes = 64 << 10;
         Some(config)
     }

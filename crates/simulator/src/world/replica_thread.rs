@@ -97,6 +97,7 @@ impl World {
         match output {
             Output::Persist(job) => self.queue_log_job(pid, job),
             Output::Database(job) => self.queue_database_job(pid, job),
+            Output::Prefetch(job) => self.prefetch(pid, job),
             Output::Send(messages) => {
                 for message in messages {
                     self.send(pid, message);
@@ -204,9 +205,15 @@ impl World {
         let Some(process) = self.process(pid.member) else {
             return;
         };
-        if let Some((client, turn)) = process.proposals.remove(&request) {
-            self.reply(client, turn, Reply::Applied(request, Box::new(result)));
-        }
+        let Some((client, turn)) = process.proposals.remove(&request) else {
+            return;
+        };
+        let result = match result.map(Response::complete) {
+            // The write was applied, but its reads have found damage.
+            Ok(Err(_)) => return self.request_timed_out(client, turn),
+            result => result.flatten(),
+        };
+        self.reply(client, turn, Reply::Applied(request, Box::new(result)));
     }
 
     /// Checks what a replica has done since the last call, before any other event runs.

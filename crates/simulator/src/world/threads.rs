@@ -2,6 +2,7 @@
 
 use disk::MemoryDisk;
 use replica::state_machine::mvcc::watch;
+use replica::state_machine::txn::Prefetch;
 use replica::{DatabaseJob, DatabaseReport, Fatal, Input, PersistJob, PersistReport};
 
 use super::{Event, MS, ProcessId, Time, World};
@@ -75,6 +76,16 @@ impl World {
             process.database_jobs.push_back(job);
         }
         self.schedule_database(pid);
+    }
+
+    pub(super) fn prefetch(&mut self, pid: ProcessId, job: Prefetch) {
+        job.run();
+        let hangs_until = self
+            .members
+            .get(&pid.member)
+            .map_or(0, |member| member.database_hangs_until);
+        let done = self.now.max(hangs_until) + self.disk_time(pid.member);
+        self.schedule_at(done, Event::Input(pid, Box::new(Input::Prefetched)));
     }
 
     fn schedule_database(&mut self, pid: ProcessId) {

@@ -71,10 +71,7 @@ impl Revocation {
 impl KeyChange {
     pub fn new(request: Op, responds: bool) -> KeyChange {
         let request = match request {
-            Op::RequestPut(put) => Kind::Put(pb::PutRequest {
-                prev_kv: put.prev_kv && responds,
-                ..put
-            }),
+            Op::RequestPut(put) if !txn::reads_previous(&put) => Kind::Put(put),
             other => Kind::Planned(Execution::new(other, responds)),
         };
         KeyChange {

@@ -1,6 +1,7 @@
 //! Applies an entry in steps of bounded work, so that the caller can send heartbeats in between.
 //!
 //! Invariants:
+//! - No step waits for a record on the disk, provided that the caller runs the prefetches.
 //! - Readers and watchers see the changes of an entry only after its last step.
 //! - Nothing is committed between the steps of an entry. After a crash, it is applied again from the start.
 
@@ -14,7 +15,7 @@ use crate::auth::AuthInfo;
 use crate::error::Error;
 use crate::lease::Uptime;
 use crate::machine::StateMachine;
-use crate::txn::Budget;
+use crate::txn::{Budget, Prefetch};
 
 /// The result of [`StateMachine::apply_step`].
 #[derive(Debug)]
@@ -23,6 +24,8 @@ pub struct ApplyStep {
     pub outcome: Option<ApplyOutcome>,
     /// The work that was done, in the unit of [`Config::step_work`](crate::Config::step_work).
     pub work: usize,
+    /// The next step waits for the disk unless this has run, which should happen on another thread.
+    pub prefetch: Option<Prefetch>,
 }
 
 /// An entry whose first step has started.
@@ -32,6 +35,8 @@ pub(crate) struct Applying {
     /// What is left to do. Without it, `outcome` has its result.
     change: Option<KeyChange>,
     fits_quota: bool,
+    /// The last step has returned a prefetch.
+    is_prefetched: bool,
 }
 
 /// A request that has passed through all layers.
@@ -71,23 +76,31 @@ impl<D: Disk> StateMachine<D> {
                 return Ok(ApplyStep {
                     outcome: Some(ApplyOutcome::empty(entry)),
                     work: 0,
+                    prefetch: None,
                 });
             }
         };
         debug_assert_eq!(applying.outcome.index, entry.index);
-        let mut budget = Budget::new(self.config.step_work);
+        let mut budget = Budget::for_entry(self.config.step_work, applying.is_prefetched);
         if let Some(change) = &mut applying.change {
             applying.outcome.result = self.change_keys(change, entry.term, &mut budget).transpose();
         }
         let work = self.config.step_work - budget.left();
         let is_unfinished = applying.change.is_some() && applying.outcome.result.is_none();
         self.store.set_applying(is_unfinished);
-        if is_unfinished {
+        let prefetch = budget.into_prefetch();
+        applying.is_prefetched = prefetch.is_some();
+        let outcome = if is_unfinished {
             self.applying = Some(applying);
-            return Ok(ApplyStep { outcome: None, work });
-        }
-        let outcome = Some(self.finish_entry(entry, applying)?);
-        Ok(ApplyStep { outcome, work })
+            None
+        } else {
+            Some(self.finish_entry(entry, applying)?)
+        };
+        Ok(ApplyStep {
+            outcome,
+            work,
+            prefetch,
+        })
     }
 
     /// Whether an entry needs more steps.
@@ -107,6 +120,7 @@ impl<D: Disk> StateMachine<D> {
             outcome: ApplyOutcome::empty(entry),
             change: None,
             fits_quota: true,
+            is_prefetched: false,
         };
         if entry.data.is_empty() {
             return Ok(applying);

@@ -46,7 +46,7 @@ impl<D: Disk> Clone for KvReader<D> {
 }
 
 /// A consistent view of the store.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ReadView<D: Disk> {
     pub(super) index: Index,
     pub(super) current: i64,

@@ -18,7 +18,6 @@ use super::revision::Revision;
 use super::store::Shared;
 use super::watch;
 use crate::backend::Backend;
-use crate::error::Error;
 use crate::schema::Bucket;
 
 /// A change of a key.
@@ -199,14 +198,6 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
             watch::notify(self.shared, Changes { revision, changes });
         }
         revision
-    }
-
-    /// The current value of a key, for `ignore_value` and `prev_kv`.
-    ///
-    /// # Errors
-    /// [`Error::Storage`] if the file cannot be read.
-    pub fn get(&mut self, key: &[u8]) -> Result<Option<KeyValue>, Error> {
-        self.read().get(key)
     }
 
     fn next(&self) -> Revision {

@@ -32,7 +32,15 @@ pub(super) fn evaluate<D: Disk>(
         budget.spend(1);
         return Ok(Some(holds_for(compare, &view.revisions_of(key).unwrap_or_default())));
     }
-    let page = view.page(range, needs_records(compare), budget.left())?;
+    let page = if needs_records(compare) {
+        let (key, end) = (compare.key.clone(), compare.range_end.clone());
+        match budget.read(view, move |view, work| view.page(KeyRange::new(&key, &end), true, work))? {
+            Some(page) => page,
+            None => return Ok(None),
+        }
+    } else {
+        view.page(range, false, budget.left())?
+    };
     budget.spend(page.work.max(1));
     if page.kvs.is_empty() {
         return Ok(Some(

@@ -1,4 +1,4 @@
-//! Responses to writes whose large reads are executed later, on another thread.
+//! Responses to writes whose large or uncached reads are executed later, on another thread.
 //!
 //! Invariant: each read keeps a view from its position in the transaction, so later writes and compactions do not affect it.
 
@@ -55,7 +55,8 @@ impl Deferred {
             match target {
                 Some(Response::ResponseRange(range)) => *range = read()?,
                 Some(Response::ResponseDeleteRange(delete)) => delete.prev_kvs = read()?.kvs,
-                _ => unreachable!("only ranges and deletions defer reads"),
+                Some(Response::ResponsePut(put)) => put.prev_kv = read()?.kvs.pop(),
+                _ => unreachable!("the path leads to an operation that reads"),
             }
         }
         Ok(self.partial.into())

@@ -2,18 +2,19 @@
 //!
 //! Invariants:
 //! - The writes and the response do not depend on where the steps end.
-//! - Only the member that responds executes ranges and reads previous values. It defers large reads to another thread.
+//! - Only the member that responds executes ranges and reads previous values. It defers large and uncached reads to another thread.
 
 use disk::Disk;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
+    ResponseOp, TxnResponse,
 };
 
 use super::deferred::{Deferred, DeferredRead};
 use super::plan::{Plan, Step};
-use super::{Budget, LeaseExists, execute_put, header};
+use super::{Budget, LeaseExists, header, write_value};
 use crate::apply;
 use crate::error::Error;
 use crate::mvcc::{KeyRange, WriteTxn, cost};
@@ -83,10 +84,10 @@ impl Execution {
                     Some(Response::ResponseTxn(response))
                 }
                 Step::Range(range) => Some(Response::ResponseRange(self.read(write, range, budget)?)),
-                Step::Put(mut put) => {
-                    put.prev_kv &= self.responds;
-                    Some(Response::ResponsePut(execute_put(write, &put, budget)?))
-                }
+                Step::Put(put) => match self.put(write, put, budget)? {
+                    Some(response) => Some(Response::ResponsePut(response)),
+                    None => continue,
+                },
                 Step::Delete(delete) => match self.delete(write, delete, budget)? {
                     Some(response) => Some(Response::ResponseDeleteRange(response)),
                     None => continue,
@@ -124,15 +125,57 @@ impl Execution {
         budget.spend(1);
         if self.responds {
             let work = view.range_cost(&request).work();
-            if work < self.read_budget.left() {
+            if work < self.read_budget.left()
+                && let Some(response) = disk::without_waiting(|| view.range(&request))
+            {
                 self.read_budget.spend(work);
                 budget.spend(work);
-                return view.range(&request);
+                return response;
             }
             let path = self.open.iter().map(|txn| txn.response.responses.len()).collect();
             self.deferred.push(DeferredRead::new(path, view, request));
         }
         Ok(RangeResponse::default())
+    }
+
+    /// Returns `None` if the previous value must be prefetched, and makes the put the next step.
+    fn put<D: Disk>(
+        &mut self,
+        write: &mut WriteTxn<'_, D>,
+        mut request: PutRequest,
+        budget: &mut Budget,
+    ) -> Result<Option<PutResponse>, Error> {
+        let returns_previous = request.prev_kv && self.responds;
+        if request.ignore_value || request.ignore_lease {
+            // The metrics count one range for a put.
+            let view = if returns_previous { write.view() } else { write.read() };
+            let key = request.key.clone();
+            let Some(previous) = budget.read(&view, move |view, _| view.get(&key))? else {
+                self.plan.steps.push_front(Step::Put(request));
+                return Ok(None);
+            };
+            // The key existed before the transaction. If that has deleted it, which servers reject, the defaults are empty.
+            let previous = previous.unwrap_or_default();
+            budget.spend(cost::work(0, previous.value.len() as u64));
+            if request.ignore_value {
+                request.value = previous.value;
+            }
+            if request.ignore_lease {
+                request.lease = previous.lease;
+            }
+        }
+        let mut prev_kv = None;
+        if returns_previous {
+            let range = RangeRequest {
+                key: request.key.clone(),
+                ..RangeRequest::default()
+            };
+            prev_kv = self.read(write, range, budget)?.kvs.pop();
+        }
+        Ok(Some(PutResponse {
+            prev_kv,
+            ..write_value(write, request, budget)
+        }))
     }
 
     /// Returns `None` if keys are left, and makes their deletion the next step.

@@ -268,9 +268,13 @@ impl Fixture {
 
     fn put(&mut self, request: PutRequest) -> Result<PutResponse, Error> {
         let mut write = self.store.write(&mut self.backend);
-        let response = put(&mut write, &request, &|lease| lease == 7, &mut Budget::new(1));
+        let mut execution = Execution::new(Request::RequestPut(request), true);
+        let response = execution.advance(&mut write, &|lease| lease == 7, &mut Budget::new(STEP_WORK));
         write.end();
-        response
+        match response? {
+            Some(apply::Response::Put(response)) => Ok(response),
+            other => panic!("a put returned {other:?}"),
+        }
     }
 
     fn values(&self) -> Vec<String> {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use http2::Connection;
 use prost::Message;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use tokio_util::task::AbortOnDropHandle;
 
 use super::DirectCalls;
 use super::encode::{Part, Sender};
+use crate::auth::Caller;
 use crate::grpc::Api;
 use crate::grpc::call::Call;
-use crate::grpc::kv::Execute;
+use crate::grpc::kv::{Execute, KvRequest as _};
 use crate::grpc::limits::Billable;
 use crate::grpc::propose::unexpected;
 use crate::handle::{Error, Response};
@@ -77,12 +77,7 @@ pub(super) fn respond(calls: &mut DirectCalls, stream: u32, call: Call, response
             calls.respond(stream, call, &response, http);
         }
         Response::Deferred(_) => {
-            let sender = Sender {
-                stream,
-                inbox: calls.parts.clone(),
-            };
-            let task = tokio::spawn(respond_later(calls.api.clone(), call, response, sender));
-            calls.passed_on.insert(stream, AbortOnDropHandle::new(task));
+            calls.continue_on_task(stream, |api, sender| respond_later(api, call, response, sender))
         }
         other => calls.reject(stream, call, unexpected(&other), http),
     }
@@ -91,12 +86,24 @@ pub(super) fn respond(calls: &mut DirectCalls, stream: u32, call: Call, response
 /// Executes the deferred reads of a write, and sends its response.
 async fn respond_later(api: Arc<Api>, call: Call, response: Response, sender: Sender) {
     let error = match api.complete(response).await {
+        Ok(Response::Put(response)) => return send(&api, call, response, &sender).await,
         Ok(Response::DeleteRange(response)) => return send(&api, call, response, &sender).await,
         Ok(Response::Txn(response)) => return send(&api, call, response, &sender).await,
         Ok(other) => unexpected(&other),
         Err(error) => error,
     };
     sender.send(Part::Rejected(api.fail_unary(call, error)));
+}
+
+/// Serves a short range that needs the disk.
+pub(super) async fn range_later(api: Arc<Api>, call: Call, caller: Caller, request: RangeRequest, sender: Sender) {
+    match api.member.range_later(call.started(), &caller, &request).await {
+        Ok(response) => {
+            api.origin(&caller).inspect(|origin| origin.reads(request.operation()));
+            send(&api, call, response, &sender).await;
+        }
+        Err(error) => sender.send(Part::Rejected(api.fail_unary(call, error))),
+    }
 }
 
 async fn send(api: &Api, mut call: Call, response: impl Message + Billable + 'static, sender: &Sender) {

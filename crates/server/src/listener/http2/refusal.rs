@@ -16,9 +16,9 @@ pub(super) const ACCEPT_DELAY: Duration = Duration::from_millis(500);
 pub enum Refusal {
     #[default]
     Nothing,
-    /// Its disk hangs while another member leads. Lease renewals need no disk, and their clients may know no other endpoint.
+    /// Its disk hangs while another member leads, or it may be about to be removed. Lease renewals need no disk, and their clients may know no other endpoint.
     AllButRenewals,
-    /// It is being removed.
+    /// It was removed.
     Everything,
 }
 

@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use disk::Disk;
 use parking_lot::Mutex;
 use proto::mvccpb::KeyValue;
@@ -35,6 +36,9 @@ const WRITER_WORK: usize = 256;
 const DRIVER_WORK: usize = 16_384;
 /// Reading a previous value costs as much as this many matches, besides its size.
 const PREVIOUS_WORK: usize = 4;
+
+/// A transaction that needs more previous values from the disk is left to the catch-up, which reads them together.
+const UNCACHED_READS_MAX: usize = 16;
 
 /// What the writer has left to the driver.
 pub(crate) struct Backlog<D: Disk> {
@@ -102,8 +106,10 @@ pub(crate) fn notify<D: Disk>(shared: &Shared<D>, changes: Changes) {
         && !watchers.is_paused
         && watchers.current + 1 == changes.revision
     {
-        let previous =
-            |key: &[u8]| previous_of(view.get_or_insert_with(|| ReadView::new(shared)), key, changes.revision);
+        let previous = |key: &Bytes| {
+            let view = view.get_or_insert_with(|| ReadView::new(shared));
+            disk::without_waiting(|| previous_of(view, key, changes.revision))?.ok()
+        };
         if try_deliver(&mut watchers, &changes, WRITER_WORK, previous) {
             return;
         }
@@ -122,8 +128,7 @@ pub(super) fn drain<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<(
     for Batch { transactions, view } in batches {
         let work = DRIVER_WORK / transactions.len();
         for changes in transactions {
-            let previous = |key: &[u8]| previous_of(&view, key, changes.revision);
-            if try_deliver(&mut shared.watchers(), &changes, work, previous) {
+            if deliver_from_disk(shared, &view, &changes, work) {
                 continue;
             }
             unsync_watchers(shared, &changes);
@@ -137,12 +142,35 @@ pub(super) fn drain<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<(
     result
 }
 
+/// Like [`try_deliver`]. Reads previous values that are not cached without the lock, which connections need too.
+fn deliver_from_disk<D: Disk>(shared: &Shared<D>, view: &ReadView<D>, changes: &Changes, work: usize) -> bool {
+    let mut loaded: BTreeMap<Bytes, Option<KeyValue>> = BTreeMap::new();
+    while loaded.len() <= UNCACHED_READS_MAX {
+        let mut missing = None;
+        let previous = |key: &Bytes| {
+            let read = || disk::without_waiting(|| previous_of(view, key, changes.revision))?.ok();
+            let previous = loaded.get(key).cloned().or_else(read);
+            missing = previous.is_none().then(|| key.clone());
+            previous
+        };
+        if try_deliver(&mut shared.watchers(), changes, work, previous) {
+            return true;
+        }
+        let Some(key) = missing else { break };
+        let Ok(previous) = previous_of(view, &key, changes.revision) else {
+            break;
+        };
+        loaded.insert(key, previous);
+    }
+    false
+}
+
 /// Delivers a transaction, or returns `false` and changes nothing.
 fn try_deliver(
     watchers: &mut Watchers,
     changes: &Changes,
     work: usize,
-    previous: impl FnMut(&[u8]) -> Result<Option<KeyValue>, Error>,
+    previous: impl FnMut(&Bytes) -> Option<Option<KeyValue>>,
 ) -> bool {
     let revision = changes.revision;
     // A snapshot may have overtaken the transaction.
@@ -166,7 +194,7 @@ fn match_events(
     watchers: &Watchers,
     changes: &Changes,
     mut budget: Budget,
-    mut previous: impl FnMut(&[u8]) -> Result<Option<KeyValue>, Error>,
+    mut previous: impl FnMut(&Bytes) -> Option<Option<KeyValue>>,
 ) -> Option<BTreeMap<WatcherId, Vec<Arc<Event>>>> {
     let (mut due, mut matching) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
     budget.spend(changes.changes.len());
@@ -194,7 +222,7 @@ fn match_events(
             previous: None,
         };
         if needs_previous && !event.creates() {
-            event.previous = previous(&event.kv.key).ok()?;
+            event.previous = previous(&event.kv.key)?;
             budget.spend(cost::work(PREVIOUS_WORK, event.cost() as u64));
         }
         let event = Arc::new(event);
