@@ -260,7 +260,7 @@ spec:
                     description: Restore a backup.
                     properties:
                       backupRef:
-                        description: An `EtcdBackup` in this namespace. A policy stands for the latest state of its cluster in its destination. If the status of a single backup does not contain its location, the newest verified backup with its name is looked up in its destination.
+                        description: An `EtcdBackup` in this namespace. A policy stands for the latest state of its cluster, in any of that cluster's stores. If the status of a single backup does not contain its location, the backup with exactly its name is looked up in those stores.
                         properties:
                           name:
                             description: Name of the object.
@@ -275,7 +275,7 @@ spec:
                         maxLength: 16
                         type: string
                       optional:
-                        description: Start empty if the store was read and holds nothing of this cluster. With the cluster's own policy as `backupRef`, the same manifests create the cluster and bring it back after a loss. Has no effect together with `clusterID`, `target`, or a `backupRef` that names a single backup.
+                        description: Start empty if every store was read, and none holds anything of this cluster. With the cluster's own policy as `backupRef`, the same manifests create the cluster and bring it back after a loss. Has no effect together with `clusterID`, `target`, or a `backupRef` that names a single backup.
                         type: boolean
                       revisionBump:
                         description: How far revisions are raised above the backup's revisions, so that clients never see a revision twice with different content. By default they continue 1000000000 above the highest revision that the store has of the cluster.
@@ -2095,7 +2095,7 @@ spec:
                     - message: 'acknowledge must be the hash of a recovery plan, 16 hexadecimal digits: use the value of status.recovery.hash'
                       rule: self.matches('^[0-9a-f]{16}$')
                   backupRef:
-                    description: 'The backup for `from: Backup`. Defaults to the newest verified backup.'
+                    description: 'The backup for `from: Backup`. Without it, or if it names a policy, the latest state in all stores of the cluster is restored.'
                     properties:
                       name:
                         description: Name of the object.
@@ -2118,7 +2118,7 @@ spec:
                     type: string
                   fromBackup:
                     default: Acknowledge
-                    description: 'If no member survived: `Acknowledge` requires approval, `Automatic` restores the newest verified backup without it. Default: Acknowledge.'
+                    description: 'If no member survived: `Acknowledge` requires approval, `Automatic` restores the latest state in the stores without it. Default: Acknowledge.'
                     enum:
                     - Acknowledge
                     - Automatic
@@ -2132,10 +2132,28 @@ spec:
                     - Manual
                     - Auto
                     type: string
+                  target:
+                    description: 'The time or revision for `from: Backup`, from a continuous backup. Such a recovery always needs approval.'
+                    properties:
+                      revision:
+                        description: The result has the writes up to this revision.
+                        format: int64
+                        minimum: 1.0
+                        type: integer
+                      time:
+                        description: The result has the writes up to this time (RFC 3339, with a time zone).
+                        format: date-time
+                        type: string
+                    type: object
+                    x-kubernetes-validations:
+                    - message: set exactly one of target.time and target.revision
+                      rule: has(self.time) != has(self.revision)
                 type: object
                 x-kubernetes-validations:
                 - message: 'recovery.backupRef is valid only with recovery.from: Backup: set that too, or remove backupRef'
                   rule: '!has(self.backupRef) || self.from in [''Backup'', ''backup'']'
+                - message: 'recovery.target is valid only with recovery.from: Backup: set that too, or remove target'
+                  rule: '!has(self.target) || self.from in [''Backup'', ''backup'']'
               repair:
                 default:
                   after: 5m
@@ -2773,6 +2791,11 @@ spec:
                 description: Bytes in use in the fullest database.
                 format: int64
                 type: integer
+              disputedMembers:
+                description: The ids of the members whose data differs, while it is undecided which of them is right. A backup counts as verified only if all of them confirm it.
+                items:
+                  type: string
+                type: array
               endpoints:
                 description: Client URLs inside the Kubernetes cluster.
                 items:
@@ -3052,7 +3075,7 @@ spec:
                         type: integer
                       source:
                         default: ''
-                        description: The snapshot, and the part of the archive.
+                        description: The snapshot and the part of the archive, or the surviving member.
                         type: string
                       startRevision:
                         default: 0
@@ -3060,7 +3083,7 @@ spec:
                         format: int64
                         type: integer
                       warning:
-                        description: Set if the store had newer data than was restored.
+                        description: Set if a store had newer data than was restored, or could not be read.
                         type: string
                     type: object
                   quorumLostSince:
@@ -3531,6 +3554,9 @@ spec:
                   plan:
                     description: The planned recovery with its evidence.
                     type: string
+                  request:
+                    description: The value of the annotation `quorate.dev/restore` that the plan fulfils.
+                    type: string
                 required:
                 - hash
                 - lossBound
@@ -3543,6 +3569,9 @@ spec:
                 maximum: 2147483647.0
                 minimum: -2147483648.0
                 type: integer
+              restoreRequest:
+                description: The last value of the annotation `quorate.dev/restore` that was fulfilled.
+                type: string
               restored:
                 description: What the data was last restored from.
                 properties:
@@ -3559,7 +3588,7 @@ spec:
                     type: integer
                   source:
                     default: ''
-                    description: The snapshot, and the part of the archive.
+                    description: The snapshot and the part of the archive, or the surviving member.
                     type: string
                   startRevision:
                     default: 0
@@ -3567,7 +3596,7 @@ spec:
                     format: int64
                     type: integer
                   warning:
-                    description: Set if the store had newer data than was restored.
+                    description: Set if a store had newer data than was restored, or could not be read.
                     type: string
                 type: object
               revision:

@@ -1,6 +1,7 @@
 //! Backups: take a snapshot, check and store it, verify it, and fetch it for a restore.
 //!
-//! [`crate::planner::backup`] decides when backups are due; this module takes them.
+//! [`crate::planner::backup`] decides when backups are due; this module takes them. [`crate::planner::resolver`] decides what is restored:
+//! [`survey`] tells it what each of the [`stores`] holds, and [`restore`] executes its plan.
 //!
 //! Invariants:
 //! - A backup exists once its manifest is written, which happens last and only after the content was checked.
@@ -27,11 +28,13 @@ pub mod manifest;
 pub mod mounts;
 mod pack;
 pub mod pod;
+pub mod restore;
 pub mod run;
 pub mod s3;
 pub mod seal;
-pub mod source;
 pub mod store;
+pub mod stores;
+pub mod survey;
 pub mod take;
 pub mod tool;
 pub mod trial;
@@ -84,7 +87,7 @@ pub enum Error {
         found: String,
         expected: String,
     },
-    /// A search by manifests found none, or those of several clusters.
+    /// The resolver has refused a request.
     #[error("{0}")]
     Search(String),
     /// It took longer than `spec.timeout`.

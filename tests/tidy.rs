@@ -48,7 +48,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("simulator", &["replica", "disk", "proto", "mutant"]),
-    ("simulator-operator", &["quorate", "proto", "mutant"]),
+    ("simulator-operator", &["quorate", "archive", "proto", "mutant"]),
     ("storage-load", &["replica", "disk", "proto", "simulator"]),
     ("test-support", &[]),
     ("e2e", &["test-support"]),

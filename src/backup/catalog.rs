@@ -1,37 +1,38 @@
-//! Decides from the contents of a store what can be restored, how a target is reached, and what may be deleted. Pure.
+//! Describes the contents of one store for the [resolver](crate::planner::resolver), and says what may be deleted. Pure.
 //!
 //! ```text
-//! lineage     which backups belong together, and which branch is current
-//! points      the snapshot and the segments that lead to a target
+//! scope       the objects that a question is about       branches    what is stored of each cluster id
+//! routes      the objects that lead to a target          inventory   the answer to a question
 //! predecessor the backups of an earlier cluster that a new one does not descend from
-//! refusal     the reasons why a target cannot be reached
 //! retention   the snapshots that a policy can rely on, and the segments that have expired
 //! ```
 //! Invariants:
-//! 1. The latest state is that of the newest branch. A state that a restore has discarded is reached only by its time or revision.
-//! 2. An object that cannot be read costs only the points that need it.
-//! 3. With a key, the latest state does not rest on unencrypted data if encrypted data leads to a state.
+//! 1. An object that cannot be read costs only the points that need it.
+//! 2. With a key, the latest state does not rest on unencrypted data if its directory has an encrypted snapshot.
 
-pub mod lineage;
-mod points;
+mod branches;
+mod inventory;
 mod predecessor;
-mod refusal;
 mod retention;
+mod routes;
+mod scope;
 
-pub use points::{Point, Resolution};
+pub use branches::Marker;
+pub use inventory::{Draft, inventory};
 pub use predecessor::predecessor;
-pub use refusal::Refusal;
+pub use routes::Lookups;
+pub use scope::{Place, exclude_unencrypted};
 
 use super::Manifest;
-use super::source::BackupFilter;
 use crate::planner::backup::Parent;
 use crate::planner::continuous::Window;
+use crate::planner::resolver::graph::{Graph, Share};
+use crate::planner::resolver::{Identity, Snapshot};
 use crate::planner::{ClusterId, Timestamp};
 use archive::{Base, Timeline};
-use lineage::{Branch, Lineage};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The end of the name of the empty object that records the parent of a timeline.
+/// The end of the name of the empty object in which earlier releases recorded the parent of a timeline.
 const PARENT_SUFFIX: &str = ".parent";
 
 /// The objects below one prefix of a store.
@@ -60,6 +61,17 @@ fn base(manifest: &Manifest) -> Base {
         started: manifest.started_at.map_or(0, milliseconds),
         taken: milliseconds(manifest.taken_at),
     }
+}
+
+/// The directory of the cluster that an object belongs to. It is empty, or has a trailing slash.
+pub fn home(key: &str) -> &str {
+    let parent = |path: &str| path.trim_end_matches('/').rfind('/').map_or(0, |at| at + 1);
+    let directory = &key[..parent(key)];
+    let archive = &directory[..parent(directory)];
+    if archive.trim_end_matches('/').ends_with(archive::timeline::SUFFIX) {
+        return &archive[..parent(archive)];
+    }
+    directory
 }
 
 /// The key of the object that records the parent of the timeline in `directory`.
@@ -100,15 +112,18 @@ impl Contents {
         manifest.verified.is_some() && encryption.is_none_or(|encryption| self.key_ids.contains(&encryption.key_id))
     }
 
-    /// The contents without unencrypted snapshots and segments.
-    pub fn encrypted(&self) -> Contents {
-        let mut contents = self.clone();
-        contents.manifests.retain(|_, manifest| manifest.encryption.is_some());
-        contents.keys.retain(|key| {
-            let segment = key.rsplit('/').next().and_then(archive::Segment::parse);
-            segment.is_none_or(|segment| segment.key_id.is_some())
-        });
-        contents
+    pub fn snapshot(&self, base: &Base) -> Snapshot {
+        let manifest = self.manifests.get(&base.name);
+        Snapshot {
+            key: base.name.clone(),
+            backup: self.backup_name(&base.name),
+            fingerprint: manifest.map(Manifest::fingerprint),
+            revision: base.revision,
+            taken: Timestamp(base.taken),
+            keys: manifest.map_or(0, |manifest| manifest.live_keys.unwrap_or(manifest.keys)),
+            is_encrypted: manifest.is_some_and(|manifest| manifest.encryption.is_some()),
+            is_confirmed: manifest.is_some_and(|manifest| !manifest.confirmed_by.is_empty()),
+        }
     }
 
     pub fn backup_name(&self, artifact: &str) -> String {
@@ -125,15 +140,6 @@ impl Contents {
     pub fn parent(&self, timeline: &Timeline) -> Option<Parent> {
         let mut keys = self.keys_below(&timeline.directory);
         keys.find_map(|key| Parent::decode(key.strip_prefix(&timeline.directory)?.strip_suffix(PARENT_SUFFIX)?))
-    }
-
-    /// Whether anything was stored for a cluster with this name, or for any cluster. It need not be usable.
-    pub fn holds_anything(&self, cluster: Option<&str>) -> bool {
-        let Some(cluster) = cluster else {
-            return !self.keys.is_empty();
-        };
-        let is_in_directory = |key: &String| key.rsplit('/').skip(1).any(|directory| directory == cluster);
-        self.keys.iter().any(is_in_directory) || self.manifests.values().any(|manifest| manifest.cluster == cluster)
     }
 
     fn window(&self, timeline: &Timeline, window: &archive::Window) -> Window {
@@ -159,98 +165,32 @@ impl Contents {
         all.sort_by_key(|window| (window.from, window.first));
         all
     }
-}
 
-/// The backups of one lineage.
-#[derive(Debug)]
-pub struct Catalog<'a> {
-    contents: &'a Contents,
-    pub lineage: Lineage,
-    /// The branches that can be current, the newest last. Others are ancestors, or belong to the other side of a fork.
-    line: Vec<Branch>,
-    /// Oldest first.
-    pub timelines: Vec<Timeline>,
-    /// The snapshots that a restore may start from, oldest first.
-    pub bases: Vec<Base>,
-    /// Those and the ones that have turned out to be unusable.
-    stored_bases: Vec<Base>,
-    /// A particular snapshot was asked for, so the latest state is the one that it leads to.
-    is_pinned: bool,
-}
-
-impl<'a> Catalog<'a> {
-    /// The lineage that a selection means. The error says what to choose from.
-    pub fn select(contents: &'a Contents, selection: &BackupFilter, now: Timestamp) -> Result<Catalog<'a>, Refusal> {
-        let is_pinned = selection.is_pinned();
-        let pinned = contents.manifests.values();
-        let pinned = pinned.filter(|manifest| is_pinned && selection.matches(manifest));
-        let anchor = match pinned.max_by_key(|manifest| manifest.taken_at) {
-            // Backups of different clusters may have the same name.
-            Some(manifest) if selection.key.is_some() || selection.expected.is_some() => BackupFilter {
-                cluster: Some(manifest.cluster.clone()),
-                cluster_id: Some(manifest.cluster_id.clone()),
-                ..selection.clone()
-            },
-            _ => selection.clone(),
+    /// The timelines and the windows that belong to a cluster, according to the resolver. Without an identity, all do.
+    pub fn own_windows(
+        &self,
+        timelines: &[Timeline],
+        bases: &[Base],
+        identity: Option<&Identity>,
+    ) -> (Vec<Timeline>, Vec<Window>) {
+        let Some(identity) = identity else {
+            return (timelines.to_vec(), self.windows(timelines, bases));
         };
-        let (lineage, line) = lineage::choose(contents, &anchor, now)?;
-        let accepts = |manifest: &Manifest| {
-            lineage.has_backup(manifest) && selection.permits(manifest) && (!is_pinned || selection.matches(manifest))
-        };
-        let stored = contents.manifests.values().filter(|manifest| accepts(manifest));
-        let mut timelines = contents.timelines();
-        timelines.retain(|timeline| lineage.has_timeline(timeline));
-        Ok(Catalog {
-            contents,
-            line,
-            timelines,
-            bases: contents.bases(accepts),
-            stored_bases: stored.map(base).collect(),
-            lineage,
-            is_pinned,
-        })
-    }
-
-    /// The windows of all timelines, and one for each snapshot.
-    pub fn windows(&self) -> Vec<Window> {
-        let mut all = self.contents.windows(&self.timelines, &self.bases);
-        all.extend(self.bases.iter().map(|base| Window {
-            cluster_id: Some(ClusterId(base.cluster_id)),
-            first: base.revision,
-            last: base.revision,
-            from: Timestamp(base.taken),
-            to: Timestamp(base.taken),
-            is_timed: true,
-            ..Window::default()
-        }));
-        all
-    }
-
-    /// The highest revision that clients of this lineage are known to have seen.
-    pub fn highest_revision(&self) -> i64 {
-        let revisions = self.lineage.branches.iter().map(|branch| branch.last_revision);
-        revisions.max().unwrap_or(0)
-    }
-
-    /// Says what the lineage holds beyond a revision of a branch.
-    pub fn newer_than(&self, cluster_id: u64, revision: i64) -> Option<String> {
-        let newest = self.lineage.branches.last()?;
-        let is_newer = match newest.cluster_id == cluster_id {
-            true => newest.last_revision > revision,
-            false => {
-                newest
-                    .unchanged_parent()
-                    .map(|parent| (parent.cluster_id, parent.revision))
-                    != Some((cluster_id, revision))
-            }
-        };
-        is_newer.then(|| {
-            format!(
-                "the store has newer data: revision {} of cluster id {:x}, as of {}",
-                newest.last_revision,
-                newest.cluster_id,
-                Timestamp(newest.to).exact()
-            )
-        })
+        let branches = self.branches();
+        let graph = Graph::new(branches.iter().map(|branch| (0, branch)), Some(identity));
+        let shares = graph
+            .node(identity.cluster_id)
+            .map(|head| graph.shares(head))
+            .unwrap_or_default();
+        let shares: BTreeMap<ClusterId, Share> = shares.into_iter().map(|share| (share.id, share)).collect();
+        let own = timelines
+            .iter()
+            .filter(|timeline| shares.contains_key(&ClusterId(timeline.id.cluster_id)));
+        let own: Vec<Timeline> = own.cloned().collect();
+        let windows = self.windows(&own, bases).into_iter();
+        let windows = windows
+            .filter_map(|window| window.clipped(shares.get(&window.cluster_id?)?))
+            .collect();
+        (own, windows)
     }
 }

@@ -22,8 +22,10 @@ pub use super::when::parse_when;
 use super::location::StoreLocation;
 use super::seal::{Opener, Sealer};
 use super::{Error, fetch, store};
+use crate::planner::Timestamp;
 use crate::system::environment::{Environment, SystemEnvironment};
-use archive::Segment;
+use archive::replay::RevisionAt;
+use archive::{Segment, TimelineId};
 use std::io::Write;
 use std::path::Path;
 use tokio::io::AsyncReadExt;
@@ -117,4 +119,27 @@ async fn upload(location: &StoreLocation, key: &str, file: &Path) -> Result<(), 
         Ok(()) | Err(store::Error::Exists { .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Stores an empty object, whose name is the fact.
+pub(super) async fn upload_empty(location: &StoreLocation, key: &str, spool: &Path) -> Result<(), Error> {
+    std::fs::create_dir_all(spool).map_err(Error::unwritable(spool))?;
+    let empty = tempfile::NamedTempFile::new_in(spool).map_err(Error::unwritable(spool))?;
+    upload(location, key, empty.path()).await
+}
+
+/// The revision of the last change up to a time in a segment.
+pub(super) async fn revision_at(
+    location: &StoreLocation,
+    key: &str,
+    (timeline, segment): (TimelineId, &Segment),
+    time: Timestamp,
+) -> Result<i64, Error> {
+    let mut found = RevisionAt {
+        time: time.0,
+        revision: segment.after,
+    };
+    let file = read_segment(location, key, segment).await?;
+    archive::segment::read(&file, timeline, segment, &mut found).map_err(failure(location.store.uri(key)))?;
+    Ok(found.revision)
 }

@@ -17,6 +17,8 @@ pub struct Listing {
     pub location: StoreLocation,
     pub prefix: String,
     pub contents: Contents,
+    /// Why manifests could not be read that a later refresh may get.
+    pub incomplete: Option<String>,
 }
 
 impl Listing {
@@ -30,6 +32,7 @@ impl Listing {
             location,
             prefix,
             contents,
+            incomplete: None,
         }
     }
 
@@ -45,6 +48,7 @@ impl Listing {
     pub async fn refresh(&mut self) -> Result<(), Error> {
         let (store, contents) = (&self.location.store, &mut self.contents);
         contents.keys = store.list(&self.prefix).await?.into_iter().collect();
+        self.incomplete = None;
         let keys = &contents.keys;
         contents
             .manifests
@@ -69,7 +73,11 @@ impl Listing {
                 // It was deleted after the listing.
                 Err(Error::Missing { .. }) => {}
                 Err(error) => {
-                    contents.unreadable.insert(artifact, error.to_string());
+                    if error.defect().is_none() && error.retryable() {
+                        self.incomplete = Some(format!("the manifest of {artifact}: {error}"));
+                    } else {
+                        contents.unreadable.insert(artifact, error.to_string());
+                    }
                     failure = error.defect().is_none().then_some(error).or(failure);
                 }
             }
@@ -89,14 +97,5 @@ impl Listing {
         }
         self.contents.defects.insert(key.to_owned(), error.to_string());
         Ok(())
-    }
-
-    /// A refusal of the catalog, with the objects that may have caused it.
-    pub fn refuse(&self, why: impl std::fmt::Display) -> Error {
-        let why = why.to_string();
-        let causes = self.contents.defects.values().chain(self.contents.unreadable.values());
-        let causes = causes.filter(|cause| !why.contains(*cause)).take(3);
-        let causes: String = causes.map(|cause| format!(". {cause}")).collect();
-        Error::Search(format!("{}: {why}{causes}", self.location.store.uri(&self.prefix)))
     }
 }

@@ -5,13 +5,16 @@
 
 use super::pod::{SECRETS, SPOOL, VOLUME};
 use crate::api::parts::Store;
+use crate::planner::Timestamp;
 use crate::planner::resources::short_hash;
 use k8s_openapi::api::core::v1::{
     EmptyDirVolumeSource, PersistentVolumeClaimVolumeSource, SecretVolumeSource, Volume, VolumeMount,
 };
-use k8s_openapi::api::core::v1::{PodAffinityTerm, PodSpec, WeightedPodAffinityTerm};
+use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, PodSpec, WeightedPodAffinityTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::ResourceExt;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// The Secrets of a store with the fields that refer to them.
 pub fn secrets(store: &Store) -> Vec<(&'static str, String)> {
@@ -94,6 +97,32 @@ pub fn store_volumes(store: &Store, read_only: bool) -> (Vec<Volume>, Vec<Volume
 /// Label of a recorder that writes to a claim: the hash of the claim's name.
 pub const RECORDS_TO: &str = "quorate.dev/records-to";
 
+/// Label of a pod that reads a claim for a restore: the hash of the claim's name.
+pub const RESTORES_FROM: &str = "quorate.dev/restores-from";
+/// Attaching a volume that is free takes less than this.
+const ATTACH_TIME: Duration = Duration::from_secs(20);
+
+/// Whether the recorder of a claim must stay stopped, so that a pod can read the claim for a restore. That pod is placed like a member,
+/// so it may not be able to run on the recorder's node.
+pub fn must_yield(recorder: Option<&Pod>, reader: &Pod, claim: &str, now: Timestamp) -> bool {
+    let node = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
+    let phase = reader
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref())
+        .unwrap_or("Pending");
+    if reader.labels().get(RESTORES_FROM) != Some(&short_hash(claim)) || !["Pending", "Running"].contains(&phase) {
+        return false;
+    }
+    let Some(recorder) = recorder.filter(|recorder| recorder.metadata.deletion_timestamp.is_none()) else {
+        return true;
+    };
+    let created = reader
+        .creation_timestamp()
+        .map_or(0, |time| time.0.as_millisecond().unsigned_abs());
+    phase == "Pending" && node(reader) != node(recorder) && now.since(Timestamp(created)) >= ATTACH_TIME
+}
+
 /// A recorder keeps its claim mounted, and most volumes can be attached to one node only.
 pub fn prefer_recorder_node(spec: &mut PodSpec, store: &Store) {
     let Some(pvc) = &store.pvc else { return };
@@ -135,6 +164,30 @@ pub fn secret(volume: &str, name: &str) -> Volume {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn recorder_yields_its_volume_only_to_a_restore_that_waits_on_another_node() {
+        let pod = |node: &str, phase: &str| -> Pod {
+            let metadata = serde_json::json!({"labels": {RESTORES_FROM: short_hash("backups")}, "creationTimestamp": "1970-01-01T00:01:00Z"});
+            let pod = serde_json::json!({"metadata": metadata, "spec": {"nodeName": node, "containers": []}, "status": {"phase": phase}});
+            serde_json::from_value(pod).unwrap()
+        };
+        let recorder = pod("a", "Running");
+        let yields =
+            |recorder, reader: Pod, seconds| must_yield(recorder, &reader, "backups", Timestamp::from_seconds(seconds));
+        assert!(yields(Some(&recorder), pod("b", "Pending"), 90));
+        assert!(!yields(Some(&recorder), pod("b", "Pending"), 65));
+        assert!(!yields(Some(&recorder), pod("a", "Pending"), 90));
+        assert!(!yields(Some(&recorder), pod("b", "Running"), 90));
+        assert!(yields(None, pod("b", "Running"), 90));
+        assert!(!yields(None, pod("b", "Succeeded"), 90));
+        assert!(!must_yield(
+            None,
+            &pod("b", "Pending"),
+            "other",
+            Timestamp::from_seconds(90)
+        ));
+    }
 
     #[test]
     fn shared_secret_is_mounted_once() {

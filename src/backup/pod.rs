@@ -11,14 +11,15 @@ use super::continuous::recorder::{self, Recording};
 use super::location::{Secrets, StoreContext, StoreLocation};
 pub use super::run::Outcome;
 use super::run::{self, BackupTools, SourceCluster};
-use super::source::{self, BackupFilter};
-use super::{Etcdutl, idle, store, trial};
+use super::{Etcdutl, idle, restore, store, trial};
 use crate::api::EtcdBackup;
 use crate::api::parts::Store as StoreSpec;
 use crate::etcd_client::login::Login;
 use crate::etcd_client::{Access, Connections};
+use crate::planner::ClusterId;
 use crate::planner::cause::abridge;
 use crate::planner::continuous::Target;
+use crate::planner::resolver::{BackupRef, Question, Request, Scope, Subject};
 use crate::system::http_server;
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
@@ -267,7 +268,7 @@ async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> 
         .await?)
 }
 
-/// Writes the excerpt of a query to stdout. The plugin runs it with `exec`, so that no value reaches a log.
+/// Writes the response to a query to stdout as one line of JSON, and then the excerpt. The plugin runs it with `exec`, so that no value reaches a log.
 pub async fn read_history(options: &ReadArgs) -> anyhow::Result<()> {
     let Some(query) = &options.query else {
         return Ok(idle::wait(&options.mounts.spool).await?);
@@ -277,7 +278,11 @@ pub async fn read_history(options: &ReadArgs) -> anyhow::Result<()> {
         serde_json::from_str(query).context("--query cannot be read: use a plugin with the operator's version")?;
     let mut excerpt = tempfile::tempfile_in(&options.mounts.spool)?;
     let store = serde_json::from_str(&options.source).context("--source is not a backup location")?;
-    query::run(&open(&store, &options.mounts)?, &query, &excerpt, &options.mounts.spool).await?;
+    let response = query::run(&open(&store, &options.mounts)?, &query, &excerpt, &options.mounts.spool).await?;
+    std::io::Write::write_all(
+        &mut std::io::stdout(),
+        format!("{}\n", serde_json::to_string(&response)?).as_bytes(),
+    )?;
     std::io::Seek::rewind(&mut excerpt)?;
     std::io::copy(&mut excerpt, &mut std::io::stdout())?;
     Ok(std::io::Write::flush(&mut std::io::stdout())?)
@@ -300,6 +305,14 @@ pub fn open_source(source: &str, secrets: &Path, volume: &Path) -> anyhow::Resul
         &MountedSecrets(secrets.to_owned()),
         context,
     )?)
+}
+
+/// The cluster that `--cluster-id` selects among those in a location.
+pub fn chosen_cluster(cluster_id: Option<&str>) -> anyhow::Result<Subject> {
+    let parse = |text| ClusterId::parse(text).with_context(|| format!("--cluster-id {text:?} is not hexadecimal"));
+    Ok(Subject::New {
+        anchor: cluster_id.map(parse).transpose()?,
+    })
 }
 
 fn source(options: &BackupArgs) -> anyhow::Result<SourceCluster> {
@@ -341,15 +354,22 @@ pub async fn download(options: &DownloadArgs, etcdutl: &Etcdutl) -> anyhow::Resu
     let mounted = Some(Path::new(SECRETS)).filter(|directory| directory.is_dir());
     let secrets = options.secrets.as_deref().or(mounted).unwrap_or(Path::new("."));
     let location = open_source(&options.source, secrets, &options.volume)?;
-    let selection = BackupFilter {
-        key: options.key.clone(),
-        target: options.at,
-        cluster_id: options.cluster_id.clone(),
-        ..BackupFilter::default()
+    let request = match options.key.clone().or(location.key.clone()) {
+        Some(key) => Request::Backup {
+            backup: BackupRef::Key(key),
+            replay: options.at,
+        },
+        None => Request::State(options.at.unwrap_or(Target::Latest)),
+    };
+    let question = Question {
+        scope: Scope::Everything,
+        subject: chosen_cluster(options.cluster_id.as_deref())?,
+        request,
+        ..Question::default()
     };
     // A file that exists is replaced only by a complete snapshot.
     let partial = options.into.with_added_extension("partial");
-    let found = source::download(&location, &selection, &partial).await?;
+    let found = restore::download(&location, question, &partial).await?;
     let revision = match found.verified_revision {
         Some(revision) => revision,
         None => {

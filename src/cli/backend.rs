@@ -29,12 +29,14 @@ pub use operator::Operator;
 use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::status::{EtcdClusterStatus, MemberStatus};
 use crate::api::{EtcdBackup, EtcdCluster};
-use crate::backup::continuous::query::{self, Query};
+use crate::backup::continuous::query::{self, Query, Response};
 use crate::backup::location::StoreLocation;
 use crate::certificates::CertificateAuthority;
+use crate::operator::reconciler::backups::JobInputs;
 use crate::operator::reconciler::certificates::Side;
 use crate::operator::reconciler::preview::ClusterPlan;
 use crate::planner::Timestamp;
+use crate::planner::resolver::Identity;
 use anyhow::{Context as _, bail};
 use async_trait::async_trait;
 use kube::ResourceExt;
@@ -135,6 +137,21 @@ pub trait Backend: Send + Sync {
         }
     }
 
+    /// What the resolver needs to know of a cluster. `None` until it has an id.
+    fn identity(&self, cluster: &KnownCluster) -> anyhow::Result<Option<Identity>> {
+        let creation = self.creation(cluster)?;
+        let (created, uid) = (
+            creation.as_ref().map(|creation| creation.time),
+            creation.and_then(|creation| creation.uid),
+        );
+        Ok(JobInputs::new(
+            &cluster.status,
+            uid.as_deref().unwrap_or_default(),
+            created.filter(|_| uid.is_some()),
+        )
+        .identity())
+    }
+
     /// The command line that approves the pending recovery, if there is one.
     fn approval(&self, cluster: &KnownCluster) -> Option<String> {
         let recovery = cluster.status.recovery.as_ref()?;
@@ -145,15 +162,15 @@ pub trait Backend: Send + Sync {
 /// A backup destination that can be queried for history.
 #[async_trait(?Send)]
 pub trait HistoryStore {
-    /// Writes the excerpt to `out`.
-    async fn query(&mut self, query: &Query, out: &File) -> anyhow::Result<()>;
+    /// Appends the part of an excerpt to `out`, if the query reads one.
+    async fn query(&mut self, query: &Query, out: &File) -> anyhow::Result<Response>;
     /// Releases what queries have allocated. A later query allocates it again.
     async fn close(&mut self);
 }
 
 #[async_trait(?Send)]
 impl HistoryStore for StoreLocation {
-    async fn query(&mut self, query: &Query, out: &File) -> anyhow::Result<()> {
+    async fn query(&mut self, query: &Query, out: &File) -> anyhow::Result<Response> {
         Ok(query::run(self, query, out, &std::env::temp_dir()).await?)
     }
 

@@ -3,15 +3,17 @@
 use super::commands::Format;
 use super::commands::table::{self, bytes};
 use crate::api::continuous::ArchiveWindow;
-use crate::backup::catalog::lineage::{self, Branch, Lineage};
-use crate::backup::catalog::{Catalog, Contents, Resolution};
+use crate::backup::catalog::{self, Contents, Lookups, Place};
 use crate::backup::listing::Listing;
-use crate::backup::pod;
-use crate::backup::source::BackupFilter;
-use crate::planner::continuous::Target;
-use crate::planner::{ClusterId, Timestamp};
+use crate::backup::{Manifest, pod, restore};
+use crate::planner::ClusterId;
+use crate::planner::resolver::graph::{Graph, Node};
+use crate::planner::resolver::{
+    self, Choice, Inventory, KnownStore, Question, Reading, Request, Scope, Source, Subject,
+};
 use crate::system::environment::{Environment, SystemEnvironment};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -48,7 +50,7 @@ struct ListedLineage {
     branches: Vec<ListedBranch>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ListedBranch {
     #[serde(rename = "clusterID")]
@@ -76,14 +78,40 @@ struct ListedSnapshot {
 
 pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
     let location = pod::open_source(&options.location, &options.secrets, Path::new(pod::VOLUME))?;
-    let contents = Listing::read(&location, None).await?.contents;
-    let lineages = lineage::all(&contents);
+    let Listing {
+        contents, incomplete, ..
+    } = Listing::read(&location, None).await?;
+    let place = Place {
+        prefix: location.below(),
+        ..Place::default()
+    };
+    let question = Question {
+        scope: Scope::Everything,
+        ..Question::default()
+    };
+    // It reads only names and manifests, so the keys at hand make no difference.
+    let contents = Contents {
+        key_ids: Vec::new(),
+        ..contents
+    };
+    let inventory = catalog::inventory(
+        &contents,
+        &place,
+        &question,
+        &Lookups::new(),
+        SystemEnvironment.timestamp(),
+    )
+    .inventory;
+    let graph = Graph::new(inventory.branches.iter().map(|branch| (0, branch)), None);
+    let (store, mut branches) = (restore::named_store(&location), list_branches(&contents));
+    let mut lineages = Vec::from_iter(graph.lineages().map(|node| (graph.lineage(node), graph.label(node))));
+    lineages.sort_by_cached_key(|(nodes, _)| (name(nodes), nodes.iter().map(|node| node.end_time()).max()));
     let listed = Listed {
         lineages: lineages
-            .iter()
-            .map(|lineage| list(&contents, lineage, SystemEnvironment.timestamp()))
+            .into_iter()
+            .map(|(nodes, label)| list(&store, &inventory, (&nodes, label), &mut branches))
             .collect(),
-        unreadable: contents.unreadable.values().cloned().collect(),
+        unreadable: contents.unreadable.values().cloned().chain(incomplete).collect(),
     };
     table::print(&listed, options.output, |_| match contents.keys.is_empty() {
         true => format!("{} holds nothing\n", location.store.uri(&location.below())),
@@ -91,37 +119,23 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
     })
 }
 
-fn list(contents: &Contents, lineage: &Lineage, now: Timestamp) -> ListedLineage {
-    let selection = BackupFilter {
-        cluster: Some(lineage.cluster.clone()),
-        cluster_id: lineage
-            .branches
-            .last()
-            .map(|branch| ClusterId(branch.cluster_id).to_string()),
-        ..BackupFilter::default()
-    };
-    let catalog = Catalog::select(contents, &selection, now);
-    let latest =
-        catalog
-            .as_ref()
-            .map_err(ToString::to_string)
-            .and_then(|catalog| match catalog.resolve(Target::Latest, now) {
-                _ if lineage.fork(&lineage.branches).is_some() => {
-                    Err("the lineage has forked: choose a cluster id".to_owned())
-                }
-                Resolution::Point(point) => Ok(point.revision),
-                Resolution::Refused { why, .. } => Err(why.to_string()),
-                Resolution::Read { .. } => Err("it is unknown".to_owned()),
-            });
-    let windows = catalog
-        .map(|catalog| contents.windows(&catalog.timelines, &catalog.bases))
-        .unwrap_or_default();
-    let branch = |branch: &Branch| {
-        let id = Some(ClusterId(branch.cluster_id));
-        let manifests = contents.manifests.values();
-        let own = manifests
-            .filter(|manifest| manifest.cluster == lineage.cluster && ClusterId::parse(&manifest.cluster_id) == id);
-        let mut snapshots = Vec::from_iter(own.map(|manifest| ListedSnapshot {
+/// The name of the cluster of a lineage's newest branch.
+fn name(nodes: &[&Node<'_>]) -> String {
+    let newest = nodes.iter().rev().find_map(|node| node.entries.first());
+    newest.map(|(_, branch)| branch.cluster.clone()).unwrap_or_default()
+}
+
+/// The windows, the snapshots and the size of each branch.
+fn list_branches(contents: &Contents) -> BTreeMap<ClusterId, ListedBranch> {
+    let mut branches: BTreeMap<ClusterId, ListedBranch> = BTreeMap::new();
+    let mut manifests: Vec<&Manifest> = contents.manifests.values().collect();
+    manifests.sort_by_key(|manifest| manifest.taken_at);
+    for manifest in manifests {
+        let branch = branches
+            .entry(ClusterId::parse(&manifest.cluster_id).unwrap_or_default())
+            .or_default();
+        branch.size_bytes = branch.size_bytes.saturating_add(manifest.artifact_bytes);
+        branch.snapshots.push(ListedSnapshot {
             key: manifest.artifact.clone(),
             taken_at: manifest.taken_at,
             revision: manifest.revision,
@@ -129,34 +143,69 @@ fn list(contents: &Contents, lineage: &Lineage, now: Timestamp) -> ListedLineage
             encrypted: manifest.encryption.is_some(),
             verified: manifest.verified.is_some(),
             missing: !contents.keys.contains(&manifest.artifact),
-        }));
-        snapshots.sort_by_key(|snapshot| snapshot.taken_at);
-        ListedBranch {
-            cluster_id: ClusterId(branch.cluster_id).to_string(),
-            parent_cluster_id: branch
-                .parent
-                .as_ref()
-                .map(|parent| ClusterId(parent.cluster_id).to_string()),
-            parent_revision: branch.parent.as_ref().map(|parent| parent.revision),
-            size_bytes: branch.bytes,
-            windows: windows
-                .iter()
-                .filter(|window| window.cluster_id == id)
-                .map(Into::into)
-                .collect(),
-            snapshots,
-        }
-    };
-    ListedLineage {
-        cluster: lineage.cluster.clone(),
-        lineage: lineage.id(),
-        size_bytes: lineage
-            .branches
+        });
+    }
+    let timelines = contents.timelines();
+    for timeline in &timelines {
+        let branch = branches.entry(ClusterId(timeline.id.cluster_id)).or_default();
+        branch.size_bytes = timeline
+            .segments()
             .iter()
-            .fold(0, |sum, branch| branch.bytes.saturating_add(sum)),
-        latest_revision: latest.as_ref().ok().copied(),
-        problem: latest.err(),
-        branches: lineage.branches.iter().map(branch).collect(),
+            .fold(branch.size_bytes, |sum, segment| sum.saturating_add(segment.bytes));
+    }
+    for window in contents.windows(&timelines, &contents.bases(|manifest| manifest.verified.is_some())) {
+        branches
+            .entry(window.cluster_id.unwrap_or_default())
+            .or_default()
+            .windows
+            .push((&window).into());
+    }
+    branches
+}
+
+/// Takes the branches of one lineage out of `described`.
+fn list(
+    store: &KnownStore,
+    whole: &Inventory,
+    (nodes, lineage): (&[&Node<'_>], String),
+    described: &mut BTreeMap<ClusterId, ListedBranch>,
+) -> ListedLineage {
+    let inventory = Inventory {
+        has_objects: true,
+        branches: nodes
+            .iter()
+            .flat_map(|node| &node.entries)
+            .map(|(_, branch)| (*branch).clone())
+            .collect(),
+        damaged: whole.damaged.clone(),
+        ..Inventory::default()
+    };
+    let source = Source {
+        store,
+        reading: Reading::Read(&inventory),
+    };
+    let (latest_revision, problem) = match resolver::resolve(&Subject::default(), &[source], None, &Request::LATEST) {
+        Ok(resolution) => match resolution.choice {
+            Choice::Backup(plan) => (Some(plan.route.revision), None),
+            Choice::Survivor => (None, None),
+        },
+        Err(refusal) => (None, Some(refusal.cause.to_string())),
+    };
+    let branches = Vec::from_iter(nodes.iter().map(|node| ListedBranch {
+        cluster_id: node.id.to_string(),
+        parent_cluster_id: node.parent.map(|parent| ClusterId(parent.cluster_id).to_string()),
+        parent_revision: node.parent.map(|parent| parent.revision),
+        ..described.remove(&node.id).unwrap_or_default()
+    }));
+    ListedLineage {
+        cluster: name(nodes),
+        lineage,
+        size_bytes: branches
+            .iter()
+            .fold(0, |sum, branch| branch.size_bytes.saturating_add(sum)),
+        latest_revision,
+        problem,
+        branches,
     }
 }
 

@@ -44,19 +44,17 @@ use crate::etcd_client::usage::{self, Usage};
 use crate::planner::Timestamp;
 use crate::planner::state::AlarmKind;
 use crate::planner::status::{DATA_VERIFIED, VOLUMES_LEFT};
-use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Reason, Step, backup, backup_search, forecast, plan};
+use crate::planner::step::{CreateMode, RestoreData};
+use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Reason, Step, forecast, plan};
 use pace::Pace;
 use std::sync::Arc;
 
-use runtime::{Error, Event, FoundBackup, MemberRuntime, Observer, Runtime};
+use runtime::{Error, Event, MemberRuntime, Observer, Runtime};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// How far a recovered or restored key space starts above the highest revision that was seen of it. Clients may have seen later
-/// revisions from members that are lost, or after the backup was taken. Revisions have 63 bits, so the margin costs nothing, and
-/// etcd's own advice is the same.
-pub const REVISION_MARGIN: i64 = 1_000_000_000;
+pub use crate::planner::resolver::REVISION_MARGIN;
 
 /// Requeue interval while something is in progress or was just done.
 const REQUEUE_IN_PROGRESS: Duration = Duration::from_millis(300);
@@ -121,28 +119,13 @@ enum SpaceReport {
     Emitted,
 }
 
-/// Observes a cluster. If only a backup that is not known can recover it, the stores are searched: the status of its backups may be
-/// lost as well.
+/// Observes a cluster.
 pub async fn observe(observer: &mut impl Observer) -> Result<ClusterState, Error> {
     let mut observed = observer.observe().await?;
     if observer.desired().is_external() {
         // Nothing that a previous cluster of this name has left belongs to it.
         observed.members.retain(|member| member.external_url.is_some());
         (observed.retired, observed.fresh_names, observed.predecessor) = Default::default();
-        return Ok(observed);
-    }
-    if let Some(search) = backup_search(&observer.desired(), &observed, observer.now()) {
-        let mut runs: Vec<backup::Run> = Vec::new();
-        for FoundBackup { policy, found } in observer.search_backups(&search).await? {
-            match found {
-                Ok(Some(run)) if runs.iter().all(|known| known.stored != run.stored) => runs.push(run),
-                Ok(_) => {}
-                Err(why) => observed.problems.push(format!(
-                    "the destination of EtcdBackup {policy} cannot be searched for a backup to restore: {why}"
-                )),
-            }
-        }
-        observed.backups.extend(runs);
     }
     Ok(observed)
 }
@@ -211,12 +194,13 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
             complaints.insert(format!("cannot {}: {error}", describe_due(due)));
         }
     }
+    complaints.extend(runtime.run_surveys(&plan.surveys).await);
     memory.complaints(runtime, complaints).await;
     memory.crashes(runtime, &observed).await;
     memory.space(runtime, &plan.next).await;
 
-    // No event announces the end of a comparison.
-    let pace = if memory.comparer.is_running() {
+    // No event announces the end of a comparison, or that a survey is overdue.
+    let pace = if memory.comparer.is_running() || !plan.surveys.is_empty() {
         Pace::Waiting
     } else {
         Pace::of(&desired, &observed, &plan, now)
@@ -263,17 +247,25 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
             }
             let mut journal = plan.journal.clone();
             let now = runtime.observer().now();
-            // A recovery offers the next backup by itself.
-            let result = result.map_err(|error| match error {
-                Error::Unusable(why) if journal.recovery.is_none() => {
-                    Error::Unusable(format!("correct this, or choose another backup: {why}"))
+            let result = match result {
+                // The user has named this file, so nothing else can be restored. It may be repaired.
+                Err(Error::Unusable(defect)) if journal.recovery.is_none() && restores_plain_file(step) => Err(
+                    Error::refused(format!("correct this, or choose another backup: {}", defect.cause)),
+                ),
+                result => result,
+            };
+            match (&result, step) {
+                (Ok(()), _) => journal.note_done(step, now),
+                (
+                    Err(Error::Unusable(defect)),
+                    Step::CreateMember {
+                        create: CreateMode::Restored { data, .. },
+                        ..
+                    },
+                ) => {
+                    journal.note_unusable(data, defect, now);
                 }
-                other => other,
-            });
-            match &result {
-                Ok(()) => journal.note_done(step, now),
-                Err(Error::Unusable(why)) if journal.recovery.is_some() => journal.note_unusable(why, now),
-                Err(error) => journal.note_failed(step, &error.to_string(), now),
+                (Err(error), _) => journal.note_failed(step, &error.to_string(), now),
             }
             memory.step(runtime, step, why, &result).await;
             let released = matches!(step, Step::Release { .. }) && result.is_ok();
@@ -379,6 +371,17 @@ impl Memory {
         }
         self.complaints = complaints;
     }
+}
+
+fn restores_plain_file(step: &Step) -> bool {
+    let Step::CreateMember {
+        create: CreateMode::Restored { data, .. },
+        ..
+    } = step
+    else {
+        return false;
+    };
+    matches!(data, RestoreData::Backup(plan) if plan.cluster_id.is_none())
 }
 
 fn out_of_space(next: &Next) -> bool {

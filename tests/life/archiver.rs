@@ -5,8 +5,7 @@ use crate::store::{Access, Body, Cloud};
 use archive::recorder::{Cut, Recorder};
 use archive::{Base, Segment, Timeline, TimelineId, replay, segment};
 use proto::etcdserverpb::WatchResponse;
-use quorate::backup::catalog::{Contents, parent_key};
-use quorate::planner::backup::Parent;
+use quorate::backup::catalog::Contents;
 
 const INTERVAL: u64 = 5_000;
 
@@ -48,7 +47,7 @@ impl Archiver {
         {
             self.end_timeline();
         }
-        if self.recorder.is_none() && cloud.outage == 0 {
+        if self.recorder.is_none() && cloud.is_up(access) {
             let resumed = self.resume(id, cloud, access);
             self.recorder = Some(resumed.unwrap_or_else(|| Recorder::start(id, probe)));
         }
@@ -100,7 +99,7 @@ impl Archiver {
     }
 
     fn upload(&mut self, cloud: &mut Cloud, access: &Access) {
-        if cloud.outage == 0 {
+        if cloud.is_up(access) {
             for cut in std::mem::take(&mut self.spool) {
                 self.put(cloud, access, cut.timeline, cut.segment, cut.file);
             }
@@ -110,14 +109,12 @@ impl Archiver {
     fn put(&self, cloud: &mut Cloud, access: &Access, timeline: TimelineId, segment: Segment, file: Vec<u8>) {
         let segment = segment.stored_as(&file, access.key_ids.first().cloned());
         let key = format!("{}{timeline}/{}", self.directory, segment.name());
-        cloud.put(access, key, Body::Segment(file), (timeline.cluster_id, segment.last));
-    }
-
-    pub fn record_parent(&self, cloud: &mut Cloud, access: &Access, parent: &Parent) {
-        if let Some((timeline, _)) = self.stored() {
-            let key = parent_key(&format!("{}{timeline}/", self.directory), parent);
-            cloud.put(access, key, Body::Mark, (timeline.cluster_id, 0));
-        }
+        cloud.put(
+            access,
+            key,
+            Body::Segment(file),
+            ((timeline.cluster_id, segment.last), segment.to),
+        );
     }
 
     /// Returns the number of merges. The next call of [`Archiver::delete_garbage`] deletes their parts.

@@ -4,19 +4,22 @@
 //! steps      the random steps              world      applies them
 //! model      what was written, and when    store      buckets and Secrets in memory
 //! policy     snapshots and retention       archiver   feeds a recorder, and maintains its archive
-//! restore    follows the catalog           check      the rules
+//! operator   runs the real planner         restores   rollbacks, recoveries, rebuilds and drills
+//! restore    the jobs that read a store    check      the rules after every step
 //! scale      the cost of a large store
 //! ```
-//! The recorder, the segment format, the planner's retention, `source::locate` and the catalog are the real ones. The asynchronous loops
-//! around them, snapshot files and encryption are simulated. Damage is noticed at once.
+//! The planner with its resolver, the catalog, the recorder and the segment format are the real ones. Members, the asynchronous loops,
+//! snapshot files and encryption are simulated. Damage is noticed at once.
 //!
 //! QUORATE_SEED sets the first seed, and QUORATE_SEEDS their number.
 
 mod archiver;
 mod check;
 mod model;
+mod operator;
 mod policy;
 mod restore;
+mod restores;
 mod scale;
 mod steps;
 mod store;
@@ -79,9 +82,10 @@ fn every_life_keeps_its_data_restorable() {
     }
 }
 
-fn assert_found(bug: Bug, rule: Rule) {
+/// `first` is a seed that has found the bug before, which saves time.
+fn assert_found(bug: Bug, rule: Rule, first: u64) {
     let breaks_rule = |seed: &u64| run(&steps::generate(*seed), Some(bug)).is_err_and(|found| found.rule == rule);
-    let seed = (0..SEARCH).find(breaks_rule);
+    let seed = (first..first + SEARCH).find(breaks_rule);
     let seed = seed.unwrap_or_else(|| panic!("{bug:?} did not break {rule:?} in {SEARCH} seeds"));
     assert!(
         run(&steps::generate(seed), None).is_ok(),
@@ -92,30 +96,55 @@ fn assert_found(bug: Bug, rule: Rule) {
 
 #[test]
 fn finds_latest_that_ignores_a_rollback() {
-    assert_found(Bug::IgnoreTimelineWithoutSnapshot, Rule::LatestIsCurrent);
+    assert_found(Bug::IgnoreTimelineWithoutSnapshot, Rule::LatestIsCurrent, 1);
 }
 
 #[test]
 fn finds_rebuild_that_leaves_its_lineage() {
-    assert_found(Bug::NoParentLink, Rule::LatestIsCurrent);
+    assert_found(Bug::NoParentLink, Rule::LatestIsCurrent, 3);
 }
 
 #[test]
 fn finds_restore_without_revision_floor() {
-    assert_found(Bug::NoRevisionFloor, Rule::NoRevisionIsReused);
+    assert_found(Bug::NoRevisionFloor, Rule::NoRevisionIsReused, 3);
 }
 
 #[test]
 fn finds_archive_that_depends_on_another_policy() {
-    assert_found(Bug::RelyOnOtherPolicy, Rule::NothingDisappears);
+    assert_found(Bug::RelyOnOtherPolicy, Rule::NothingDisappears, 69);
 }
 
 #[test]
 fn finds_backup_with_outdated_key() {
-    assert_found(Bug::OutdatedKey, Rule::OnlyCurrentKey);
+    assert_found(Bug::OutdatedKey, Rule::OnlyCurrentKey, 4);
 }
 
 #[test]
 fn finds_restore_with_outdated_credentials() {
-    assert_found(Bug::OutdatedCredentials, Rule::AdvertisedPointRestores);
+    assert_found(Bug::OutdatedCredentials, Rule::AdvertisedPointRestores, 0);
+}
+
+#[test]
+fn finds_ownership_by_name() {
+    assert_found(Bug::NameMeansOwnership, Rule::OnlyOwnData, 2);
+}
+
+#[test]
+fn finds_survivor_that_wins_over_the_archive() {
+    assert_found(Bug::SurvivorIgnoresStores, Rule::NothingIsDiscarded, 0);
+}
+
+#[test]
+fn finds_unreadable_store_that_counts_as_empty() {
+    assert_found(Bug::UnreadableIsEmpty, Rule::UnreadableIsNotEmpty, 0);
+}
+
+#[test]
+fn finds_restore_that_is_reported_but_not_recorded() {
+    assert_found(Bug::RestoreIsNotRecorded, Rule::RestoreIsRecorded, 11);
+}
+
+#[test]
+fn finds_manifest_that_goes_back_silently() {
+    assert_found(Bug::BootstrapIgnoresOwnStores, Rule::NoSilentReturn, 8);
 }

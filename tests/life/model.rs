@@ -11,6 +11,7 @@ pub type Data = BTreeMap<Bytes, Bytes>;
 /// A cluster id and a revision.
 pub type Position = (u64, i64);
 
+#[derive(Clone)]
 pub struct Commit {
     pub position: Position,
     pub time: u64,
@@ -19,13 +20,52 @@ pub struct Commit {
 }
 
 /// Every state that the cluster has had, oldest first. The last one is current.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Model {
     pub commits: Vec<Commit>,
+    /// By cluster id: the state that it was restored from, and the creation of its EtcdCluster.
+    origins: BTreeMap<u64, (Position, u64)>,
+    /// Makes the ids and the values differ from those of other clusters.
+    salt: u64,
     compacted: i64,
 }
 
 impl Model {
+    pub fn with_salt(salt: u64) -> Model {
+        Model {
+            salt,
+            ..Model::default()
+        }
+    }
+
+    /// Notes where the current cluster id came from.
+    pub fn note_origin(&mut self, origin: Position, created: u64) {
+        self.origins.insert(self.head().position.0, (origin, created));
+    }
+
+    /// Later EtcdClusters have higher numbers.
+    pub fn incarnation(&self, id: u64) -> u64 {
+        self.origins.get(&id).map_or(0, |(_, created)| *created)
+    }
+
+    /// The state that has the same data: a restored cluster without writes has that of its origin.
+    pub fn written_at(&self, position: Position) -> Position {
+        let is_start = self
+            .branch(position.0)
+            .next()
+            .is_some_and(|first| first.position == position);
+        match self.origins.get(&position.0) {
+            Some((origin, _)) if is_start => self.written_at(*origin),
+            _ => position,
+        }
+    }
+
+    /// The current cluster id and its ancestors, each with its last revision that no rollback has discarded.
+    pub fn line(&self) -> Vec<Position> {
+        let parent = |(id, _): &Position| Some(self.origins.get(id)?.0);
+        std::iter::successors(Some(self.head().position), parent).collect()
+    }
+
     pub fn head(&self) -> &Commit {
         self.commits.last().unwrap()
     }
@@ -45,7 +85,7 @@ impl Model {
 
     /// Continues with a new cluster id. Ids are in no particular order.
     pub fn start_branch(&mut self, revision: i64, data: Data, time: u64) {
-        let id = (self.commits.len() as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
+        let id = (self.commits.len() as u64 + 1 + self.salt).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
         self.compacted = if revision > 1 { revision } else { 0 };
         self.commits.push(Commit {
             position: (id, revision),
@@ -66,7 +106,7 @@ impl Model {
                 ..KeyValue::default()
             };
             if kind == EventType::Put {
-                kv.value = format!("value {}", self.commits.len()).into();
+                kv.value = format!("value {} of {}", self.commits.len(), self.salt).into();
                 data.insert(kv.key.clone(), kv.value.clone());
             } else if data.remove(&kv.key).is_none() {
                 continue;

@@ -59,6 +59,13 @@ impl Policy {
         }
     }
 
+    /// The same manifest, applied again.
+    pub fn recreated(&self, now: u64) -> Policy {
+        let spec = &self.object.spec;
+        let schedule = (spec.schedule.as_deref().unwrap(), self.max_age / HOUR);
+        Policy::new(self.name, schedule, self.archiver.is_some(), &spec.destination, now)
+    }
+
     pub fn runs(&self) -> Vec<Run> {
         self.backups.iter().filter_map(convert::run).collect()
     }
@@ -72,7 +79,8 @@ impl Policy {
             );
             let objects = &cloud.buckets[bucket].objects;
             if objects[key].is_damaged || objects[&format!("{key}{SUFFIX}")].is_damaged {
-                backup.status.as_mut().unwrap().phase = Some(BackupPhase::Unusable);
+                let status = backup.status.as_mut().unwrap();
+                (status.phase, status.message) = (Some(BackupPhase::Unusable), Some("it is damaged".to_owned()));
             }
         }
     }
@@ -104,6 +112,7 @@ impl Policy {
             return;
         };
         let name = backup.metadata.name.clone().unwrap();
+        backup.metadata.creation_timestamp = serde_json::from_value(json!(rfc3339(Timestamp(now)))).unwrap();
         let key = format!("{CLUSTER}/{name}-{now:x}.db.zst");
         let mut manifest = manifest(&name, &key, state.position, now);
         manifest.cluster_uid = Some(uid.to_owned());
@@ -112,6 +121,12 @@ impl Policy {
             scheme: SCHEME.to_owned(),
             key_id: id.clone(),
         });
+        let entries = access
+            .key_ids
+            .first()
+            .map(|id| ("encryptionKeyID", id))
+            .into_iter()
+            .chain([("key", &key)]);
         backup.status = Some(EtcdBackupStatus {
             phase: Some(BackupPhase::Completed),
             completed_at: Some(rfc3339(Timestamp(now))),
@@ -120,14 +135,24 @@ impl Policy {
                 revision: manifest.revision,
                 cluster_id: manifest.cluster_id.clone(),
                 keys: state.data.len() as i64,
-                store: [("key".to_owned(), key.clone())].into(),
+                store: entries.map(|(name, value)| (name.to_owned(), value.clone())).collect(),
                 ..Artifact::default()
             }),
             verified: Some(VerificationResult::default()),
             ..EtcdBackupStatus::default()
         });
-        cloud.put(&access, key.clone(), Body::Snapshot(state.data.clone()), state.position);
-        cloud.put(&access, key + SUFFIX, Body::Manifest(manifest.into()), state.position);
+        cloud.put(
+            &access,
+            key.clone(),
+            Body::Snapshot(state.data.clone()),
+            (state.position, now),
+        );
+        cloud.put(
+            &access,
+            key + SUFFIX,
+            Body::Manifest(manifest.into()),
+            (state.position, now),
+        );
         self.backups.push(backup);
     }
 }

@@ -1,18 +1,14 @@
-//! Asks the real catalog how to reach a target, and replays the stored objects into a map.
+//! Stands in for the jobs that survey a store and restore from it. The real catalog describes the store.
 
 use crate::model::{Data, Position};
 use crate::store::{Access, Body, Cloud};
 use archive::replay::{Cursor, RevisionAt};
 use archive::{Change, segment};
-use futures_util::FutureExt;
-use quorate::backup::Store;
-use quorate::backup::catalog::{Catalog, Contents, Point, Resolution};
-use quorate::backup::continuous::replay::Replay;
-use quorate::backup::listing::Listing;
-use quorate::backup::location::StoreLocation;
-use quorate::backup::source::BackupFilter;
+use quorate::backup::catalog::{self, Contents, Lookups, Place};
+use quorate::backup::survey::{message, missing_markers};
 use quorate::planner::Timestamp;
 use quorate::planner::continuous::Target;
+use quorate::planner::resolver::{Inventory, Question, RestorePlan, Subject};
 
 #[derive(Clone, Debug)]
 pub struct Restored {
@@ -24,107 +20,102 @@ pub struct Restored {
     pub taken: u64,
 }
 
-pub struct Reader<'a> {
-    pub cloud: &'a Cloud,
-    pub access: &'a Access,
-    pub contents: &'a Contents,
-    pub catalog: Catalog<'a>,
-    selection: &'a BackupFilter,
-    now: Timestamp,
+impl Restored {
+    /// Data that does not come from a store.
+    pub fn unread(position: Position, data: Data) -> Restored {
+        Restored {
+            position,
+            data,
+            keys: Vec::new(),
+            taken: 0,
+        }
+    }
 }
 
-impl<'a> Reader<'a> {
-    pub fn new(
-        (cloud, access): (&'a Cloud, &'a Access),
-        contents: &'a Contents,
-        selection: &'a BackupFilter,
-        now: u64,
-    ) -> Result<Reader<'a>, String> {
-        Ok(Reader {
-            cloud,
+pub fn record_links(cloud: &mut Cloud, access: &Access, question: &Question, now: u64) {
+    let (true, Subject::Known(identity)) = (question.records_links, &question.subject) else {
+        return;
+    };
+    for marker in missing_markers(&cloud.contents(access), identity, Timestamp(now)) {
+        let position = (
+            marker.cluster_id.0,
+            marker.parent.as_ref().map_or(0, |parent| parent.start),
+        );
+        cloud.put(
             access,
-            contents,
-            catalog: Catalog::select(contents, selection, Timestamp(now)).map_err(|why| why.to_string())?,
-            selection,
-            now: Timestamp(now),
-        })
+            format!("{}/{}", question.cluster, marker.name()),
+            Body::Mark,
+            (position, marker.at.0),
+        );
     }
+}
 
-    pub fn restore(&self, target: Target) -> Result<Restored, String> {
-        if matches!(target, Target::Latest | Target::AtLeast(_)) && self.catalog.encrypted_branch().is_some() {
-            return self.replay(&self.latest_encrypted(target)?);
-        }
-        match (self.catalog.resolve(target, self.now), target) {
-            (Resolution::Point(point), _) => self.replay(&point),
-            (Resolution::Refused { why, .. }, _) => Err(why.to_string()),
-            (
-                Resolution::Read {
-                    timeline,
-                    segment,
-                    first,
-                },
-                Target::Time(Timestamp(time)),
-            ) => {
-                let (key, revision) = (timeline.key(segment), segment.after);
-                let mut found = RevisionAt { time, revision };
-                segment::read(self.cloud.segment(self.access, &key)?, timeline.id, segment, &mut found).unwrap();
-                let point = Point::replayed_at(timeline, &self.catalog.bases, found.revision.max(first), time);
-                let mut restored = self.replay(&point.ok_or("no snapshot leads there")?)?;
-                restored.keys.push(key);
-                Ok(restored)
-            }
-            (Resolution::Read { .. }, _) => panic!("{target} is not a time"),
-        }
-    }
-
-    /// [`Replay`] leaves out unencrypted data. For the latest state it needs neither the store nor the clock.
-    fn latest_encrypted(&self, target: Target) -> Result<Point, String> {
-        let listing = Listing {
-            location: StoreLocation {
-                store: Store::Directory("unused".into()),
-                prefix: String::new(),
-                key: None,
-                keys: Vec::new(),
-            },
-            prefix: String::new(),
-            contents: self.contents.clone(),
+pub fn inventory((cloud, access): (&Cloud, &Access), contents: &Contents, question: &Question, now: u64) -> Inventory {
+    let mut lookups = Lookups::new();
+    loop {
+        let draft = catalog::inventory(contents, &Place::default(), question, &lookups, Timestamp(now));
+        let (Some(Target::Time(Timestamp(time))), false) = (question.request.target(), draft.unread.is_empty()) else {
+            return draft.inventory;
         };
-        let mut replay = Replay::new(listing, self.selection.clone());
-        let point = replay.resolve(target).now_or_never().expect("it does not wait");
-        point.map_err(|error| error.to_string())
-    }
-
-    pub fn replay(&self, point: &Point) -> Result<Restored, String> {
-        let Body::Snapshot(data) = self.cloud.get(self.access, &point.base.name)? else {
-            return Err(format!("{} is not a snapshot", point.base.name));
-        };
-        let (mut data, mut keys, mut changes) = (data.clone(), vec![point.base.name.clone()], Vec::<Change>::new());
-        let mut cursor = Cursor {
-            revision: point.base.revision,
-            anchor: 0,
-        };
-        let timelines = self.catalog.timelines.iter();
-        for timeline in timelines.filter(|timeline| Some(&timeline.directory) == point.timeline.as_ref()) {
-            let chain = timeline.chain(cursor.revision).into_iter();
-            for segment in chain.take_while(|segment| segment.after < point.revision) {
-                let key = timeline.key(segment);
-                let file = self.cloud.segment(self.access, &key)?;
-                let read = cursor.read(file, (timeline.id, segment), point.revision, &mut changes);
-                read.map_err(|error| format!("{key}: {error}"))?;
-                keys.push(key);
-            }
-        }
-        for change in changes {
-            match change.deleted {
-                true => data.remove(&change.key),
-                false => data.insert(change.key, change.value),
+        for (key, timeline, segment) in draft.unread {
+            let mut found = RevisionAt {
+                time,
+                revision: segment.after,
             };
+            segment::read(cloud.segment(access, &key).unwrap(), timeline, &segment, &mut found).unwrap();
+            lookups.insert(key, found.revision);
         }
-        Ok(Restored {
-            position: (point.base.cluster_id, point.revision),
-            data,
-            keys,
-            taken: point.base.taken,
-        })
     }
+}
+
+/// Passes an inventory through the smallest termination message that can hold it, so that short lives lose details too.
+pub fn through_pod(inventory: Inventory, question: &Question) -> Inventory {
+    let mut limits = [900, 1300, message::BYTES_MAX].into_iter();
+    let text = limits.find_map(|limit| message::encode(inventory.clone(), question, limit).ok());
+    message::decode(&text.unwrap()).unwrap()
+}
+
+pub fn replay(cloud: &Cloud, access: &Access, plan: &RestorePlan) -> Result<Restored, String> {
+    let route = &plan.route;
+    let Body::Snapshot(data) = cloud.get(access, &route.snapshot.key)? else {
+        return Err(format!("{} is not a snapshot", route.snapshot.key));
+    };
+    let (mut data, mut keys, mut changes) = (data.clone(), vec![route.snapshot.key.clone()], Vec::<Change>::new());
+    let mut cursor = Cursor {
+        revision: route.snapshot.revision,
+        anchor: 0,
+    };
+    let timelines = route
+        .timeline
+        .iter()
+        .flat_map(|directory| cloud.contents_below(access, directory).timelines());
+    for mut timeline in timelines {
+        if route.is_encrypted_only {
+            catalog::exclude_unencrypted(&mut timeline);
+        }
+        let chain = timeline.chain(cursor.revision).into_iter();
+        for segment in chain.take_while(|segment| segment.after < route.revision) {
+            let key = timeline.key(segment);
+            let read = cursor.read(
+                cloud.segment(access, &key)?,
+                (timeline.id, segment),
+                route.revision,
+                &mut changes,
+            );
+            read.map_err(|error| format!("{key}: {error}"))?;
+            keys.push(key);
+        }
+    }
+    for change in changes {
+        match change.deleted {
+            true => data.remove(&change.key),
+            false => data.insert(change.key, change.value),
+        };
+    }
+    Ok(Restored {
+        position: (plan.cluster_id.unwrap().0, cursor.revision.min(route.revision)),
+        data,
+        keys,
+        taken: route.snapshot.taken.0,
+    })
 }

@@ -6,16 +6,17 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use quorate::backup::catalog::{Catalog, Contents, Resolution};
+use quorate::backup::catalog::{self, Contents, Lookups, Place};
 use quorate::backup::listing::Listing;
 use quorate::backup::location::StoreLocation;
 use quorate::backup::manifest::SUFFIX;
 use quorate::backup::s3::{Location, static_credentials};
-use quorate::backup::source::BackupFilter;
+use quorate::backup::survey::message;
 use quorate::backup::{Destination, Store};
 use quorate::planner::Timestamp;
 use quorate::planner::backup::child_name;
 use quorate::planner::continuous::Target;
+use quorate::planner::resolver::{self, KnownStore, Question, Reading, Source};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -120,16 +121,32 @@ async fn serve(objects: Objects) -> (StoreLocation, Arc<AtomicUsize>) {
     (location, requests)
 }
 
-/// The time for a status, two restores and a round of retention.
+/// The time for two restores and a round of retention.
 fn time_queries(contents: &Contents) -> Duration {
     let (started, now) = (Instant::now(), Timestamp(START + 20_000 * MINUTE));
-    let catalog = Catalog::select(contents, &BackupFilter::default(), now).unwrap();
-    assert!(catalog.windows().len() > contents.manifests.len());
+    let store = KnownStore {
+        is_origin: true,
+        ..KnownStore::default()
+    };
     for target in [Target::Latest, Target::Revision(3)] {
-        assert!(matches!(catalog.resolve(target, now), Resolution::Point(_)), "{target}");
+        let question = Question {
+            cluster: "db".to_owned(),
+            request: resolver::Request::State(target),
+            ..Question::default()
+        };
+        let inventory = catalog::inventory(contents, &Place::default(), &question, &Lookups::new(), now).inventory;
+        let inventory = message::decode(&message::encode(inventory, &question, message::BYTES_MAX).unwrap()).unwrap();
+        let reading = Reading::Read(&inventory);
+        let resolved = resolver::resolve(
+            &question.subject,
+            &[Source { store: &store, reading }],
+            None,
+            &question.request,
+        );
+        assert!(resolved.is_ok(), "{target}: {resolved:?}");
     }
     let bases = contents.bases_of("daily", &[]);
-    for timeline in &catalog.timelines {
+    for timeline in &contents.timelines() {
         assert!(contents.expired(timeline, &bases, (1, Some("uid")), START).is_empty());
     }
     started.elapsed()

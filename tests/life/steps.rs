@@ -1,5 +1,7 @@
 //! The steps of a life. They do not depend on the state, so any subset of them is a life too.
 
+use crate::operator::User;
+use crate::restores::Manifests;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -23,20 +25,30 @@ pub enum Action {
     Wait {
         hours: u64,
     },
-    /// Restores the running cluster to a point of its archive.
+    /// Restores the cluster to a point of its archive.
     RollBack {
         pick: usize,
+        has_quorum: bool,
     },
     RollBackToBackup {
         pick: usize,
     },
-    /// Recovers from the loss of quorum with the data of a surviving member.
-    RecoverFromMember,
-    RecoverFromStore,
-    /// Loses the cluster and all its objects, and later applies the same manifests. With `pick`, they name a target.
+    /// Loses the quorum. With `lag`, a member survives that lacks so many revisions.
+    Recover {
+        lag: Option<usize>,
+        user: User,
+        is_automatic: bool,
+    },
+    /// Loses the cluster and all its objects, and later applies its manifests.
     Rebuild {
         hours: u64,
-        pick: Option<usize>,
+        manifests: Manifests,
+    },
+    /// Starts a second cluster from the same manifests, or ends it.
+    ToggleDrill,
+    /// Another environment stores a backup below the prefix.
+    Neighbour {
+        pick: usize,
     },
     ChangeDestination {
         copy: bool,
@@ -47,9 +59,11 @@ pub enum Action {
     /// Adds a second policy, or deletes it with its backups.
     ToggleSecondPolicy {
         continuous: bool,
+        has_own_store: bool,
     },
-    /// The store is down for this many steps.
+    /// The store of a policy is down for this many steps.
     Outage {
+        pick: usize,
         steps: u8,
     },
     /// Makes a segment, a snapshot or a manifest unreadable.
@@ -74,32 +88,64 @@ pub struct Step(pub Action, pub Background);
 
 pub fn generate(seed: u64) -> Vec<Step> {
     let mut random = StdRng::seed_from_u64(seed);
-    (0..STEPS).map(|_| step(&mut random)).collect()
+    // Half of all lives have two stores from the start.
+    let second = Action::ToggleSecondPolicy {
+        continuous: random.random(),
+        has_own_store: true,
+    };
+    let first = random
+        .random::<bool>()
+        .then_some(Step(second, Background::RecordersAndOperator));
+    first.into_iter().chain((0..STEPS).map(|_| step(&mut random))).collect()
 }
 
 fn step(random: &mut StdRng) -> Step {
     let (pick, key, flag): (usize, u8, bool) =
         (random.random_range(0..1000), random.random_range(0..6), random.random());
     let hours = [0, 1, 7, 20, 30, 50, 100, 170][random.random_range(0..8)];
-    let action = match random.random_range(0..40) {
-        0..8 => Action::Write { key },
+    let user = if random.random() {
+        User::Waits
+    } else {
+        User::ApprovesAtOnce
+    };
+    let action = match random.random_range(0..50) {
+        0..8 | 49 => Action::Write { key },
         8..10 => Action::Delete { from: key },
         10 => Action::Compact,
         11 => Action::Snapshot,
         12..19 => Action::Wait { hours },
-        19..22 => Action::RollBack { pick },
-        22 => Action::RollBackToBackup { pick },
-        23 => Action::RecoverFromMember,
-        24 => Action::RecoverFromStore,
-        25..28 => Action::Rebuild {
-            hours: hours / 2,
-            pick: flag.then_some(pick),
+        19..22 => Action::RollBack {
+            pick,
+            has_quorum: key > 0,
         },
+        22 => Action::RollBackToBackup { pick },
+        23 | 40 | 41 => Action::Recover {
+            lag: Some(pick % 4),
+            user,
+            is_automatic: flag,
+        },
+        24 | 42 => Action::Recover {
+            lag: None,
+            user,
+            is_automatic: flag,
+        },
+        25..28 | 43 => Action::Rebuild {
+            hours: hours / 2,
+            manifests: [Manifests::Latest, Manifests::Target { pick }, Manifests::Unchanged][usize::from(key) / 2],
+        },
+        44 | 45 => Action::ToggleDrill,
+        46 => Action::Neighbour { pick },
         28 => Action::ChangeDestination { copy: flag },
         29..31 => Action::ChangeKey,
         31 => Action::RenameCredentials,
-        32..34 => Action::ToggleSecondPolicy { continuous: flag },
-        34 => Action::Outage { steps: 1 + key / 2 },
+        32..34 | 47 => Action::ToggleSecondPolicy {
+            continuous: flag,
+            has_own_store: key > 0,
+        },
+        34 | 48 => Action::Outage {
+            pick,
+            steps: 1 + key / 2,
+        },
         35..38 => Action::Damage { pick },
         _ => Action::RestartRecorders { graceful: flag },
     };

@@ -20,8 +20,9 @@ pub enum Body {
 pub struct Object {
     pub body: Body,
     pub key_id: Option<String>,
-    /// The newest state that it describes. Only the checks use it.
+    /// The newest state that it describes, and the time of that state. Only the checks use them.
     pub position: Position,
+    pub time: u64,
     pub is_damaged: bool,
 }
 
@@ -30,6 +31,8 @@ pub struct Bucket {
     pub objects: BTreeMap<String, Object>,
     /// Name of the Secret.
     pub credentials: String,
+    /// The number of steps for which all requests fail.
+    pub outage: u8,
 }
 
 /// An opened destination.
@@ -45,8 +48,6 @@ pub struct Cloud {
     pub buckets: BTreeMap<String, Bucket>,
     /// Newest first. Each key has a Secret with its name, which holds the earlier keys too.
     pub keys: Vec<String>,
-    /// The number of steps for which all requests fail.
-    pub outage: u8,
     /// Objects that were not stored with the newest key.
     pub wrongly_encrypted: Vec<String>,
 }
@@ -69,7 +70,18 @@ impl Cloud {
     }
 
     pub fn open(&self, store: &Store) -> Option<Access> {
-        self.access(store).filter(|_| self.outage == 0)
+        self.access(store).filter(|access| self.is_up(access))
+    }
+
+    pub fn is_up(&self, access: &Access) -> bool {
+        self.buckets[&access.bucket].outage == 0
+    }
+
+    pub fn has_damage(&self) -> bool {
+        self.buckets
+            .values()
+            .flat_map(|bucket| bucket.objects.values())
+            .any(|object| object.is_damaged)
     }
 
     pub fn objects(&self, access: &Access) -> &BTreeMap<String, Object> {
@@ -80,7 +92,7 @@ impl Cloud {
         &mut self.buckets.get_mut(&access.bucket).unwrap().objects
     }
 
-    pub fn put(&mut self, access: &Access, key: String, body: Body, position: Position) {
+    pub fn put(&mut self, access: &Access, key: String, body: Body, (position, time): (Position, u64)) {
         let is_data = matches!(body, Body::Segment(_) | Body::Snapshot(_));
         let key_id = access.key_ids.first().filter(|_| is_data);
         if is_data && key_id != self.keys.first() {
@@ -90,6 +102,7 @@ impl Cloud {
             body,
             key_id: key_id.cloned(),
             position,
+            time,
             is_damaged: false,
         };
         self.objects_mut(access).entry(key).or_insert(object);
@@ -114,11 +127,15 @@ impl Cloud {
 
     /// What a reader knows after it has tried to read every object.
     pub fn contents(&self, access: &Access) -> Contents {
+        self.contents_below(access, "db/")
+    }
+
+    pub fn contents_below(&self, access: &Access, prefix: &str) -> Contents {
         let mut contents = Contents {
             key_ids: access.key_ids.clone(),
             ..Contents::default()
         };
-        for key in self.objects(access).keys() {
+        for key in self.objects(access).keys().filter(|key| key.starts_with(prefix)) {
             contents.keys.insert(key.clone());
             match (self.get(access, key), key.strip_suffix(SUFFIX)) {
                 (Ok(Body::Manifest(manifest)), Some(artifact)) => {

@@ -1,38 +1,46 @@
-//! One cluster with its policies, a clock and a store. A step that cannot be taken, such as a restore during an outage, is skipped.
+//! A cluster with its policies, perhaps a drill beside it, a clock and their stores. A step that cannot be taken, such as a restore
+//! during an outage, is skipped.
 
-use crate::check::{self, Promise, Rule, Violation};
+use crate::check::{self, Promise, Violation};
 use crate::model::{Data, Model, Position};
+use crate::operator::REPAIR_AFTER;
 use crate::policy::{CLUSTER, HOUR, Policy};
-use crate::restore::{Reader, Restored};
+use crate::restore;
 use crate::steps::{Action, Background, Step};
-use crate::store::{Access, Body, Bucket, Cloud};
+use crate::store::{Access, Body, Bucket, Cloud, Object};
 use archive::{Base, Timeline};
 use proto::mvccpb::event::EventType;
-use quorate::api::etcd_cluster::EtcdClusterSpec;
 use quorate::api::parts::{NameRef, Store};
-use quorate::api::{EtcdBackup, convert};
-use quorate::backup::catalog::{Contents, Point};
-use quorate::backup::source::{self, BackupFilter};
-use quorate::operator::reconciler::data_dir::RevisionFloor;
-use quorate::planner::backup::{self, Parent, Phase, Request};
+use quorate::api::schedule::rfc3339;
+use quorate::api::{EtcdBackup, EtcdCluster, convert};
+use quorate::backup::catalog::{self, Contents, Marker};
+use quorate::backup::stores::ClusterStores;
+use quorate::planner::backup::{self, Provenance, Request};
 use quorate::planner::continuous::{Target, Window, extra_snapshot};
-use quorate::planner::spec::BackupSource;
-use quorate::planner::{ClusterId, Timestamp};
+use quorate::planner::resolver::{Identity, Inventory, Question, Subject};
+use quorate::planner::{ClusterId, ClusterSpec, Journal, Timestamp};
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const START: u64 = 1_800_000_000_000;
 /// The pause between two steps. It exceeds the recorder's tolerance, so a recorder that has missed a step knows that it is late.
-const PAUSE: u64 = 70_000;
+pub const PAUSE: u64 = 70_000;
 /// While time passes, the operator runs this often.
 const HOP: u64 = 17 * HOUR;
 
 /// Each of these must happen in a sample.
-pub const EVENTS: [&str; 9] = [
+pub const EVENTS: [&str; 16] = [
     "rollbacks",
+    "rollbacks without quorum",
     "rollbacks to a backup",
+    "recoveries from a member",
     "recoveries from the store",
+    "survivors that lack archived writes",
+    "restores beside a store that is down",
     "rebuilds",
+    "rebuilds behind a descendant",
+    "rebuilds that wait for a cluster id",
+    "drills",
     "damaged objects",
     "merges",
     "expired archive objects",
@@ -43,9 +51,9 @@ pub const EVENTS: [&str; 9] = [
 /// Faults that Quorate once had. They are planted in the input of the real code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// A restore sees only the timelines that have a snapshot.
+    /// A restore sees only the branches that have a snapshot.
     IgnoreTimelineWithoutSnapshot,
-    /// Manifests and timelines do not record their parent.
+    /// Nothing in a store records the parent of a branch.
     NoParentLink,
     /// A rebuild ignores the highest revision in the store.
     NoRevisionFloor,
@@ -55,77 +63,160 @@ pub enum Bug {
     OutdatedKey,
     /// A backup is located without its policy.
     OutdatedCredentials,
+    /// Everything in the directory of a cluster counts as its own.
+    NameMeansOwnership,
+    /// A recovery from a survivor does not look at the stores.
+    SurvivorIgnoresStores,
+    /// A store that is down is reported as empty.
+    UnreadableIsEmpty,
+    /// The marker of a restore is reported, but not stored.
+    RestoreIsNotRecorded,
+    /// A bootstrap does not know which stores are those of its own policies.
+    BootstrapIgnoresOwnStores,
+}
+
+/// An EtcdCluster with its data.
+pub struct Cluster {
+    pub model: Model,
+    pub object: EtcdCluster,
+    /// The first one is continuous.
+    pub policies: Vec<Policy>,
+    /// Its UID is derived from this time.
+    pub created: u64,
+    pub journal: Journal,
+    /// What the volumes of its members record.
+    pub provenance: Option<Provenance>,
+    /// The target in its manifest, and the state that this means.
+    pub target: Option<(Target, Position)>,
+}
+
+impl Cluster {
+    pub fn new(model: Model, now: u64) -> Cluster {
+        let object = json!({
+            "apiVersion": "quorate.dev/v1alpha1",
+            "kind": "EtcdCluster",
+            "metadata": {"name": CLUSTER, "uid": format!("uid-{now}"), "creationTimestamp": rfc3339(Timestamp(now))},
+            "spec": {
+                "tls": {"insecure": true},
+                "repair": {"after": format!("{}s", REPAIR_AFTER / 1000)},
+                "bootstrap": {"restore": {"backupRef": {"name": "daily"}, "optional": true}},
+            },
+        });
+        Cluster {
+            model,
+            object: serde_json::from_value(object).unwrap(),
+            policies: Vec::new(),
+            created: now,
+            journal: Journal::default(),
+            provenance: None,
+            target: None,
+        }
+    }
+
+    pub fn spec(&self, now: u64) -> ClusterSpec {
+        convert::cluster_spec(
+            &self.object,
+            self.policies.iter().map(|policy| &policy.object),
+            Timestamp(now),
+        )
+        .unwrap()
+    }
+
+    pub fn identity(&self) -> Identity {
+        Identity {
+            cluster_id: ClusterId(self.model.head().position.0),
+            uid: self.object.metadata.uid.clone(),
+            links: self.journal.links.clone(),
+        }
+    }
 }
 
 pub struct World {
     bug: Option<Bug>,
     pub now: u64,
-    pub model: Model,
     pub cloud: Cloud,
-    /// The first one is continuous. All have the same destination.
-    pub policies: Vec<Policy>,
-    spec: EtcdClusterSpec,
-    /// When the EtcdCluster was created. Its UID is derived from that.
-    created: u64,
-    parent: Option<Parent>,
-    /// What the first state of each restored cluster id was restored from.
-    pub origins: BTreeMap<Position, Position>,
+    pub cluster: Cluster,
+    /// A second cluster from the same manifests. Later edits do not reach it.
+    pub drill: Option<Cluster>,
+    /// A store may have writes that the cluster does not descend from, so a rebuild may have to ask for a cluster id.
+    pub may_have_forked: bool,
     pub promises: BTreeMap<(String, &'static str), Promise>,
-    /// The store is up, and the recorders and the operator have nothing left to do.
+    /// The stores are up, and the recorders and the operator have nothing left to do.
     pub is_settled: bool,
+    /// The same before the current step.
+    pub was_settled: bool,
+    /// Why the planner has last restored nothing.
+    pub refusal: String,
     pub counts: BTreeMap<&'static str, u64>,
 }
 
-fn main_policy(store: &Store, now: u64) -> Policy {
-    Policy::new("daily", ("0 3 * * *", 72), true, store, now)
-}
-
-/// Its name starts with that of the first one.
-fn second_policy(continuous: bool, store: &Store, now: u64) -> Policy {
-    Policy::new("daily-b", ("0 */12 * * *", 24), continuous, store, now)
-}
-
-fn choose<T>(mut candidates: Vec<T>, pick: usize) -> Option<T> {
+pub fn choose<T>(mut candidates: Vec<T>, pick: usize) -> Option<T> {
     let index = pick.checked_rem(candidates.len())?;
     Some(candidates.swap_remove(index))
 }
 
+fn bucket_of(policy: &Policy) -> &String {
+    &policy.object.spec.destination.s3.as_ref().unwrap().bucket
+}
+
 impl World {
     pub fn new(bug: Option<Bug>) -> World {
-        let store = json!({"s3": {"bucket": "first", "credentialsSecretRef": {"name": "credentials"}}});
-        let spec = json!({"bootstrap": {"restore": {"backupRef": {"name": "daily"}, "optional": true}}});
         let mut world = World {
             bug,
             now: START,
-            model: Model::default(),
             cloud: Cloud::default(),
-            policies: vec![main_policy(&serde_json::from_value(store).unwrap(), START)],
-            spec: serde_json::from_value(spec).unwrap(),
-            created: START,
-            parent: None,
-            origins: BTreeMap::new(),
+            cluster: Cluster::new(Model::default(), START),
+            drill: None,
+            may_have_forked: false,
             promises: BTreeMap::new(),
             is_settled: false,
+            was_settled: false,
+            refusal: String::new(),
             counts: BTreeMap::new(),
         };
+        let store = world.new_store();
+        world
+            .cluster
+            .policies
+            .push(Policy::new("daily", ("0 3 * * *", 72), true, &store, START));
+        world.cluster.model.start_branch(1, Data::new(), START);
+        world.observe();
+        world
+    }
+
+    /// An empty bucket, with the current encryption key.
+    fn new_store(&mut self) -> Store {
+        let name = format!("bucket-{}", self.cloud.buckets.len());
         let bucket = Bucket {
             credentials: "credentials".to_owned(),
             ..Bucket::default()
         };
-        world.cloud.buckets.insert("first".to_owned(), bucket);
-        world.model.start_branch(1, Data::new(), START);
-        world
+        self.cloud.buckets.insert(name.clone(), bucket);
+        let key = self.cloud.keys.first().map(|name| json!({"name": name}));
+        let store = json!({"s3": {"bucket": name, "credentialsSecretRef": {"name": "credentials"}}, "encryptionSecretRef": key});
+        serde_json::from_value(store).unwrap()
     }
 
     /// Takes a step, and checks all rules.
     pub fn apply(&mut self, Step(action, background): Step) -> Result<(), Violation> {
         self.now += PAUSE;
-        self.is_settled = false;
-        self.cloud.outage = self.cloud.outage.saturating_sub(1);
+        self.was_settled = std::mem::take(&mut self.is_settled);
+        for bucket in self.cloud.buckets.values_mut() {
+            bucket.outage = bucket.outage.saturating_sub(1);
+        }
+        self.on_drill(|world| {
+            world.write(2..5, EventType::Put, Background::Recorders);
+            world.run_background(Background::RecordersAndOperator);
+        });
         self.act(action, background)?;
         self.run_background(background);
+        if background == Background::RecordersAndOperator {
+            self.now += 2000;
+            let plan = self.plan(&self.healthy_members());
+            check::conditions(self, &plan.status.conditions)?;
+        }
         self.count("settled steps", usize::from(self.is_settled));
-        self.promises = check::all(self)?;
+        self.promises = check::all(self, false)?;
         Ok(())
     }
 
@@ -136,9 +227,13 @@ impl World {
             Action::Compact => {
                 self.write(0..1, EventType::Put, background);
                 self.write(1..2, EventType::Put, background);
-                self.model.compact();
+                self.cluster.model.compact();
             }
-            Action::Snapshot => self.take_single("manual", &self.policies[0].object.clone()),
+            Action::Snapshot => self.take_requested(&Request {
+                policy: "daily".to_owned(),
+                name: format!("{CLUSTER}-manual-{:x}", self.now),
+                scheduled: Timestamp(self.now),
+            }),
             Action::Wait { hours } => {
                 let end = self.now + hours * HOUR;
                 while self.now + HOP < end {
@@ -147,90 +242,164 @@ impl World {
                 }
                 self.now = end;
             }
-            Action::RollBack { pick } => self.roll_back(pick)?,
+            Action::RollBack { pick, has_quorum } => self.roll_back_to_point(pick, has_quorum)?,
             Action::RollBackToBackup { pick } => self.roll_back_to_backup(pick)?,
-            Action::RecoverFromMember => {
-                let (data, revision) = (self.model.head().data.clone(), self.model.head().position.1);
-                let floor = RevisionFloor {
-                    above: Some(revision),
-                    bump: None,
-                };
-                self.model
-                    .start_branch(revision + floor.bump_from(revision), data, self.now);
+            Action::Recover {
+                lag,
+                user,
+                is_automatic,
+            } => self.recover(lag, user, is_automatic)?,
+            Action::Rebuild { hours, manifests } => {
+                // A store that is down may have writes that the new cluster never learns of.
+                self.may_have_forked |= !self.are_stores_up();
+                self.rebuild(hours, manifests)?;
             }
-            Action::RecoverFromStore => self.recover_from_store()?,
-            Action::Rebuild { hours, pick } => self.rebuild(hours, pick)?,
+            Action::ToggleDrill => {
+                self.may_have_forked = true;
+                self.toggle_drill()?;
+            }
+            Action::Neighbour { pick } => self.add_neighbour(pick),
             Action::ChangeDestination { copy } => self.change_destination(copy),
             Action::ChangeKey => {
                 let name = format!("key{}", self.cloud.keys.len());
-                self.edit(|store| store.encryption_secret_ref = Some(NameRef { name: name.clone() }));
+                self.drill = None;
+                self.stop_recorders(true);
+                for policy in &mut self.cluster.policies {
+                    policy.object.spec.destination.encryption_secret_ref = Some(NameRef { name: name.clone() });
+                }
                 self.cloud.keys.insert(0, name);
             }
             Action::RenameCredentials => {
-                let (bucket, name) = (self.access().bucket, format!("credentials-{}", self.now));
+                let (bucket, name) = (
+                    bucket_of(&self.cluster.policies[0]).clone(),
+                    format!("credentials-{}", self.now),
+                );
+                self.drill = None;
                 self.edit(|store| {
-                    store.s3.as_mut().unwrap().credentials_secret_ref.as_mut().unwrap().name = name.clone()
+                    store.s3.as_mut().unwrap().credentials_secret_ref = Some(NameRef { name: name.clone() })
                 });
                 self.cloud.buckets.get_mut(&bucket).unwrap().credentials = name;
             }
-            Action::ToggleSecondPolicy { continuous } => match self.policies.split_off(1).pop() {
-                Some(mut policy) => {
-                    policy.prune(&mut self.cloud, |name| backup::is_created_by(name, "daily-b"));
-                    self.promises.retain(|_, promise| promise.policy != policy.name);
-                }
-                None => self.add_second_policy(continuous),
-            },
-            Action::Outage { steps } => self.cloud.outage = steps + 1,
+            Action::ToggleSecondPolicy {
+                continuous,
+                has_own_store,
+            } => self.toggle_second_policy(continuous, has_own_store),
+            Action::Outage { pick, steps } => {
+                let bucket = bucket_of(&self.cluster.policies[pick % self.cluster.policies.len()]);
+                self.cloud.buckets.get_mut(bucket).unwrap().outage = steps + 1;
+            }
             Action::Damage { pick } => self.damage(pick)?,
             Action::RestartRecorders { graceful } => self.stop_recorders(graceful),
         }
         Ok(())
     }
 
-    fn count(&mut self, event: &'static str, number: usize) {
+    pub fn count(&mut self, event: &'static str, number: usize) {
         if number > 0 {
             *self.counts.entry(event).or_default() += number as u64;
         }
     }
 
-    fn has(&self, bug: Bug) -> bool {
+    pub fn has(&self, bug: Bug) -> bool {
         self.bug == Some(bug)
     }
 
-    fn uid(&self) -> String {
-        format!("uid-{}", self.created)
+    pub fn access(&self, policy: &Policy) -> Access {
+        self.cloud.access(&policy.object.spec.destination).unwrap()
     }
 
-    fn destination(&self) -> &Store {
-        &self.policies[0].object.spec.destination
+    /// Whether the current destinations of the policies are up.
+    pub fn are_stores_up(&self) -> bool {
+        self.cluster
+            .policies
+            .iter()
+            .all(|policy| self.cloud.is_up(&self.access(policy)))
     }
 
-    fn access(&self) -> Access {
-        self.cloud.access(self.destination()).unwrap()
+    /// The same for previous destinations too.
+    pub fn are_all_stores_up(&self) -> bool {
+        let all = self.stores();
+        all.stores
+            .known
+            .iter()
+            .all(|store| self.cloud.open(&all.access(&store.id).unwrap().store).is_some())
     }
 
-    fn write(&mut self, keys: std::ops::Range<u8>, kind: EventType, background: Background) {
+    pub fn stores(&self) -> ClusterStores {
+        let policies = &self.cluster.policies;
+        let hides_policies = self.has(Bug::OutdatedCredentials) && self.cluster.object.metadata.annotations.is_some();
+        let shown = policies.iter().filter(|_| !hides_policies).map(|policy| &policy.object);
+        let objects: Vec<&EtcdBackup> = shown
+            .chain(policies.iter().flat_map(|policy| &policy.backups))
+            .collect();
+        ClusterStores::new(CLUSTER, Some(&self.cluster.object.spec), &objects)
+    }
+
+    /// The objects in the cluster's directory of the policies' stores that are up, as far as they say something about a state. The name
+    /// of a segment says what it held. A snapshot is described only by its manifest.
+    pub fn evidence(&self) -> impl Iterator<Item = &Object> {
+        let buckets: BTreeSet<&String> = self.cluster.policies.iter().map(bucket_of).collect();
+        let buckets = buckets
+            .into_iter()
+            .map(|name| &self.cloud.buckets[name])
+            .filter(|bucket| bucket.outage == 0);
+        let objects = buckets
+            .flat_map(|bucket| &bucket.objects)
+            .filter(|(key, _)| catalog::home(key) == "db/");
+        objects.map(|(_, object)| object).filter(|object| match object.body {
+            Body::Segment(_) | Body::Mark => true,
+            Body::Manifest(_) => !object.is_damaged,
+            Body::Snapshot(_) => false,
+        })
+    }
+
+    pub fn write(&mut self, keys: std::ops::Range<u8>, kind: EventType, background: Background) {
         self.record(background, false);
         self.now += 1000;
-        self.model.commit(keys, kind, self.now);
+        self.cluster.model.commit(keys, kind, self.now);
         self.record(background, false);
     }
 
-    fn add_second_policy(&mut self, continuous: bool) {
-        self.policies
-            .push(second_policy(continuous, self.destination(), self.now));
+    /// Its name has the first one's as a prefix.
+    fn toggle_second_policy(&mut self, continuous: bool, has_own_store: bool) {
+        if let Some(mut policy) = self.cluster.policies.split_off(1).pop() {
+            policy.prune(&mut self.cloud, |name| backup::is_created_by(name, "daily-b"));
+            self.promises.retain(|_, promise| promise.policy != policy.name);
+            return;
+        }
+        let store = if has_own_store {
+            self.new_store()
+        } else {
+            self.cluster.policies[0].object.spec.destination.clone()
+        };
+        self.cluster.policies.push(Policy::new(
+            "daily-b",
+            ("0 */12 * * *", 24),
+            continuous,
+            &store,
+            self.now,
+        ));
     }
 
-    /// An edit of a policy restarts its recorder.
+    /// Edits the policies that store where the first one does. That restarts the recorders.
     fn edit(&mut self, change: impl Fn(&mut Store)) {
         self.stop_recorders(true);
-        for policy in &mut self.policies {
+        let bucket = bucket_of(&self.cluster.policies[0]).clone();
+        for policy in self
+            .cluster
+            .policies
+            .iter_mut()
+            .filter(|policy| *bucket_of(policy) == bucket)
+        {
             change(&mut policy.object.spec.destination);
         }
     }
 
     fn change_destination(&mut self, copy: bool) {
-        let (old, name) = (self.access().bucket, format!("bucket-{}", self.now));
+        let (old, name) = (
+            bucket_of(&self.cluster.policies[0]).clone(),
+            format!("bucket-{}", self.cloud.buckets.len()),
+        );
         self.edit(|store| store.s3.as_mut().unwrap().bucket = name.clone());
         let mut bucket = self.cloud.buckets[&old].clone();
         if !copy {
@@ -242,54 +411,56 @@ impl World {
 
     /// Damage may cost only the points that need the object.
     fn damage(&mut self, pick: usize) -> Result<(), Violation> {
-        let access = self.access();
+        self.promises = check::all(self, true)?;
+        let access = self.access(&self.cluster.policies[pick % self.cluster.policies.len()]);
         let objects = self.cloud.objects_mut(&access).iter_mut();
         let objects = objects.filter(|(_, object)| !matches!(object.body, Body::Mark));
-        let Some((key, object)) = choose(objects.collect(), pick) else {
+        let Some((key, object)) = choose(objects.collect(), pick / 2) else {
             return Ok(());
         };
         object.is_damaged = true;
         self.promises.retain(|_, promise| !promise.needs(key));
         self.count("damaged objects", 1);
-        check::all(self)?;
+        check::all(self, true)?;
         // Some points may now depend on the snapshots of another policy, which can expire.
         self.promises.clear();
         Ok(())
     }
 
     fn stop_recorders(&mut self, graceful: bool) {
-        let access = self.access();
-        for archiver in self.policies.iter_mut().filter_map(|policy| policy.archiver.as_mut()) {
-            archiver.stop(&mut self.cloud, &access, graceful);
+        for policy in &mut self.cluster.policies {
+            let access = self.cloud.access(&policy.object.spec.destination).unwrap();
+            if let Some(archiver) = &mut policy.archiver {
+                archiver.stop(&mut self.cloud, &access, graceful);
+            }
         }
     }
 
     fn record(&mut self, background: Background, flush: bool) {
-        let access = self.access();
-        let archivers = self.policies.iter_mut().filter_map(|policy| policy.archiver.as_mut());
-        for archiver in archivers.filter(|_| background >= Background::Recorders) {
-            archiver.record(&self.model, &mut self.cloud, &access, self.now, flush);
+        for policy in self
+            .cluster
+            .policies
+            .iter_mut()
+            .filter(|_| background >= Background::Recorders)
+        {
+            let access = self.cloud.access(&policy.object.spec.destination).unwrap();
+            if let Some(archiver) = &mut policy.archiver {
+                archiver.record(&self.cluster.model, &mut self.cloud, &access, self.now, flush);
+            }
         }
     }
 
-    fn run_background(&mut self, background: Background) {
+    pub fn run_background(&mut self, background: Background) {
         self.now += 1000;
         self.record(background, false);
         if background < Background::RecordersAndOperator {
             return;
         }
-        self.is_settled = self.cloud.outage == 0;
+        self.plan(&self.healthy_members());
+        self.is_settled = self.are_stores_up();
         self.record(background, true);
-        for index in (0..self.policies.len()).rev() {
+        for index in (0..self.cluster.policies.len()).rev() {
             self.reconcile(index);
-        }
-    }
-
-    /// The snapshots from which the windows of a policy start.
-    fn bases(&self, policy: &Policy, contents: &Contents) -> Vec<Base> {
-        match self.has(Bug::RelyOnOtherPolicy) {
-            true => contents.bases(|_| true),
-            false => contents.bases_of(policy.name, &[]),
         }
     }
 
@@ -297,47 +468,51 @@ impl World {
         let Some(archiver) = &policy.archiver else {
             return Default::default();
         };
-        let contents = self.cloud.contents(&self.access());
-        let (timelines, bases) = (archiver.timelines(&contents), self.bases(policy, &contents));
+        let contents = self.cloud.contents(&self.access(policy));
+        let bases = if self.has(Bug::RelyOnOtherPolicy) {
+            contents.bases(|_| true)
+        } else {
+            contents.bases_of(policy.name, &[])
+        };
+        let timelines = archiver.timelines(&contents);
         (contents, timelines, bases)
     }
 
     /// What the status of a policy advertises.
     pub fn windows(&self, policy: &Policy) -> Vec<Window> {
         let (contents, timelines, bases) = self.archive(policy);
-        contents.windows(&timelines, &bases)
+        contents
+            .own_windows(&timelines, &bases, Some(&self.cluster.identity()))
+            .1
     }
 
     /// One round of a recorder's maintenance, and one of the operator.
     fn reconcile(&mut self, index: usize) {
-        let (access, uid, id) = (self.access(), self.uid(), self.model.head().position.0);
-        let (contents, timelines, bases) = self.archive(&self.policies[index]);
-        let (policy, now) = (&self.policies[index], Timestamp(self.now));
+        let policy = &self.cluster.policies[index];
+        let (access, identity, now) = (self.access(policy), self.cluster.identity(), Timestamp(self.now));
+        let ((contents, timelines, bases), windows) = (self.archive(policy), self.windows(policy));
         let mut needs_snapshot = false;
-        if let Some(archiver) = policy.archiver.as_ref().filter(|_| self.cloud.outage == 0) {
-            if let Some(parent) = &self.parent {
-                archiver.record_parent(&mut self.cloud, &access, parent);
-            }
+        if let Some(archiver) = policy.archiver.as_ref().filter(|_| self.cloud.is_up(&access)) {
             let (current, revision) = archiver.stored().unwrap();
             let current = timelines.iter().find(|timeline| timeline.id == current).unwrap();
             needs_snapshot = contents.missing_base(current, &bases, revision).is_some();
             let merges = archiver.merge(&mut self.cloud, &access, &timelines, now.0);
             let archive = (&contents, &timelines[..], &bases[..]);
-            let horizon = now.0 - policy.max_age;
-            let expired = archiver.delete_garbage((&mut self.cloud, &access), archive, (id, Some(&uid)), horizon);
+            let (cluster, horizon) = ((identity.cluster_id.0, identity.uid.as_deref()), now.0 - policy.max_age);
+            let expired = archiver.delete_garbage((&mut self.cloud, &access), archive, cluster, horizon);
             self.count("merges", merges);
             self.count("expired archive objects", expired);
         }
-        let policy = &mut self.policies[index];
+        let policy = &mut self.cluster.policies[index];
         policy.check_backups(&self.cloud);
         let (mut settings, runs) = (convert::policy(&policy.object, now).unwrap(), policy.runs());
         if let Some(continuous) = &mut settings.continuous {
-            continuous.windows = contents.windows(&timelines, &bases);
+            continuous.windows = windows;
         }
         let runs: Vec<_> = runs.into_iter().filter(|run| run.policy.is_some()).collect();
-        let due = backup::plan(&settings, &runs, Some(Timestamp(self.created)), now);
+        let due = backup::plan(&settings, &runs, Some(Timestamp(self.cluster.created)), now);
         policy.prune(&mut self.cloud, |name| due.prune.contains(name));
-        let extra = || extra_snapshot(&settings, &runs, Some(ClusterId(id)), now).filter(|_| needs_snapshot);
+        let extra = || extra_snapshot(&settings, &runs, Some(identity.cluster_id), now).filter(|_| needs_snapshot);
         match due.create.or_else(extra) {
             Some(request) => {
                 let backup = convert::requested(&policy.object, &request);
@@ -351,32 +526,33 @@ impl World {
 
     fn take(&mut self, index: usize, backup: EtcdBackup) {
         self.now += 1000;
-        let uid = self.uid();
-        let cluster = (self.model.head(), uid.as_str(), self.parent.as_ref());
-        self.policies[index].take(backup, &mut self.cloud, cluster, self.now);
+        let parent = self
+            .cluster
+            .journal
+            .provenance
+            .as_ref()
+            .and_then(Provenance::parent)
+            .filter(|_| !self.has(Bug::NoParentLink));
+        let cluster = (
+            self.cluster.model.head(),
+            self.cluster.object.metadata.uid.as_deref().unwrap(),
+            parent.as_ref(),
+        );
+        self.cluster.policies[index].take(backup, &mut self.cloud, cluster, self.now);
     }
 
     /// Takes a backup that no retention deletes.
-    fn take_single(&mut self, purpose: &str, settings: &EtcdBackup) {
-        let request = Request {
-            policy: self.policies[0].name.to_owned(),
-            name: format!("{CLUSTER}-{purpose}-{:x}", self.now),
-            scheduled: Timestamp(self.now),
-        };
-        self.take(0, convert::requested(settings, &request));
-    }
-
-    /// Where a restore looks for a policy or a backup.
-    pub fn locate(&self, name: &str, target: Option<Target>) -> Result<(Access, BackupFilter), Violation> {
-        let policies = self.policies.iter().map(|policy| &policy.object);
-        let hides_policy = self.has(Bug::OutdatedCredentials) && name != self.policies[0].name;
-        let backups = self.policies.iter().flat_map(|policy| &policy.backups);
-        let objects: Vec<&EtcdBackup> = policies.filter(|_| !hides_policy).chain(backups).collect();
-        let source = BackupSource::Backup(name.to_owned());
-        let found = source::locate(&source, (None, target), (CLUSTER, &self.spec), &objects, None);
-        let found = found.unwrap().remove(0);
-        let refused = || Rule::AdvertisedPointRestores.broken(format!("{name} is read with credentials that are gone"));
-        Ok((self.cloud.access(&found.store).ok_or_else(refused)?, found.selection))
+    pub fn take_requested(&mut self, request: &Request) {
+        let policies = &self.cluster.policies;
+        let policy = policies
+            .iter()
+            .find(|policy| policy.name == request.policy)
+            .unwrap_or(&policies[0]);
+        let old = policy
+            .backups
+            .first()
+            .filter(|_| self.has(Bug::OutdatedKey) && request.name.contains("before"));
+        self.take(0, convert::requested(old.unwrap_or(&policy.object), request));
     }
 
     pub fn contents_for_restore(&self, access: &Access) -> Contents {
@@ -390,142 +566,22 @@ impl World {
             {
                 contents.keys.retain(|key| !key.starts_with(&timeline.directory));
             }
+            contents.keys.retain(|key| Marker::parse(key).is_none());
         }
         contents
     }
 
-    /// A point that the first policy advertises.
-    fn advertised(&self, pick: usize) -> Option<(Target, Position)> {
-        let windows = self.windows(&self.policies[0]);
-        let targets = windows.iter().flat_map(|window| check::targets(&self.model, window));
-        choose(targets.map(|(target, position, _)| (target, position)).collect(), pick)
+    pub fn inventory(&self, access: &Access, question: &Question) -> Inventory {
+        self.inventory_of(access, &self.contents_for_restore(access), question)
     }
 
-    /// Returns the state, the id of its lineage, and the highest revision in the store. Without a target, it is the selected snapshot.
-    fn fetch(&self, access: &Access, selection: &BackupFilter) -> Result<(Restored, String, i64), String> {
-        let contents = self.contents_for_restore(access);
-        let reader = Reader::new((&self.cloud, access), &contents, selection, self.now)?;
-        let restored = match selection.target {
-            Some(target) => reader.restore(target)?,
-            None => reader.replay(&Point::snapshot(reader.catalog.bases.last().ok_or("it is not usable")?))?,
-        };
-        Ok((restored, reader.catalog.lineage.id(), reader.catalog.highest_revision()))
-    }
-
-    /// Continues with restored data. `seen` is the revision that the operator has last observed.
-    fn start_from(
-        &mut self,
-        (restored, lineage, highest): (Restored, String, i64),
-        seen: Option<i64>,
-    ) -> Result<(), Violation> {
-        let (cluster_id, revision) = restored.position;
-        let floor = RevisionFloor {
-            above: seen.max(Some(highest).filter(|_| !self.has(Bug::NoRevisionFloor))),
-            bump: None,
-        };
-        let start = revision + floor.bump_from(revision);
-        check::start_revision(&self.model, &self.cloud, &self.access(), start)?;
-        self.now += PAUSE;
-        self.model.start_branch(start, restored.data, self.now);
-        self.origins.insert(self.model.head().position, restored.position);
-        let parent = Parent {
-            lineage,
-            cluster_id,
-            revision,
-            start,
-        };
-        self.parent = Some(parent).filter(|_| !self.has(Bug::NoParentLink));
-        Ok(())
-    }
-
-    /// Restores a point that is known to be restorable.
-    fn fetch_advertised(
-        &self,
-        access: &Access,
-        selection: &BackupFilter,
-        expected: Position,
-    ) -> Result<(Restored, String, i64), Violation> {
-        let fetched = self.fetch(access, selection);
-        let fetched = fetched.map_err(|why| Rule::AdvertisedPointRestores.broken(format!("{selection:?}: {why}")))?;
-        check::exact(
-            &self.model,
-            &fetched.0,
-            expected,
-            selection.target.unwrap_or(Target::Revision(expected.1)),
-        )?;
-        Ok(fetched)
-    }
-
-    fn roll_back(&mut self, pick: usize) -> Result<(), Violation> {
-        let Some((target, expected)) = self.advertised(pick).filter(|_| self.cloud.outage == 0) else {
-            return Ok(());
-        };
-        let policy = &self.policies[0];
-        let (access, mut selection) = self.locate(policy.name, Some(target))?;
-        // The planner passes the cluster id of the window.
-        selection.cluster_id = Some(format!("{:x}", expected.0));
-        if pick.is_multiple_of(2) {
-            let old = policy.backups.first().filter(|_| self.has(Bug::OutdatedKey));
-            self.take_single("before", &old.unwrap_or(&policy.object).clone());
+    pub fn inventory_of(&self, access: &Access, contents: &Contents, question: &Question) -> Inventory {
+        let mut inventory = restore::inventory((&self.cloud, access), contents, question, self.now);
+        if let (true, Subject::Known(identity)) = (self.has(Bug::NameMeansOwnership), &question.subject) {
+            for branch in &mut inventory.branches {
+                branch.uid.clone_from(&identity.uid);
+            }
         }
-        let fetched = self.fetch_advertised(&access, &selection, expected)?;
-        self.count("rollbacks", 1);
-        self.start_from(fetched, Some(self.model.head().position.1))
-    }
-
-    fn roll_back_to_backup(&mut self, pick: usize) -> Result<(), Violation> {
-        self.policies[0].check_backups(&self.cloud);
-        let mut runs = self.policies[0].runs();
-        runs.retain(|run| run.phase == Phase::Completed && run.policy.is_some() && self.cloud.outage == 0);
-        // A backup in a previous destination keeps the credentials that it was taken with.
-        let is_here = |name: &String| {
-            let mut backups = self.policies[0].backups.iter();
-            backups.any(|backup| {
-                backup.metadata.name.as_ref() == Some(name) && backup.spec.destination.is_same_place(self.destination())
-            })
-        };
-        runs.retain(|run| is_here(&run.name));
-        let Some(run) = choose(runs, pick) else { return Ok(()) };
-        let (access, selection) = self.locate(&run.name, None)?;
-        let expected = (run.stored.cluster_id.unwrap().0, run.stored.revision);
-        let fetched = self.fetch_advertised(&access, &selection, expected)?;
-        self.count("rollbacks to a backup", 1);
-        self.start_from(fetched, Some(self.model.head().position.1))
-    }
-
-    /// Starts from the newest backup of the policy, and replays as much of the archive as possible.
-    fn recover_from_store(&mut self) -> Result<(), Violation> {
-        let Some(run) = self.policies[0].runs().pop().filter(|_| self.cloud.outage == 0) else {
-            return Ok(());
-        };
-        let target = Target::AtLeast(run.stored.revision);
-        let located = self.locate(&run.name, Some(target)).ok();
-        let Some(Ok(fetched)) = located.map(|(access, selection)| self.fetch(&access, &selection)) else {
-            return Ok(());
-        };
-        check::exact(&self.model, &fetched.0, fetched.0.position, target)?;
-        self.count("recoveries from the store", 1);
-        self.start_from(fetched, Some(self.model.head().position.1))
-    }
-
-    fn rebuild(&mut self, hours: u64, pick: Option<usize>) -> Result<(), Violation> {
-        let point = pick.and_then(|pick| self.advertised(pick));
-        let (access, selection) = self.locate(self.policies[0].name, point.map(|(target, _)| target))?;
-        let fetched = match point {
-            Some((_, expected)) => Some(self.fetch_advertised(&access, &selection, expected)?),
-            None => self.fetch(&access, &selection).ok(),
-        };
-        let Some(fetched) = fetched.filter(|_| self.cloud.outage == 0) else {
-            return Ok(());
-        };
-        self.now += hours * HOUR + PAUSE;
-        self.created = self.now;
-        let second = self.policies.get(1).map(|policy| policy.archiver.is_some());
-        self.policies = vec![main_policy(self.destination(), self.now)];
-        if let Some(continuous) = second {
-            self.add_second_policy(continuous);
-        }
-        self.count("rebuilds", 1);
-        self.start_from(fetched, None)
+        inventory
     }
 }

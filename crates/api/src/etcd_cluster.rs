@@ -595,8 +595,8 @@ pub struct Bootstrap {
 #[x_kube(validation = Rule::new("has(self.backupRef) != has(self.source)")
     .message("set exactly one of restore.backupRef (an EtcdBackup of this namespace) and restore.source (the location of the object)"))]
 pub struct Restore {
-    /// An `EtcdBackup` in this namespace. A policy stands for the latest state of its cluster in its destination. If the status of a
-    /// single backup does not contain its location, the newest verified backup with its name is looked up in its destination.
+    /// An `EtcdBackup` in this namespace. A policy stands for the latest state of its cluster, in any of that cluster's stores. If the
+    /// status of a single backup does not contain its location, the backup with exactly its name is looked up in those stores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<NameRef>,
     /// Location of the backup. With a prefix, or a directory of backups, the latest state in it is restored. A snapshot
@@ -626,7 +626,7 @@ pub struct Restore {
     /// Skip the check of the integrity hash at the end of the file. Copied database files have no such hash.
     #[serde(default)]
     pub skip_hash_check: bool,
-    /// Start empty if the store was read and holds nothing of this cluster. With the cluster's own policy as `backupRef`, the same
+    /// Start empty if every store was read, and none holds anything of this cluster. With the cluster's own policy as `backupRef`, the same
     /// manifests create the cluster and bring it back after a loss. Has no effect together with `clusterID`, `target`, or a
     /// `backupRef` that names a single backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -663,6 +663,8 @@ pub enum RepairMode {
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(self.backupRef) || self.from in ['Backup', 'backup']")
     .message("recovery.backupRef is valid only with recovery.from: Backup: set that too, or remove backupRef"))]
+#[x_kube(validation = Rule::new("!has(self.target) || self.from in ['Backup', 'backup']")
+    .message("recovery.target is valid only with recovery.from: Backup: set that too, or remove target"))]
 pub struct Recovery {
     /// `Automatic` recovers without approval if the missing members are proven lost. With engine `quorate`, it also does so after
     /// `repair.after` if a survivor provably has every committed write. `Manual` always requires approval.
@@ -678,10 +680,13 @@ pub struct Recovery {
     /// what can be read from a damaged member to a backup, even if it is incomplete.
     #[serde(default)]
     pub from: RecoverySource,
-    /// The backup for `from: Backup`. Defaults to the newest verified backup.
+    /// The backup for `from: Backup`. Without it, or if it names a policy, the latest state in all stores of the cluster is restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<NameRef>,
-    /// If no member survived: `Acknowledge` requires approval, `Automatic` restores the newest verified backup without
+    /// The time or revision for `from: Backup`, from a continuous backup. Such a recovery always needs approval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<super::continuous::RestoreTarget>,
+    /// If no member survived: `Acknowledge` requires approval, `Automatic` restores the latest state in the stores without
     /// it.
     #[serde(default)]
     pub from_backup: FromBackup,

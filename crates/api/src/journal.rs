@@ -3,20 +3,22 @@
 //! Invariants: a written journal reads back unchanged (times to the millisecond). An unreadable entry is dropped, which
 //! is harmless, see [`planner::journal`].
 
-pub mod updates;
+pub mod resolver;
+mod updates;
+
+pub use resolver::ResolverRecord;
 pub mod verification;
 
 use planner::backup::Fingerprint;
-use planner::continuous::Target;
 use planner::journal::{Rejection, Replacement};
-use planner::spec::BackupSource;
+use planner::step::RestoreData;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::etcd_cluster as spec;
 use planner::journal::{
     BootstrapDecision, Defragmentation, Downgrade, Failure, Journal, KnownMember, LastLeader, LearnerProgress,
-    RecoveryDecision, RecoverySource, Setbacks,
+    RecoveryDecision, RecoverySource, Setbacks, StoreCheck,
 };
 use planner::spec::{MinorVersion, Program};
 use planner::verification::Verification;
@@ -26,6 +28,10 @@ use planner::{ClusterId, MemberId, Timestamp};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JournalRecord {
+    /// It is only in the record of a cluster, and never in its status.
+    #[serde(skip_serializing_if = "ResolverRecord::is_empty")]
+    #[schemars(skip)]
+    pub resolver: ResolverRecord,
     /// The bootstrap decision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<BootstrapRecord>,
@@ -389,11 +395,12 @@ impl From<&Journal> for JournalRecord {
             leader_moved: j.leader_moved.clone(),
             restored: j.restored.clone(),
             provenance: j.provenance.clone(),
+            resolver: ResolverRecord::of(j),
             rejected: j
                 .rejected
                 .iter()
                 .map(|r| RejectionRecord {
-                    checksum: r.checksum.clone(),
+                    checksum: r.subject.clone(),
                     reason: r.why.clone(),
                     at: millis(r.at),
                 })
@@ -437,8 +444,9 @@ impl From<&Journal> for JournalRecord {
 
 impl From<&JournalRecord> for Journal {
     fn from(t: &JournalRecord) -> Self {
-        Journal {
+        t.resolver.apply(Journal {
             bootstrap: t.bootstrap.as_ref().map(|b| BootstrapDecision {
+                restore: None,
                 members: b.members.clone(),
                 token: b.token.clone(),
                 at: moment(b.at),
@@ -489,11 +497,14 @@ impl From<&JournalRecord> for Journal {
             leader_moved: t.leader_moved.clone(),
             restored: t.restored.clone(),
             provenance: t.provenance.clone(),
+            links: Vec::new(),
+            recorded_in: Vec::new(),
+            surveys: Vec::new(),
             rejected: t
                 .rejected
                 .iter()
                 .map(|r| Rejection {
-                    checksum: r.checksum.clone(),
+                    subject: r.checksum.clone(),
                     why: r.reason.clone(),
                     at: moment(r.at),
                 })
@@ -524,7 +535,7 @@ impl From<&JournalRecord> for Journal {
                 .iter()
                 .map(|c| (c.kind.clone(), c.status.clone(), moment(c.at)))
                 .collect(),
-        }
+        })
     }
 }
 
@@ -580,13 +591,15 @@ fn known(t: &MemberRecord) -> Option<KnownMember> {
 impl From<&RecoveryDecision> for RecoveryRecord {
     fn from(d: &RecoveryDecision) -> Self {
         let (survivor, candidates, new) = match &d.from {
-            RecoverySource::Survivor { name, candidates } => (name.clone(), candidates.clone(), None),
+            RecoverySource::Survivor { name, candidates, .. } => (name.clone(), candidates.clone(), None),
             RecoverySource::Replacement(new) => (new.member.clone(), Vec::new(), Some(new)),
         };
-        let (backup, salvage) = match new.map(|new| &new.source) {
-            Some(BackupSource::Backup(name)) => (Some(name.clone()), None),
-            Some(BackupSource::Salvage(member)) => (None, Some(member.clone())),
-            Some(BackupSource::Location) | None => (None, None),
+        let (backup, salvage, expected) = match new.map(|new| &new.data) {
+            Some(Some(RestoreData::Salvage { member, expected })) => {
+                (None, Some(member.clone()), Some(expected.encode()))
+            }
+            Some(_) => (Some(d.from.backup().unwrap_or_default()), None, None),
+            None => (None, None, None),
         };
         RecoveryRecord {
             hash: d.hash.clone(),
@@ -595,8 +608,8 @@ impl From<&RecoveryDecision> for RecoveryRecord {
             backup,
             salvage,
             token: new.map(|new| new.token.clone()),
-            expected: new.and_then(|new| new.expected.as_ref()).map(Fingerprint::encode),
-            target: new.and_then(|new| new.target).map(Target::encode),
+            expected,
+            target: None,
             basis: d.basis.clone(),
             hung: d.hung.clone(),
             dropped_entries: d.dropped_entries.map(u64::cast_signed),
@@ -610,18 +623,20 @@ impl From<&RecoveryDecision> for RecoveryRecord {
 
 impl From<&RecoveryRecord> for RecoveryDecision {
     fn from(t: &RecoveryRecord) -> Self {
-        let source = (t.backup.clone().map(BackupSource::Backup)).or(t.salvage.clone().map(BackupSource::Salvage));
-        let from = match (source, &t.token) {
-            (Some(source), Some(token)) => RecoverySource::Replacement(Replacement {
-                source,
-                expected: t.expected.as_deref().and_then(Fingerprint::decode),
-                target: t.target.as_deref().and_then(Target::decode),
+        let salvage = t.salvage.clone().map(|member| RestoreData::Salvage {
+            member,
+            expected: t.expected.as_deref().and_then(Fingerprint::decode).unwrap_or_default(),
+        });
+        let from = match &t.token {
+            Some(token) if t.backup.is_some() || salvage.is_some() => RecoverySource::Replacement(Replacement {
+                data: salvage,
                 member: t.survivor.clone(),
                 token: token.clone(),
             }),
             _ => RecoverySource::Survivor {
                 name: t.survivor.clone(),
                 candidates: t.candidates.clone(),
+                stores: StoreCheck::default(),
             },
         };
         RecoveryDecision {
@@ -672,6 +687,7 @@ mod tests {
         };
         let journal = Journal {
             bootstrap: Some(BootstrapDecision {
+                restore: None,
                 members: vec!["a".into(), "b".into()],
                 token: "t".into(),
                 at,
@@ -687,6 +703,7 @@ mod tests {
             revision_high_water: 99,
             revision_seen: Some(at),
             recovery: Some(decision(RecoverySource::Survivor {
+                stores: StoreCheck::Done,
                 name: "a".into(),
                 candidates: vec!["a".into()],
             })),
@@ -760,8 +777,15 @@ mod tests {
             leader_moved: Some("a 1".into()),
             restored: Some("b 1".into()),
             provenance: Some(Default::default()),
+            links: vec![planner::resolver::Link {
+                cluster_id: ClusterId(u64::MAX),
+                parent: planner::backup::Parent::decode("u_ffffffffffffffff_5_9").unwrap(),
+                at: Some(Timestamp(4)),
+            }],
+            recorded_in: vec!["s".into()],
+            surveys: Vec::new(),
             rejected: vec![Rejection {
-                checksum: "c".into(),
+                subject: "c".into(),
                 why: "damaged".into(),
                 at: Timestamp(3),
             }],
@@ -781,14 +805,12 @@ mod tests {
             conditions: vec![("Available".into(), "True".into(), at)],
         };
         let reread = |journal: &Journal| {
-            let yaml = serde_yaml::to_string(&JournalRecord::from(journal)).expect("a journal is YAML");
-            Journal::from(&serde_yaml::from_str::<JournalRecord>(&yaml).expect("written by us"))
+            let json = serde_json::to_string(&JournalRecord::from(journal)).expect("a journal is JSON");
+            Journal::from(&serde_json::from_str::<JournalRecord>(&json).expect("written by us"))
         };
         assert_eq!(reread(&journal), journal);
         let from = RecoverySource::Replacement(Replacement {
-            source: BackupSource::Backup("b".into()),
-            expected: Fingerprint::decode("a1/5/c"),
-            target: Some(Target::AtLeast(9)),
+            data: Some(RestoreData::Backup(Box::default())),
             member: "m".into(),
             token: "t".into(),
         });

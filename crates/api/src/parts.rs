@@ -74,19 +74,30 @@ pub struct ObjectNames<K> {
 impl Store {
     /// Whether both name the same objects, whatever their credentials and keys.
     pub fn is_same_place(&self, other: &Store) -> bool {
-        let place = |store: &Store| {
-            let s3 = store.s3.clone().map(|s3| (s3.endpoint, s3.bucket, s3.prefix, s3.key));
-            let gcs = store
-                .gcs
-                .clone()
-                .map(|gcs| (gcs.endpoint, gcs.bucket, gcs.prefix, gcs.key));
-            let azure = store
-                .azure
-                .clone()
-                .map(|azure| (azure.endpoint, azure.account, azure.container, azure.prefix, azure.key));
-            (s3, gcs, azure, store.pvc.clone(), store.directory.clone())
-        };
-        place(self) == place(other)
+        self.place() == other.place()
+    }
+
+    /// Identifies the objects, whatever the credentials and the encryption key are.
+    pub fn place(&self) -> String {
+        let s3 = self
+            .s3
+            .as_ref()
+            .map(|s3| (&s3.endpoint, &s3.bucket, &s3.prefix, &s3.key));
+        let gcs = self
+            .gcs
+            .as_ref()
+            .map(|gcs| (&gcs.endpoint, &gcs.bucket, &gcs.prefix, &gcs.key));
+        let azure = self.azure.as_ref();
+        let azure = azure.map(|azure| {
+            (
+                &azure.endpoint,
+                &azure.account,
+                &azure.container,
+                &azure.prefix,
+                &azure.key,
+            )
+        });
+        serde_json::json!([s3, gcs, azure, self.pvc, self.directory]).to_string()
     }
 
     /// Whether the credentials come from the pod's ServiceAccount instead of a Secret.

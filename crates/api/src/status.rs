@@ -12,7 +12,7 @@ use planner::migration::Outcome;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::journal::JournalRecord;
+use super::journal::{JournalRecord, ResolverRecord};
 use super::schedule::rfc3339;
 use planner::Plan;
 
@@ -102,6 +102,13 @@ pub struct EtcdClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub last_defrag: Option<String>,
+    /// The last value of the annotation `quorate.dev/restore` that was fulfilled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_request: Option<String>,
+    /// The ids of the members whose data differs, while it is undecided which of them is right. A backup counts as verified only if all
+    /// of them confirm it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disputed_members: Vec<String>,
     /// Conditions of the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
@@ -286,6 +293,9 @@ pub struct RecoveryStatus {
     /// Name of the EtcdBackup that the plan restores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
+    /// The value of the annotation `quorate.dev/restore` that the plan fulfils.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
 }
 
 /// A condition of the object.
@@ -350,6 +360,7 @@ impl From<&Plan> for EtcdClusterStatus {
                 loss_bound: r.loss_bound.clone(),
                 acting: r.acting,
                 backup: r.backup.clone(),
+                request: r.request.clone(),
             }),
             migration: status.migration.as_ref().map(|m| MigrationStatus {
                 kind: m.kind.to_string(),
@@ -386,7 +397,12 @@ impl From<&Plan> for EtcdClusterStatus {
                     observed_generation: generation,
                 })
                 .collect(),
-            journal: Some(JournalRecord::from(&plan.journal)),
+            restore_request: status.restore_request.clone(),
+            disputed_members: status.disputed_members.iter().map(ToString::to_string).collect(),
+            journal: Some(JournalRecord {
+                resolver: ResolverRecord::default(),
+                ..JournalRecord::from(&plan.journal)
+            }),
         }
     }
 }

@@ -34,12 +34,12 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// `run` was completed before the last tick but one, so a newer backup is missing.
-    pub fn overdue_after(&self, run: &Run) -> bool {
+    /// The newest backup was completed before the last tick but one, so a newer one is missing.
+    pub fn overdue_after(&self, completed: Timestamp) -> bool {
         let [.., before, _] = self.ticks.as_slice() else {
             return false;
         };
-        !self.suspended && self.verifies && run.completed.is_some_and(|completed| completed < *before)
+        !self.suspended && self.verifies && completed < *before
     }
 }
 
@@ -85,7 +85,8 @@ impl Run {
 }
 
 /// Identifies the content of a backup.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Fingerprint {
     pub cluster_id: Option<ClusterId>,
     pub revision: i64,
@@ -127,7 +128,7 @@ impl core::fmt::Display for Fingerprint {
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Provenance {
-    /// The snapshot, and the part of the archive.
+    /// The snapshot and the part of the archive, or the surviving member.
     pub source: String,
     /// Identifies the data through all its restores. Unset if no backup says where it came from.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -139,7 +140,7 @@ pub struct Provenance {
     pub revision: i64,
     /// The revision at which the cluster continued.
     pub start_revision: i64,
-    /// Set if the store had newer data than was restored.
+    /// Set if a store had newer data than was restored, or could not be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -168,7 +169,8 @@ impl Provenance {
 }
 
 /// The branch point of restored data, as snapshots and timelines record it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Parent {
     pub lineage: String,
     /// 0 if it is unknown.
@@ -201,7 +203,8 @@ impl Parent {
     }
 }
 
-/// Tells the backups of a cluster from those of an earlier one with the same name.
+/// Tells the `EtcdBackup`s of a cluster from those of an earlier one with the same name, for retention and for the backups before a
+/// disruptive change. It does not decide what is restored.
 #[derive(Clone, Copy, Debug)]
 pub struct Lineage {
     pub cluster_id: Option<ClusterId>,
@@ -214,16 +217,6 @@ impl Lineage {
         run.stored.cluster_id.is_none_or(|id| Some(id) == self.cluster_id)
             || self.since.is_some_and(|since| run.completed >= Some(since))
     }
-}
-
-/// What a recovery needs from the stores, because no object describes it.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Search {
-    pub cluster_id: ClusterId,
-    pub name: Option<String>,
-    pub expected: Option<Fingerprint>,
-    /// Checksums of unusable backups.
-    pub except: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -622,8 +615,8 @@ mod tests {
     #[test]
     fn policy_is_overdue_after_two_ticks_without_backup() {
         let policy = policy(&[HOUR, 2 * HOUR]);
-        assert!(!policy.overdue_after(&run(HOUR, Phase::Completed, true)));
-        assert!(policy.overdue_after(&run(HOUR - MINUTE, Phase::Completed, true)));
+        assert!(!policy.overdue_after(at(HOUR + 30)));
+        assert!(policy.overdue_after(at(HOUR - 30)));
     }
 
     #[test]

@@ -12,13 +12,15 @@
 //!   it: a late initial member joins instead. If the id is lost with the journal, `new` is still harmless: it only
 //!   starts volumes that were never written to, and those belong to a minority if there ever was a quorum.
 
+pub(super) mod restore;
+
 use crate::prelude::*;
 use core::time::Duration;
 
 use super::journal::{BootstrapDecision, Journal};
 use super::processes;
 use super::reason::Reason;
-use super::spec::{Bootstrap, RestoreSource};
+use super::spec::Bootstrap;
 use super::state::{Data, Member, Origin, Process};
 use super::step::{CreateMode, StartMode, Step};
 use super::view::ClusterView;
@@ -50,10 +52,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if let Some(name) = decision.members.iter().find(|name| view.member(name).is_none()) {
         // A volume that disappears after the start belongs to a lost member, which is replaced once the others respond.
         if !any_started {
-            return Some(Next::Take {
-                step: create(view, &decision, name),
-                reason,
-            });
+            return Some(create(view, journal, &decision, name));
         }
     }
     let initial = || view.state.members.iter().filter(|m| decision.members.contains(&m.name));
@@ -151,6 +150,7 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
         members,
         token: view.spec.uid.clone(),
         at: view.now,
+        restore: None,
     });
     Next::Take {
         step: Step::Record { what },
@@ -158,30 +158,23 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
     }
 }
 
-fn create(view: &ClusterView<'_>, decision: &BootstrapDecision, name: &str) -> Step {
+fn create(view: &ClusterView<'_>, journal: &mut Journal, decision: &BootstrapDecision, name: &str) -> Next {
     let create = match &view.spec.bootstrap {
         Bootstrap::New | Bootstrap::Adopt => CreateMode::Initial {
             cluster: decision.members.clone(),
             token: decision.token.clone(),
         },
-        Bootstrap::Restore(source) => restore_mode(source, &decision.token, None),
+        Bootstrap::Restore(source) => match restore::data(view, journal, source) {
+            Ok(data) => restore::mode(source, data, &decision.token),
+            Err(next) => return *next,
+        },
     };
-    Step::CreateMember {
-        name: name.to_string(),
-        create,
-    }
-}
-
-pub(super) fn restore_mode(source: &RestoreSource, token: &str, above_revision: Option<i64>) -> CreateMode {
-    CreateMode::Restored {
-        backup: source.from.clone(),
-        expected: None,
-        target: None,
-        recovery: None,
-        token: token.to_string(),
-        above_revision,
-        revision_bump: source.revision_bump,
-        skip_hash_check: source.skip_hash_check,
+    Next::Take {
+        step: Step::CreateMember {
+            name: name.to_string(),
+            create,
+        },
+        reason: reason(view),
     }
 }
 

@@ -4,8 +4,12 @@
 //! member.
 
 use super::reason::{Cause, Reason, UseVolumes};
+use super::resolver::Caveat;
+use super::restorable::{self, Assessment, Latest};
 use super::status::values::ConditionStatus;
-use super::status::{Condition, DATA_VERIFIED, UPDATE_HALTED, VOLUMES_LEFT};
+use super::status::{
+    BACKUP_WARNING, Condition, DATA_VERIFIED, RECORDING, RESTORE_RECORDED, UPDATE_HALTED, VOLUMES_LEFT,
+};
 use super::verification::{self, Summary};
 use super::view::ClusterView;
 use super::{Journal, Next, backup, migration, placement, resources, rollout};
@@ -110,7 +114,10 @@ pub(super) fn conditions(
         platform_ready(view),
         certificates_valid(view),
     ];
-    drafts.extend(backup_ready(view));
+    let assessment = restorable::assess(view, journal);
+    drafts.extend(backup_ready(view, assessment.as_ref()));
+    drafts.extend(assessment.as_ref().and_then(backup_warning));
+    drafts.extend(restore_recorded(view, journal));
     drafts.extend(volumes_left(view));
     drafts.extend(backups_left(view));
     drafts.extend(spread(view));
@@ -343,7 +350,7 @@ fn certificates_valid(view: &ClusterView<'_>) -> Draft {
 }
 
 /// Only for clusters with backup policies.
-fn backup_ready(view: &ClusterView<'_>) -> Option<Draft> {
+fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Option<Draft> {
     let kind = "BackupReady";
     let policies = &view.spec.backups;
     if policies.is_empty() {
@@ -366,17 +373,81 @@ fn backup_ready(view: &ClusterView<'_>) -> Option<Draft> {
             format!("backup {}: {problem}", run.name),
         ));
     }
-    Some(match view.newest_backup() {
-        None => Draft::new(kind, false, "NoneVerified", "no verified backup yet"),
-        Some(run) if policies.iter().any(|policy| policy.overdue_after(run)) => {
-            let message = format!(
-                "{} is the last verified backup, and newer ones are overdue: check their status",
-                run.name
-            );
-            Draft::new(kind, false, "Overdue", message)
+    let plan = match assessment.map(|assessment| &assessment.latest) {
+        Some(Latest::Restorable(plan)) => plan,
+        Some(Latest::Unreadable(why)) => return Some(Draft::new(kind, false, "StoreUnreadable", why)),
+        Some(Latest::Doubtful(caveat)) => {
+            let reason = if matches!(caveat, Caveat::Disproved { .. }) {
+                "Disproved"
+            } else {
+                "Incomplete"
+            };
+            return Some(Draft::new(kind, false, reason, caveat.to_string()));
         }
-        Some(run) => Draft::new(kind, true, "Verified", format!("{} is verified", run.name)),
-    })
+        Some(Latest::Missing(why)) if !why.is_empty() => {
+            return Some(Draft::new(
+                kind,
+                false,
+                "Unusable",
+                format!("no store of a policy has a usable backup: {why}"),
+            ));
+        }
+        Some(Latest::Missing(_)) if view.newest_backup().is_some() => {
+            let message = "no current destination of a policy holds a verified backup of this cluster: take a backup";
+            return Some(Draft::new(kind, false, "DestinationEmpty", message));
+        }
+        Some(Latest::Missing(_)) | None => {
+            return Some(Draft::new(kind, false, "NoneVerified", "no verified backup yet"));
+        }
+    };
+    let snapshot = &plan.route.snapshot;
+    // The chosen snapshot may be an older one that the archive continues.
+    let newest = view
+        .newest_backup()
+        .and_then(|run| run.completed)
+        .unwrap_or_default()
+        .max(snapshot.taken);
+    if policies.iter().any(|policy| policy.overdue_after(newest)) {
+        let name = view.newest_backup().map_or(&snapshot.backup, |run| &run.name);
+        let message = format!("{name} is the last verified backup, and newer ones are overdue: check their status");
+        return Some(Draft::new(kind, false, "Overdue", message));
+    }
+    Some(Draft::new(
+        kind,
+        true,
+        "Verified",
+        format!("{} is verified", snapshot.backup),
+    ))
+}
+
+/// Only while the resolver has a warning about the stores.
+fn backup_warning(assessment: &Assessment) -> Option<Draft> {
+    let warnings = &assessment.warnings;
+    (!warnings.is_empty()).then(|| Draft::new(BACKUP_WARNING, true, "StoreNeedsAttention", warnings.join("; ")))
+}
+
+/// Only if the cluster was restored or recovered, and has a store.
+fn restore_recorded(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> {
+    let lacking = restorable::unrecorded(view, journal)?;
+    if lacking.is_empty() {
+        return Some(Draft::new(
+            RESTORE_RECORDED,
+            true,
+            "Recorded",
+            "every store knows of the last restore",
+        ));
+    }
+    let reason = if lacking.iter().any(|store| store.cause.is_some()) {
+        "RecordingFailed"
+    } else {
+        RECORDING
+    };
+    let stores: Vec<String> = lacking.iter().map(ToString::to_string).collect();
+    let message = format!(
+        "the last restore is not recorded in {}, so a rebuild from there may bring back the state before it",
+        stores.join(" and ")
+    );
+    Some(Draft::new(RESTORE_RECORDED, false, reason, message))
 }
 
 /// Only where members run on nodes, and could survive the loss of one.

@@ -3,6 +3,7 @@
 //! Invariant: retention keeps a snapshot from which every time of the retention window can be reached.
 
 use super::backup::{Policy, Request, Run, child_name};
+use super::resolver::graph::Share;
 use super::{ClusterId, Timestamp};
 use crate::prelude::*;
 use core::fmt;
@@ -19,8 +20,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 pub enum Target {
     /// The last archived revision. A hole before it is an error.
     Latest,
-    /// As far as the archive can be read, which must include this revision.
-    AtLeast(i64),
     Revision(i64),
     Time(Timestamp),
 }
@@ -30,30 +29,27 @@ impl Target {
     pub fn encode(self) -> String {
         match self {
             Target::Latest => "latest".to_owned(),
-            Target::AtLeast(revision) => format!("{revision}+"),
             Target::Revision(revision) => revision.to_string(),
             Target::Time(time) => time.exact(),
         }
     }
 
     pub fn decode(text: &str) -> Option<Target> {
-        let revision = |text: &str| text.parse().ok().filter(|revision| *revision >= 0);
-        let time = || u64::try_from(text.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok();
-        match text.strip_suffix('+') {
-            _ if text == "latest" => Some(Target::Latest),
-            Some(least) => revision(least).map(Target::AtLeast),
-            None => revision(text)
-                .map(Target::Revision)
-                .or_else(|| Some(Target::Time(Timestamp(time()?)))),
+        if text == "latest" {
+            return Some(Target::Latest);
         }
+        if let Ok(revision @ 0..) = text.parse() {
+            return Some(Target::Revision(revision));
+        }
+        let time = text.parse::<jiff::Timestamp>().ok()?;
+        Some(Target::Time(Timestamp(u64::try_from(time.as_millisecond()).ok()?)))
     }
 }
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Target::Latest | Target::AtLeast(0) => f.write_str("the last archived revision"),
-            Target::AtLeast(revision) => write!(f, "revision {revision} or later"),
+            Target::Latest => f.write_str("the last archived revision"),
             Target::Revision(revision) => write!(f, "revision {revision}"),
             Target::Time(time) => f.write_str(&time.exact()),
         }
@@ -84,7 +80,8 @@ pub struct Continuous {
 }
 
 /// Revisions that can be restored.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Window {
     pub cluster_id: Option<ClusterId>,
     pub timeline: String,
@@ -99,37 +96,43 @@ pub struct Window {
 }
 
 impl Window {
+    /// The window of a single snapshot.
+    pub fn instant(cluster_id: ClusterId, revision: i64, time: Timestamp) -> Window {
+        Window {
+            cluster_id: Some(cluster_id),
+            first: revision,
+            last: revision,
+            from: time,
+            to: time,
+            is_timed: true,
+            ..Window::default()
+        }
+    }
+
+    /// The part that belongs to a cluster.
+    pub fn clipped(&self, share: &Share) -> Option<Window> {
+        if self.cluster_id != Some(share.id) || self.first > share.last_revision || self.from > share.until {
+            return None;
+        }
+        Some(Window {
+            last: self.last.min(share.last_revision),
+            to: self.to.min(share.until),
+            // The time of the last revision is unknown.
+            is_timed: self.is_timed && self.last <= share.last_revision,
+            ..self.clone()
+        })
+    }
+
     pub fn contains(&self, target: Target) -> bool {
         match target {
             Target::Revision(revision) => (self.first..=self.last).contains(&revision),
             Target::Time(time) => self.is_timed && (self.from..=self.to).contains(&time),
-            Target::Latest | Target::AtLeast(_) => false,
+            Target::Latest => false,
         }
     }
 }
 
 impl Continuous {
-    /// The newest window with a time or a revision, or the last one if the target is beyond it: the status is seconds behind.
-    pub fn window_for(&self, target: Target) -> Option<&Window> {
-        let is_ahead = |window: &&Window| match target {
-            Target::Time(time) => time > window.to,
-            _ => matches!(target, Target::Revision(revision) if revision > window.last),
-        };
-        let containing = self.windows.iter().rfind(|window| window.contains(target));
-        containing.or(self.windows.last().filter(is_ahead))
-    }
-
-    /// The last window that a replay on top of this backup reaches.
-    pub fn end_from(&self, run: &Run) -> Option<&Window> {
-        let contains = |window: &&Window| {
-            window.cluster_id == run.stored.cluster_id && window.contains(Target::Revision(run.stored.revision.max(1)))
-        };
-        let start = self.windows.iter().rfind(contains)?;
-        self.windows
-            .iter()
-            .rfind(|window| window.timeline == start.timeline && window.base == start.base)
-    }
-
     /// The backups that retention must keep. `runs` are the completed ones, newest first.
     pub(super) fn bases<'a>(&self, runs: &[&'a Run], now: Timestamp) -> Vec<&'a Run> {
         let taken = |run: &Run| run.completed.unwrap_or(run.scheduled);
@@ -177,12 +180,12 @@ pub fn extra_snapshot(policy: &Policy, runs: &[Run], restored: Option<ClusterId>
     })
 }
 
-/// Why no window contains the target, with the nearest targets that work.
-pub fn refusal(windows: &[Window], target: Target) -> String {
+/// The last window before a target, one that has only the revisions of its time, and the first one after it.
+pub fn neighbours(windows: &[Window], target: Target) -> [Option<&Window>; 3] {
     let is_before = |window: &&Window| match target {
         Target::Time(time) => window.to <= time,
         Target::Revision(revision) => window.last <= revision,
-        Target::Latest | Target::AtLeast(_) => true,
+        Target::Latest => true,
     };
     let is_time = matches!(target, Target::Time(_));
     let usable = || windows.iter().filter(|window| window.is_timed || !is_time);
@@ -190,6 +193,15 @@ pub fn refusal(windows: &[Window], target: Target) -> String {
     let after = usable()
         .filter(|window| !is_before(window))
         .min_by_key(|window| window.from);
+    let untimed = windows.iter().find(|window| {
+        !window.is_timed && matches!(target, Target::Time(time) if (window.from..=window.to).contains(&time))
+    });
+    [before, untimed, after]
+}
+
+/// Why no window contains the target, with the nearest targets that work.
+pub fn refusal(windows: &[Window], target: Target) -> String {
+    let [before, untimed, after] = neighbours(windows, target);
     let point = |window: &Window, revision: i64, time: Timestamp| match window.is_timed {
         true => format!("{} (revision {revision})", time.exact()),
         false => format!("revision {revision}"),
@@ -199,9 +211,6 @@ pub fn refusal(windows: &[Window], target: Target) -> String {
         .into_iter()
         .collect();
     nearest.extend(after.map(|window| point(window, window.first, window.from)));
-    let untimed = windows
-        .iter()
-        .find(|window| matches!(target, Target::Time(time) if (window.from..=window.to).contains(&time)));
     let why = match (untimed, before, after) {
         (Some(window), ..) => format!(
             "the recorder was behind then, so the writes have no timestamps. Each revision from {} to {} can be restored",

@@ -8,6 +8,7 @@ use crate::prelude::*;
 use core::time::Duration;
 
 use super::backup::{Phase, Request, Run};
+use super::bootstrap;
 use super::migration::MigrationStatus;
 use super::reason::Reason;
 use super::spec::{ClusterSpec, Goal, MinorVersion, Program};
@@ -15,6 +16,7 @@ use super::state::{
     Alarm, ClusterState, Data, Health, HealthStatus, ListedMember, Member, MemberReport, Process, RetiredVolume, Route,
 };
 use super::step::{CreateMode, MemberRef, StartMode, Step};
+use super::survey::{Outcome, Progress, SurveyJob};
 use super::verification::Comparison;
 use super::view::ClusterView;
 use super::{BackgroundTask, ClusterId, MemberId, Next, Timestamp, estimate, plan, resources};
@@ -167,6 +169,7 @@ impl Expected<'_> {
             self.program = plan.program;
             self.template = resources::template(plan.effective.as_deref().unwrap_or(self.spec));
             self.take_backups(&plan.background);
+            self.answer(&plan.surveys);
             self.state.comparison = self.comparison(&plan.background);
             match plan.next {
                 Next::Settled => return (steps, End::Settled),
@@ -325,6 +328,22 @@ impl Expected<'_> {
                 verified: true,
                 ..Run::default()
             });
+        }
+    }
+
+    /// Stores are expected to hold what the status of their backups claims.
+    fn answer(&mut self, surveys: &[SurveyJob]) {
+        let stores = &mut self.state.stores;
+        let answer = |job: &SurveyJob| {
+            let store = stores.known.iter().find(|store| store.id == job.store)?;
+            let outcome = Outcome::Read(store.claims(&job.question.request));
+            Some((job.id.clone(), Progress::Ended(outcome)))
+        };
+        stores.progress = surveys.iter().filter_map(answer).collect();
+        if self.state.journal.cluster_id.is_none() && !surveys.is_empty() {
+            let mut journal = self.state.journal.clone();
+            bootstrap::restore::assume(&ClusterView::new(self.spec, &self.state, self.now), &mut journal);
+            self.state.journal = journal;
         }
     }
 

@@ -5,12 +5,12 @@
 //!   volumes and are rebuilt from them.
 //! - Once set, `cluster_id` changes only through a recovery that the journal records.
 
-use super::backup::{Fingerprint, Provenance};
-use super::continuous::Target;
+use super::backup::Provenance;
 use super::reason::Reason;
-use super::spec::BackupSource;
+use super::resolver::{Defect, Link};
 use super::spec::{MinorVersion, Program};
-use super::step::Step;
+use super::step::{RestoreData, Step};
+use super::survey::Survey;
 use super::verification::Verification;
 use super::{ClusterId, MemberId, Next, Timestamp};
 use crate::prelude::*;
@@ -32,12 +32,17 @@ pub struct Journal {
     pub revision_seen: Option<Timestamp>,
     /// The recovery in progress.
     pub recovery: Option<RecoveryDecision>,
-    /// Data that a recovery could not restore.
+    /// Objects that could not be restored.
     pub rejected: Vec<Rejection>,
     /// The last `quorate.dev/restore` request that was fulfilled.
     pub restored: Option<String>,
     /// What the data was last restored from.
     pub provenance: Option<Provenance>,
+    /// The most recent restores and recoveries, oldest first.
+    pub links: Vec<Link>,
+    /// The ids of the stores that are known to have the last of them.
+    pub recorded_in: Vec<String>,
+    pub surveys: Vec<Survey>,
     /// Revision and time of the last compaction by the operator.
     pub compacted: Option<(i64, Timestamp)>,
     /// The revision up to which history is compacted next, and when it was the latest one. Only for clusters that the
@@ -97,6 +102,15 @@ pub struct BootstrapDecision {
     /// `--initial-cluster-token`.
     pub token: String,
     pub at: Timestamp,
+    /// What a restore has resolved, until its member exists.
+    pub restore: Option<BootstrapRestore>,
+}
+
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct BootstrapRestore {
+    pub data: RestoreData,
+    /// Hash of the settings that it rests on.
+    pub basis: String,
 }
 
 /// A member as last confirmed by a quorum.
@@ -115,6 +129,13 @@ pub struct KnownMember {
 }
 
 impl Journal {
+    /// The restore or recovery that gave the cluster its current id.
+    pub fn current_link(&self) -> Option<&Link> {
+        self.links
+            .last()
+            .filter(|link| Some(link.cluster_id) == self.cluster_id)
+    }
+
     /// Client URLs of the external members. Endpoints in the spec may be out of date.
     pub fn external_urls(&self) -> impl Iterator<Item = &String> {
         let urls = self.members.iter().filter_map(|known| known.external_url.as_ref());
@@ -157,19 +178,18 @@ pub struct RecoveryDecision {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rejection {
-    /// See [`Rejection::subject`].
-    pub checksum: String,
+    /// The id of a store, a slash, and the key of an object in it. Earlier releases stored a checksum, which no store matches.
+    pub subject: String,
     pub why: String,
     pub at: Timestamp,
 }
 
 impl Rejection {
-    /// Identifies what was tried. A replay that fails proves nothing about its snapshot.
-    pub fn subject(data: &Fingerprint, target: Option<Target>) -> String {
-        match target {
-            Some(target) => format!("{}@{}", data.checksum, target.encode()),
-            None => data.checksum.clone(),
-        }
+    pub fn key_in(&self, store: &str) -> Option<&str> {
+        self.subject
+            .strip_prefix(store)?
+            .strip_prefix('/')
+            .filter(|key| !key.is_empty())
     }
 }
 
@@ -180,31 +200,55 @@ pub enum RecoverySource {
         name: String,
         /// All survivors; they are copied and compared first.
         candidates: Vec<String>,
+        stores: StoreCheck,
     },
     Replacement(Replacement),
 }
 
-impl RecoverySource {
-    /// The name of the `EtcdBackup` that is restored.
-    pub fn backup(&self) -> Option<String> {
-        match self {
-            RecoverySource::Replacement(Replacement {
-                source: BackupSource::Backup(name),
-                ..
-            }) => Some(name.clone()),
-            _ => None,
+/// The comparison of a survivor with the stores.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum StoreCheck {
+    /// `accepted` is what the decided plan has said about the stores.
+    Due { accepted: String },
+    /// The survivor is started.
+    Done,
+    /// A store has more, so that is restored instead. The survivor is kept in case the restore fails.
+    Newer(Replacement),
+}
+
+impl Default for StoreCheck {
+    fn default() -> StoreCheck {
+        StoreCheck::Due {
+            accepted: String::new(),
         }
     }
 }
 
+impl RecoverySource {
+    /// The member that is restored, if there is one.
+    pub fn replacement(&self) -> Option<&Replacement> {
+        match self {
+            RecoverySource::Replacement(new)
+            | RecoverySource::Survivor {
+                stores: StoreCheck::Newer(new),
+                ..
+            } => Some(new),
+            RecoverySource::Survivor { .. } => None,
+        }
+    }
+
+    /// The name of the `EtcdBackup` that is restored.
+    pub fn backup(&self) -> Option<String> {
+        self.replacement()?.data.as_ref()?.backup()
+    }
+}
+
 /// A backup or salvaged data, restored into a new member.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Replacement {
-    pub source: BackupSource,
-    /// `None` in decisions of earlier releases.
-    pub expected: Option<Fingerprint>,
-    /// How far the archive is replayed on top of the backup.
-    pub target: Option<Target>,
+    /// `None` if an earlier release has decided to restore a backup. Such a recovery is planned again, unless its data is in place.
+    pub data: Option<RestoreData>,
     /// Name of the new member.
     pub member: String,
     /// `--initial-cluster-token` of the restored cluster.
@@ -295,24 +339,38 @@ impl Journal {
         });
     }
 
-    /// Call after the data of a recovery turned out to be unusable. Nothing was changed yet, so the decision is withdrawn.
-    pub fn note_unusable(&mut self, why: &str, now: Timestamp) {
-        let Some(decision) = self.recovery.take() else { return };
-        if let RecoverySource::Replacement(Replacement {
-            expected: Some(expected),
-            target,
-            ..
-        }) = decision.from
-        {
-            let checksum = Rejection::subject(&expected, target);
-            self.rejected.retain(|known| known.checksum != checksum);
-            self.rejected.push(Rejection {
-                checksum,
-                why: why.to_owned(),
-                at: now,
-            });
+    /// Call after the data of a restore turned out to be unusable. Nothing was changed yet, so the resolver is asked again. The key of
+    /// the defect is empty if no single object is to blame.
+    pub fn note_unusable(&mut self, data: &RestoreData, defect: &Defect, now: Timestamp) {
+        let subject = match data {
+            RestoreData::Backup(plan) => format!("{}/{}", plan.store, defect.key),
+            RestoreData::Salvage { expected, .. } => expected.checksum.clone(),
+            RestoreData::Empty => String::new(),
+        };
+        let why = match data {
+            RestoreData::Backup(plan) if plan.route.snapshot.key == defect.key => {
+                format!("Backup {} is unusable: {}", plan.route.snapshot.backup, defect.cause)
+            }
+            _ => defect.cause.clone(),
+        };
+        self.rejected.retain(|known| known.subject != subject);
+        self.rejected.push(Rejection { subject, why, at: now });
+        match self.recovery.as_mut().map(|decision| &mut decision.from) {
+            Some(RecoverySource::Survivor { stores, .. }) => *stores = StoreCheck::default(),
+            Some(RecoverySource::Replacement(_)) | None => self.recovery = None,
+        }
+        if let Some(bootstrap) = &mut self.bootstrap {
+            bootstrap.restore = None;
         }
         self.failures.clear();
+    }
+
+    pub(super) fn has_failed_to_create(&self, member: &str) -> bool {
+        let mut failed = self
+            .failures
+            .iter()
+            .filter_map(|failure| failure.step.strip_prefix("CreateMember "));
+        failed.any(|name| name == member)
     }
 
     /// How often in a row a step has failed.

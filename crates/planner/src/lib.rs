@@ -52,13 +52,16 @@ mod processes;
 mod program;
 pub mod reason;
 mod recovery;
+pub mod resolver;
 pub mod resources;
+mod restorable;
 mod rollout;
 mod safety;
 pub mod spec;
 pub mod state;
 pub mod status;
 pub mod step;
+pub mod survey;
 pub mod update;
 pub mod verification;
 mod view;
@@ -70,7 +73,6 @@ use crate::prelude::*;
 use journal::Failure;
 pub use journal::Journal;
 pub use reason::Reason;
-pub use recovery::backup_search;
 pub use resources::Ensure;
 pub use spec::{ClusterSpec, Program};
 pub use state::ClusterState;
@@ -83,7 +85,7 @@ use core::fmt;
 use core::time::Duration;
 
 /// Milliseconds since the Unix epoch, by the runtime's clock.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
@@ -136,7 +138,7 @@ impl fmt::Display for MemberId {
 }
 
 /// etcd's cluster id, in hexadecimal as in etcdctl.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
 
 impl ClusterId {
@@ -151,12 +153,27 @@ impl fmt::Display for ClusterId {
     }
 }
 
+impl serde::Serialize for ClusterId {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for ClusterId {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<ClusterId, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        ClusterId::parse(&text).ok_or_else(|| serde::de::Error::custom(format!("{text:?} is not a cluster id")))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
     /// Resources to keep in place; applied on every reconcile.
     pub ensure: Vec<Ensure>,
     /// Tasks that disrupt no member. They run alongside `next`.
     pub background: Vec<BackgroundTask>,
+    /// The jobs that read stores. Their results return in [`ClusterState::stores`].
+    pub surveys: Vec<survey::SurveyJob>,
     /// At most one disruptive step.
     pub next: Next,
     /// The server that members run. It differs from that of the spec while they could not run the latter.
@@ -229,6 +246,8 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     let spec = &*effective;
     let view = view.with_spec(spec);
     let mut journal = view.updated_journal();
+    survey::collect(&view, &mut journal);
+    restorable::note_recorded(&view, &mut journal);
     selection.note(&view, &mut journal);
     let next = decide(&view, &selection, &mut journal);
     migration::note(&view, &mut journal, &next);
@@ -252,6 +271,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     );
     Plan {
         ensure,
+        surveys: surveys(&view, &mut journal),
         standing: view.update.standing.clone(),
         background: background(&view, &selection, &journal, &next),
         status: status::status(&view, &mut journal, &next),
@@ -301,6 +321,36 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::SelectedProgram, jo
         .or_else(|| membership::wait(view))
         .or_else(|| view.update.wait().filter(|_| view.spec.rejected.is_none()))
         .unwrap_or(Next::Settled)
+}
+
+/// The jobs that read stores for a restore, or for the status.
+fn surveys(view: &view::ClusterView<'_>, journal: &mut Journal) -> Vec<survey::SurveyJob> {
+    let stores = &view.state.stores.known;
+    let restores = [
+        bootstrap::restore::inquiry(view, journal),
+        recovery::stores::inquiry(view, journal),
+        recovery::in_place::inquiry(view, journal),
+    ];
+    let status = restorable::inquiry(view, journal);
+    let mut needed = Vec::new();
+    for store in stores {
+        needed.extend(
+            restores
+                .iter()
+                .flatten()
+                .map(|inquiry| (inquiry, store, survey::Schedule::Retry)),
+        );
+        if let Some(inquiry) = &status {
+            needed
+                .extend(restorable::schedule(view, journal, inquiry, store).map(|schedule| (inquiry, store, schedule)));
+        }
+    }
+    if view.spec.paused || view.spec.deleting.is_some() || view.spec.is_external() {
+        for (_, _, schedule) in &mut needed {
+            *schedule = survey::Schedule::Keep;
+        }
+    }
+    survey::advance(view, journal, &needed)
 }
 
 fn background(

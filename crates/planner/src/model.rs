@@ -14,6 +14,7 @@ mod observe;
 mod scripts;
 mod seeds;
 mod steps;
+mod stores;
 mod updates;
 mod versions;
 
@@ -25,6 +26,7 @@ use std::time::Duration;
 use super::journal::Journal;
 use super::spec::{ClusterSpec, MinorVersion, Program};
 use super::state::{Alarm, AlarmKind, Data, HealthStatus, ListedMember, Node, Predecessor, RetiredVolume, Volume};
+use super::step::CreateMode;
 use super::step::{Placement, Step};
 use super::{BackgroundTask, ClusterId, MemberId, Next, Timestamp, backup, plan};
 use check::check;
@@ -170,6 +172,9 @@ struct World {
     unusable: Vec<String>,
     /// No backup completes.
     no_backups: bool,
+    /// What the archive adds to a backup.
+    archive: Option<crate::continuous::Window>,
+    is_store_down: bool,
 }
 
 const START: Timestamp = Timestamp::from_seconds(1_800_000_000);
@@ -215,6 +220,8 @@ impl World {
             salvageable: None,
             unusable: Vec::new(),
             no_backups: false,
+            archive: None,
+            is_store_down: false,
         }
     }
 
@@ -408,8 +415,9 @@ impl World {
             completed: (!self.no_backups).then_some(self.now),
             verified: !self.no_backups,
             stored: backup::Fingerprint {
+                cluster_id: self.journal.cluster_id,
                 revision: 1,
-                ..Default::default()
+                checksum: name.clone(),
             },
             ..Default::default()
         });
@@ -426,11 +434,17 @@ impl World {
         }
         let first = plan(&self.spec, &state, self.now);
         state.comparison = self.compare(&first);
-        let plan = if state.comparison.is_some() {
+        let mut plan = if state.comparison.is_some() {
             plan(&self.spec, &state, self.now)
         } else {
             first
         };
+        // Surveys finish at once.
+        if !plan.surveys.is_empty() {
+            state.journal.surveys = plan.journal.surveys.clone();
+            state.stores.progress = plan.surveys.iter().map(|job| self.survey(job)).collect();
+            plan = crate::plan(&self.spec, &state, self.now);
+        }
         let wrong = check(&self.spec, &state, &plan);
         assert!(
             wrong.is_empty(),
@@ -469,10 +483,20 @@ impl World {
             if faulty && self.random.one_in(20) {
                 return plan.next;
             }
-            match result {
-                Ok(()) => self.journal.note_done(step, self.now),
-                Err(error) if error == steps::UNUSABLE => self.journal.note_unusable(&error, self.now),
-                Err(error) => self.journal.note_failed(step, &error, self.now),
+            match (result, step) {
+                (Ok(()), _) => self.journal.note_done(step, self.now),
+                (
+                    Err(cause),
+                    Step::CreateMember {
+                        create: CreateMode::Restored { data, .. },
+                        ..
+                    },
+                ) if cause == steps::UNUSABLE => {
+                    let key = data.backup().unwrap_or_default();
+                    self.journal
+                        .note_unusable(data, &crate::resolver::Defect { key, cause }, self.now);
+                }
+                (Err(error), _) => self.journal.note_failed(step, &error, self.now),
             }
         }
         plan.next

@@ -222,10 +222,18 @@ pub enum Reason {
         loss_bound: String,
         /// Why the recovery is not automatic.
         approval_reason: String,
-        /// The cluster has quorum, and a rollback was requested.
-        in_place: bool,
+        occasion: Occasion,
         /// The `EtcdBackup` that would be restored.
         backup: Option<String>,
+    },
+    /// Jobs read these stores for the resolver.
+    ReadingStores {
+        stores: Vec<String>,
+    },
+    /// The resolver has refused `bootstrap.restore`.
+    RestoreUnresolved {
+        source: String,
+        why: String,
     },
     /// Quorum has not come back by itself, and there is no plan that could be recommended.
     QuorumStuck {
@@ -452,6 +460,15 @@ pub fn rounded(time: Duration) -> String {
     }
 }
 
+/// Why a plan to restore data is offered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occasion {
+    QuorumLoss,
+    /// The annotation `quorate.dev/restore` requests it.
+    Rollback,
+    Bootstrap,
+}
+
 impl Reason {
     /// A key for deduplicating events: it does not change with the ages and counts in the message.
     pub fn identity(&self) -> String {
@@ -507,6 +524,8 @@ impl Reason {
             Reason::AccessDenied { .. } => "AccessDenied",
             Reason::ClusterUnreachable => "ClusterUnreachable",
             Reason::RecoveryRequired { .. } => "RecoveryRequired",
+            Reason::ReadingStores { .. } => "ReadingStores",
+            Reason::RestoreUnresolved { .. } => "RestoreUnresolved",
             Reason::Recovering { .. } => "Recovering",
             Reason::AllMembersLost { .. } => "AllMembersLost",
             Reason::QuorumStuck { cause, .. } => cause.name(),
@@ -685,14 +704,22 @@ Rejected::Connection => "the operator cannot connect to the ready pods of",
                 plan,
                 loss_bound,
                 approval_reason,
-                in_place,
+                occasion,
                 ..
             } => write!(
                 f,
                 "{}. Recovery plan {hash}: {plan}. Potential data loss: {loss_bound}. Not automatic because \
                  {approval_reason}. To approve, set spec.recovery.acknowledge to {hash}",
-                if *in_place { "an in-place restore is requested" } else { "quorum is lost" }
+                match occasion {
+                    Occasion::QuorumLoss => "quorum is lost",
+                    Occasion::Rollback => "an in-place restore is requested",
+                    Occasion::Bootstrap => "bootstrap.restore may not restore the newest data",
+                }
             ),
+            Reason::ReadingStores { stores } => write!(f, "reading {}, to decide what is restored", stores.join(" and ")),
+            Reason::RestoreUnresolved { source, why } => {
+                write!(f, "the cluster cannot be restored from {source}. Correct this, or choose another backup: {why}")
+            }
             Reason::QuorumStuck { cause, cluster, members } => write!(
                 f,
                 "{cause}. What is left: {}. To bring the members back, restart those that hang, and look for the cause with \
@@ -712,7 +739,7 @@ Rejected::Connection => "the operator cannot connect to the ready pods of",
             Reason::Recovering { hash, .. } => write!(f, "recovery {hash} is in progress"),
             Reason::AllMembersLost { unusable } => {
                 f.write_str(
-                    "no member has usable data, and no usable verified backup is known or found in the destinations of the \
+                    "no member has usable data, and no usable verified backup is found in the destinations of the \
                      cluster's EtcdBackups: add an EtcdBackup whose destination holds one, or create a new cluster with \
                      bootstrap.restore from another backup; this cluster will not be re-bootstrapped automatically",
                 )?;

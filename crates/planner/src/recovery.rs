@@ -6,6 +6,7 @@
 //! the most complete survivor the only member with its whole log and bumped revisions, and start it. The membership
 //! decider then adds members on new volumes; old volumes are retired, not deleted.
 //!
+//! If a store has more than the survivor, that is restored instead ([`archived`]). The resolver decides this ([`stores`]).
 //! Without a survivor, a backup or salvaged data is restored into a new member ([`replacement`]). So is a backup that a running
 //! cluster is rolled back to ([`in_place`]).
 //!
@@ -20,12 +21,13 @@
 //! - Survivors are compared by the term, then the index of their last log entry, as Raft compares candidates.
 //! - No survivor is changed before all survivors are copied.
 
+mod archived;
 mod execution;
 pub(super) mod in_place;
 mod proposal;
 mod replacement;
+pub(super) mod stores;
 
-use super::backup::Search;
 use super::journal::RecoveryDecision;
 use super::resources::short_hash;
 use super::spec::RecoveryPreference;
@@ -34,12 +36,11 @@ use crate::prelude::*;
 use core::time::Duration;
 use mutant::Bug;
 
-use super::journal::{Journal, RecoverySource};
+use super::journal::Journal;
 use super::reason::Reason;
-use super::spec::ClusterSpec;
 use super::state::{ClusterState, Data, ListedMember, Member, MemberReport, Process};
 use super::view::ClusterView;
-use super::{Next, Timestamp, bootstrap, cause};
+use super::{Next, bootstrap, cause};
 
 /// Grace period for members that restart, even if their loss is proven.
 const GRACE_PROVEN: Duration = Duration::from_secs(5);
@@ -66,27 +67,17 @@ pub(super) fn discard_partial_recoveries(state: &ClusterState) -> Option<Cluster
     Some(state)
 }
 
-/// The backup that the next step needs and `state` does not contain, so that the stores have to be searched for it.
-pub fn backup_search(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Option<Search> {
-    let view = ClusterView::new(spec, state, now);
-    match state.journal.recovery.as_ref().map(|decision| &decision.from) {
-        Some(RecoverySource::Replacement(replacement)) => replacement::search_decided(&view, replacement),
-        None if !view.quorate && spec.replicas > 0 && QuorumLoss::new(&view).needs_replacement(&view) => {
-            replacement::search(&view)
-        }
-        Some(RecoverySource::Survivor { .. }) | None => None,
-    }
-}
-
 /// Identifies the settings that the decision with this hash rests on.
 fn basis(view: &ClusterView<'_>, hash: &str) -> String {
     let recovery = &view.spec.recovery;
     let is_approved = recovery.acknowledged.iter().any(|known| known == hash);
     let modes = (recovery.automatic, recovery.from_backup_automatic);
-    short_hash(&format!(
-        "{:?} {modes:?} {is_approved} {:?}",
-        recovery.from, view.spec.restore
-    ))
+    // The decisions of earlier releases have this form, and must not be withdrawn by an upgrade.
+    let from = match &recovery.from {
+        RecoveryPreference::Backup { name, target: None } => format!("Backup({name:?})"),
+        from => format!("{from:?}"),
+    };
+    short_hash(&format!("{from} {modes:?} {is_approved} {:?}", view.spec.restore))
 }
 
 /// Drops a decision. The next plan starts from the observed state.
@@ -119,6 +110,9 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
             journal.rejected.clear();
         }
         return None;
+    }
+    if let Some(rollback) = in_place::decide(view, journal) {
+        return Some(rollback);
     }
     let loss = QuorumLoss::new(view);
     if loss.voters == 0 || loss.alive.len() >= view.quorum() {

@@ -352,6 +352,11 @@ pub enum Bootstrap {
 #[derive(Clone, Debug, PartialEq)]
 pub struct RestoreSource {
     pub from: BackupSource,
+    pub target: Option<Target>,
+    /// An id that the cluster has had.
+    pub cluster_id: Option<super::ClusterId>,
+    /// The cluster starts empty if no store holds anything of it.
+    pub is_optional: bool,
     /// Raises the restored revisions, so that no watcher sees a revision twice. `None`: the runtime decides.
     pub revision_bump: Option<u64>,
     /// A copied database file has no integrity hash to check.
@@ -393,16 +398,12 @@ pub enum BackupSource {
     Backup(String),
     /// The location in `bootstrap.restore.source`.
     Location,
-    /// What can be read from the damaged data of this member.
-    Salvage(String),
 }
 
 impl fmt::Display for BackupSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             BackupSource::Backup(name) => write!(f, "backup {name}"),
-
-            BackupSource::Salvage(member) => write!(f, "the salvaged data of {member}"),
             BackupSource::Location => f.write_str("the backup that bootstrap.restore.source names"),
         }
     }
@@ -427,7 +428,7 @@ pub struct Recovery {
     /// Hashes of approved recovery plans.
     pub acknowledged: Vec<String>,
     pub from: RecoveryPreference,
-    /// If no member survived, restore the newest verified backup without approval.
+    /// A recovery from the stores needs no approval, although it loses the writes that they lack.
     pub from_backup_automatic: bool,
 }
 
@@ -435,8 +436,11 @@ pub struct Recovery {
 pub enum RecoveryPreference {
     /// The most complete surviving member, or a backup if none survived.
     Survivor,
-    /// A backup, even if a member survived: the named one, or the newest verified.
-    Backup(Option<String>),
+    /// The stores, even if a member survived. Without a name or a target, their latest state is restored.
+    Backup {
+        name: Option<String>,
+        target: Option<Target>,
+    },
     /// What can be read from a damaged member, even if it is incomplete.
     Salvage,
 }

@@ -25,6 +25,7 @@ pub struct ClusterState {
     pub journal: Journal,
     /// Backups of this cluster, including those in progress.
     pub backups: Vec<backup::Run>,
+    pub stores: super::survey::Stores,
     /// Latest past tick of `maintenance.defrag.schedule`.
     pub defrag_tick: Option<Timestamp>,
     /// `None` on the local runtime and in previews.

@@ -4,6 +4,7 @@
 
 pub mod values;
 
+use super::reason::Occasion;
 use super::spec::Engine;
 use crate::prelude::*;
 use core::fmt;
@@ -19,6 +20,10 @@ use super::{ClusterId, Journal, MemberId, Next, Timestamp, cause};
 
 /// The condition of a cluster beside volumes of an earlier one with the same name.
 pub const VOLUMES_LEFT: &str = "VolumesLeft";
+pub const BACKUP_WARNING: &str = "BackupWarning";
+pub const RESTORE_RECORDED: &str = "RestoreRecorded";
+/// The reason of [`RESTORE_RECORDED`] during the first attempt.
+pub const RECORDING: &str = "Recording";
 /// The condition that reports whether the members have the same, intact data.
 pub const DATA_VERIFIED: &str = "DataVerified";
 /// The condition of clusters in which a change of the operator has failed, or that it does not reach because of that.
@@ -46,6 +51,8 @@ pub struct Status {
     /// Highest revision ever observed.
     pub revision_high_water: i64,
     pub restored: Option<super::backup::Provenance>,
+    /// The last `quorate.dev/restore` request that was fulfilled.
+    pub restore_request: Option<String>,
     /// Lowest version that a member runs.
     pub version: Option<String>,
     /// Size of the largest database file.
@@ -69,6 +76,8 @@ pub struct Status {
     pub migration: Option<MigrationStatus>,
     /// Name of the newest verified backup.
     pub last_backup: Option<String>,
+    /// The members whose data differs, while it is undecided which of them is right.
+    pub disputed_members: Vec<MemberId>,
     pub last_defrag: Option<Timestamp>,
     pub conditions: Vec<Condition>,
 }
@@ -127,6 +136,8 @@ pub struct RecoveryStatus {
     /// The recovery is in progress; otherwise it awaits approval.
     pub acting: bool,
     pub backup: Option<String>,
+    /// The `quorate.dev/restore` request that the plan fulfils.
+    pub request: Option<String>,
 }
 
 /// A Kubernetes condition.
@@ -160,6 +171,7 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
         revision: reports().map(|a| a.revision).max().unwrap_or(0),
         revision_high_water: journal.revision_high_water,
         restored: journal.provenance.clone(),
+        restore_request: journal.restored.clone(),
         version: reports().map(|a| a.version.clone()).min(),
         db_bytes: fullest.map_or(0, |a| a.db_bytes),
         db_in_use_bytes: reports().map(|a| a.db_in_use_bytes).max().unwrap_or(0),
@@ -169,9 +181,10 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
         limits: state.limits.clone(),
         next_since: journal.next_since.as_ref().map(|(_, since)| *since),
         last_backup: view.newest_backup().map(|run| run.name.clone()),
+        disputed_members: view.verification.undecided_members(),
         last_defrag: journal.defragmented.iter().map(|d| d.at).max(),
         is_update_held: Some(next) == view.update.wait().as_ref(),
-        recovery: recovery(journal, next),
+        recovery: recovery(view, journal, next),
         migration: migration::status(view, journal),
         ..Status::default()
     };
@@ -215,7 +228,7 @@ fn phase(view: &ClusterView<'_>, next: &Next) -> ClusterPhase {
     }
 }
 
-fn recovery(journal: &Journal, next: &Next) -> Option<RecoveryStatus> {
+fn recovery(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> Option<RecoveryStatus> {
     if let Next::Blocked {
         reason:
             Reason::RecoveryRequired {
@@ -223,6 +236,7 @@ fn recovery(journal: &Journal, next: &Next) -> Option<RecoveryStatus> {
                 plan,
                 loss_bound,
                 backup,
+                occasion,
                 ..
             },
     } = next
@@ -234,6 +248,12 @@ fn recovery(journal: &Journal, next: &Next) -> Option<RecoveryStatus> {
             loss_bound,
             acting: false,
             backup: backup.clone(),
+            request: view
+                .spec
+                .restore
+                .as_ref()
+                .filter(|_| *occasion == Occasion::Rollback)
+                .map(|request| request.0.clone()),
         });
     }
     journal.recovery.as_ref().map(|decision| RecoveryStatus {
@@ -242,6 +262,7 @@ fn recovery(journal: &Journal, next: &Next) -> Option<RecoveryStatus> {
         loss_bound: decision.loss_bound.clone(),
         acting: true,
         backup: decision.from.backup(),
+        request: decision.request.clone(),
     })
 }
 

@@ -4,6 +4,8 @@
 use crate::prelude::*;
 use core::fmt;
 
+use super::backup::Fingerprint;
+use super::resolver::RestorePlan;
 use super::spec::MinorVersion;
 use super::state::{AlarmKind, Origin};
 use super::{ClusterId, MemberId};
@@ -39,11 +41,7 @@ pub enum CreateMode {
     /// next to the data directory and renames it into place when complete: the data is either `Fresh` or `Present`,
     /// never partial.
     Restored {
-        backup: super::spec::BackupSource,
-        /// What was planned. The runtime refuses anything else.
-        expected: Option<super::backup::Fingerprint>,
-        /// How far a recovery replays the archive. A bootstrap has its target in the spec.
-        target: Option<super::continuous::Target>,
+        data: RestoreData,
         /// Hash of the recovery. The volume records it, so that it is never started if the recovery is withdrawn.
         recovery: Option<String>,
         /// `--initial-cluster-token`.
@@ -55,6 +53,47 @@ pub enum CreateMode {
         revision_bump: Option<u64>,
         skip_hash_check: bool,
     },
+}
+
+/// What a new member is restored from. The runtime refuses anything else.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum RestoreData {
+    Backup(Box<RestorePlan>),
+    /// What can be read from the damaged data of a member.
+    Salvage {
+        member: String,
+        expected: Fingerprint,
+    },
+    /// The restore is optional, and no store holds anything of the cluster.
+    Empty,
+}
+
+impl RestoreData {
+    /// The name of the `EtcdBackup` whose snapshot is restored.
+    pub fn backup(&self) -> Option<String> {
+        match self {
+            RestoreData::Backup(plan) => Some(plan.route.snapshot.backup.clone()),
+            RestoreData::Salvage { .. } | RestoreData::Empty => None,
+        }
+    }
+}
+
+impl fmt::Display for RestoreData {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RestoreData::Backup(plan) if plan.route.timeline.is_some() => {
+                write!(
+                    f,
+                    "backup {} and the archive up to revision {}",
+                    plan.route.snapshot.backup, plan.route.revision
+                )
+            }
+            RestoreData::Backup(plan) => write!(f, "backup {}", plan.route.snapshot.backup),
+            RestoreData::Salvage { member, .. } => write!(f, "the salvaged data of {member}"),
+            RestoreData::Empty => f.write_str("an empty snapshot, because the stores hold no backup of this cluster"),
+        }
+    }
 }
 
 impl CreateMode {
@@ -299,8 +338,8 @@ impl fmt::Display for Step {
             } => write!(f, "create {name} as a learner"),
             Step::CreateMember {
                 name,
-                create: CreateMode::Restored { backup, .. },
-            } => write!(f, "create {name} from {backup}"),
+                create: CreateMode::Restored { data, .. },
+            } => write!(f, "create {name} from {data}"),
             Step::StartMember {
                 member,
                 start: StartMode::New { .. },

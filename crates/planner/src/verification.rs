@@ -128,12 +128,9 @@ impl Verification {
     }
 
     /// The members that have different data, while it is unknown whose is correct.
-    pub fn undecided_members(&self) -> Vec<u64> {
+    pub fn undecided_members(&self) -> Vec<MemberId> {
         let undecided = self.difference.iter().filter(|found| !found.is_decided);
-        undecided
-            .flat_map(|found| found.groups.concat())
-            .map(|id| id.0)
-            .collect()
+        undecided.flat_map(|found| found.groups.concat()).collect()
     }
 
     pub fn is_undecided(&self) -> bool {

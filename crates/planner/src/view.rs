@@ -12,6 +12,10 @@ use super::state::{Alarm, ClusterState, Data, ListedMember, Member, MemberReport
 use super::verification::{self, Verification};
 use super::{ClusterId, MemberId, MemberRef, Timestamp, migration, update};
 use crate::prelude::*;
+use crate::resolver::{Identity, Link};
+
+/// The journal keeps this many restores. The stores have the earlier ones.
+const LINKS_MAX: usize = 16;
 
 pub(super) struct ClusterView<'a> {
     pub spec: &'a ClusterSpec,
@@ -75,6 +79,39 @@ impl<'a> ClusterView<'a> {
         Lineage {
             cluster_id: self.cluster_id(),
             since: self.spec.created,
+        }
+    }
+
+    /// `None` until the cluster has an id.
+    pub fn identity(&self, journal: &Journal) -> Option<Identity> {
+        Some(Identity {
+            cluster_id: journal.cluster_id.or(self.cluster_id())?,
+            uid: self.spec.created.map(|_| self.spec.uid.clone()),
+            links: journal.links.clone(),
+        })
+    }
+
+    /// Records the restore or recovery that has given the cluster this id.
+    fn note_provenance(&self, journal: &mut Journal, cluster_id: ClusterId) {
+        journal.provenance = self.state.provenance(cluster_id);
+        let Some(provenance) = &mut journal.provenance else {
+            return;
+        };
+        // The first recovery from a member starts a lineage, which is named as its backups name it.
+        if let (None, Some(parent)) = (&provenance.lineage, &provenance.cluster_id) {
+            provenance.lineage = Some(self.spec.created.map_or(parent, |_| &self.spec.uid).clone());
+        }
+        if let Some(parent) = provenance.parent()
+            && journal.current_link().is_none()
+        {
+            let excess = (journal.links.len() + 1).saturating_sub(LINKS_MAX);
+            journal.links.drain(..excess);
+            journal.links.push(Link {
+                cluster_id,
+                parent,
+                at: Some(self.now),
+            });
+            journal.recorded_in.clear();
         }
     }
 
@@ -221,7 +258,10 @@ impl<'a> ClusterView<'a> {
         journal.quorum_lost_since = None;
         if let Some(report) = self.confirmed {
             journal.cluster_id = Some(report.cluster_id);
-            journal.provenance = self.state.provenance(report.cluster_id);
+            if let Some(bootstrap) = &mut journal.bootstrap {
+                bootstrap.restore = None;
+            }
+            self.note_provenance(&mut journal, report.cluster_id);
         }
         let before = core::mem::replace(&mut journal.members, self.known_members());
         // The end of a silent leader's log is unknown, so the previous record proves more while the voters are the same.
@@ -319,11 +359,13 @@ impl<'a> ClusterView<'a> {
     fn bootstrap_from_volumes(&self) -> Option<super::journal::BootstrapDecision> {
         self.state.members.iter().find_map(|m| match &m.volume.origin {
             Origin::Initial { cluster, token } => Some(super::journal::BootstrapDecision {
+                restore: None,
                 members: cluster.clone(),
                 token: token.clone(),
                 at: m.volume.created,
             }),
             Origin::Restored { token } => Some(super::journal::BootstrapDecision {
+                restore: None,
                 members: vec![m.name.clone()],
                 token: token.clone(),
                 at: m.volume.created,

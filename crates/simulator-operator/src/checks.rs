@@ -55,7 +55,7 @@ pub enum Invariant {
     QuorumLossReported,
     /// Every cluster reaches its spec in the end.
     Converges,
-    /// Nothing is written while nothing changes.
+    /// Nothing is written while nothing changes, except for routine surveys of stores.
     IdleWithoutWrites,
     /// The operator does not hot-loop: it sends the same write at most 200 times per minute.
     NoWriteLoop,

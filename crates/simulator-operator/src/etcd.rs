@@ -29,6 +29,8 @@ pub struct Volume {
     pub copy: Option<DataDir>,
     /// The recovery that produced the data.
     pub recovery: String,
+    /// What the job that has restored or recovered the data has reported.
+    pub result: serde_json::Value,
     /// Uid of the EtcdCluster that it was created for.
     pub owner: String,
     /// A process has written to it.
@@ -86,6 +88,8 @@ pub struct Etcd {
     pub data_loss_accepted: BTreeSet<String>,
     /// Snapshots by their key in the store.
     pub backups: BTreeMap<String, StoredBackup>,
+    /// The keys of the objects in that store that record restores.
+    pub markers: BTreeSet<String>,
     /// What recorders have stored, by cluster id.
     pub archives: BTreeMap<u64, crate::kubernetes::recorder::Archive>,
     pub store_down: bool,

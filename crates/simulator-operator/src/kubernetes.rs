@@ -11,6 +11,7 @@ mod jobs;
 mod kubelet;
 pub mod recorder;
 mod scheduler;
+mod surveys;
 
 pub use controllers::delete_dependents;
 pub use kubelet::container_exited;
@@ -56,7 +57,7 @@ pub fn container(pod: &Value) -> &Value {
 }
 
 /// The value of a container argument `NAME=value`.
-fn argument<'a>(pod: &'a Value, name: &str) -> Option<&'a str> {
+pub(crate) fn argument<'a>(pod: &'a Value, name: &str) -> Option<&'a str> {
     let arguments = container(pod)["args"].as_array()?;
     arguments
         .iter()

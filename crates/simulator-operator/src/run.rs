@@ -7,13 +7,16 @@ use crate::api::store::Change;
 use crate::checks::{Invariant, Violation, check_all};
 use crate::convergence::{self, CONVERGENCE_TIMEOUT};
 use crate::faults::Fault;
+use crate::kubernetes::argument;
 use crate::operators::OperatorDeployment;
 use crate::script::Script;
 use crate::world::World;
 use crate::{kubernetes, logs, script, tls};
+use quorate::operator::runtime::kubernetes::surveys::SURVEY;
+use quorate::planner::survey::Intervals;
 use quorate::system::clock::{self, Manual};
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher as _;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -189,9 +192,10 @@ async fn check_idle(world: &World, operators: &OperatorDeployment, idle_check: I
         (state.writes, state.store.revision)
     };
     operators.restart(None);
-    clock::sleep(Duration::from_secs(20 + RESYNC_SECONDS * resyncs)).await;
+    let idle = Duration::from_secs(20 + RESYNC_SECONDS * resyncs);
+    clock::sleep(idle).await;
     let changes = if world.lock().writes > writes {
-        unexpected_changes(world, revision)
+        unexpected_changes(world, revision, idle)
     } else {
         Vec::new()
     };
@@ -202,8 +206,8 @@ async fn check_idle(world: &World, operators: &OperatorDeployment, idle_check: I
     Err(Violation::new(Invariant::IdleWithoutWrites, message))
 }
 
-/// Changes since a revision, except for the renewal of certificates and the status that reports it.
-fn unexpected_changes(world: &World, revision: u64) -> Vec<String> {
+/// Changes since a revision, except for routine surveys, the renewal of certificates and the status that reports it.
+fn unexpected_changes(world: &World, revision: u64, idle: Duration) -> Vec<String> {
     let state = world.lock();
     let now = state.store.now();
     let is_renewal = |change: &Change| {
@@ -213,7 +217,12 @@ fn unexpected_changes(world: &World, revision: u64) -> Vec<String> {
     let is_recent = |change: &&Change| change.revision > revision && !is_bookkeeping(&change.key);
     let changes: Vec<&Change> = state.store.history.iter().filter(is_recent).collect();
     let renewed = changes.iter().any(|change| is_renewal(change));
-    let is_expected = |change: &Change| is_renewal(change) || renewed && change.key.plural == "etcdclusters";
+    let are_surveys_routine = are_surveys_routine(&changes, idle);
+    let is_expected = |change: &Change| {
+        is_renewal(change)
+            || (renewed && change.key.plural == "etcdclusters")
+            || (are_surveys_routine && is_survey(change))
+    };
     changes
         .into_iter()
         .filter(|change| !is_expected(change))
@@ -224,6 +233,31 @@ fn unexpected_changes(world: &World, revision: u64) -> Vec<String> {
             format!("{} {}: {}", change.event.as_str(), change.key, fields.join(", "))
         })
         .collect()
+}
+
+/// Whether a change concerns the pod of a survey, or records its start or its result.
+fn is_survey(change: &Change) -> bool {
+    let surveys = |record: &Value| {
+        let journal: Value = serde_json::from_str(record["data"]["journal"].as_str()?).ok()?;
+        Some(journal["resolver"]["surveys"].clone())
+    };
+    change.object["metadata"]["labels"][SURVEY].is_string()
+        || change.before.as_deref().and_then(surveys) != surveys(&change.object)
+}
+
+/// Whether no store was surveyed more often than the routine interval allows.
+fn are_surveys_routine(changes: &[&Change], idle: Duration) -> bool {
+    let mut counts: BTreeMap<(String, Option<&str>), u64> = BTreeMap::new();
+    for change in changes {
+        if change.key.plural == "pods" && change.before.is_none() && is_survey(change) {
+            let cluster = change.object["metadata"]["ownerReferences"].to_string();
+            *counts
+                .entry((cluster, argument(&change.object, "--location")))
+                .or_default() += 1;
+        }
+    }
+    let count_max = 1 + idle.as_secs() / Intervals::default().routine.as_secs();
+    counts.values().all(|count| *count <= count_max)
 }
 
 fn is_bookkeeping(key: &Key) -> bool {

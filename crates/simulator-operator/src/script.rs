@@ -48,7 +48,7 @@ use crate::convergence::{self, CONVERGENCE_TIMEOUT};
 use crate::etcd::data::DatabaseSize;
 use crate::etcd::{Etcd, Process};
 use crate::kubernetes;
-use crate::kubernetes::backup_jobs::{self, Defect};
+use crate::kubernetes::backup_jobs::Defect;
 use crate::operators::OperatorDeployment;
 use crate::previews;
 use crate::world::{State, World};
@@ -339,19 +339,9 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
             }
         }
         ["store", how] => state.etcd.store_down = *how == "down",
-        ["spoil", name, "missing"] => drop(
-            state
-                .etcd
-                .backups
-                .remove(&backup_jobs::key_of(name))
-                .ok_or("backup not found")?,
-        ),
+        ["spoil", name, "missing"] => drop(state.etcd.backups.remove(*name).ok_or("backup not found")?),
         ["spoil", name, defect] => {
-            let backup = state
-                .etcd
-                .backups
-                .get_mut(&backup_jobs::key_of(name))
-                .ok_or("backup not found")?;
+            let backup = state.etcd.backups.get_mut(*name).ok_or("backup not found")?;
             backup.defect = Some(match *defect {
                 "damaged" => Defect::Damaged,
                 "sealed" => Defect::Sealed,

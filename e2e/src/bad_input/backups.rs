@@ -180,7 +180,7 @@ async fn rejected_by_cluster(programs: &Programs, source: &LocalCluster, artifac
     );
     let mut local = LocalCluster::start(programs, &spec)?;
     let name = artifact.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let line = local.wait_for_log("is damaged", TIMEOUT).await?;
+    let line = local.wait_for_log("choose another backup", TIMEOUT).await?;
     let status = local.status().context("no status")?;
     ensure!(
         status.phase != "Running" && !status.is("Available") && local.member_names().is_empty(),
@@ -188,7 +188,7 @@ async fn rejected_by_cluster(programs: &Programs, source: &LocalCluster, artifac
     );
     local.interrupt().await?;
     let line = line.replace(&*source.scratch("").to_string_lossy(), "DIR/");
-    check_contains(&line, &[&name, "choose another backup"])
+    check_contains(&line, &[&name, "is damaged"])
 }
 
 async fn rejected_by_etcdutl(programs: &Programs, artifact: &Path, directory: &Path) -> anyhow::Result<String> {

@@ -1,29 +1,33 @@
 //! Finds the backups of an earlier cluster with the same name, whose data a cluster does not have.
 
 use super::Contents;
-use super::lineage::{self, Branch};
 use crate::backup::Manifest;
-use crate::operator::reconciler::REVISION_MARGIN;
-use crate::planner::Timestamp;
+use crate::planner::ClusterId;
+use crate::planner::resolver::REVISION_MARGIN;
+use crate::planner::resolver::graph::{Graph, Node};
 
 /// Describes the newest lineage that ended before the lineage of this backup started.
 pub fn predecessor(contents: &Contents, backup: &Manifest) -> Option<String> {
-    let (own, others): (Vec<_>, Vec<_>) = lineage::all(contents)
-        .into_iter()
-        .filter(|lineage| lineage.cluster == backup.cluster)
-        .partition(|lineage| lineage.has_backup(backup));
-    let first: &Branch = own.first()?.branches.iter().min_by_key(|branch| branch.from)?;
-    // Earlier releases recorded no parent, but their restores raised the revision too.
-    if first.parent.is_none() && first.last_revision > REVISION_MARGIN {
+    let mut branches = contents.branches();
+    branches.retain(|branch| branch.cluster == backup.cluster);
+    let graph = Graph::new(branches.iter().map(|branch| (0, branch)), None);
+    let own = graph.node(ClusterId::parse(&backup.cluster_id)?)?;
+    let first = *graph.lineage(own).first()?;
+    // The origin of restored data is unknown if it came from a plain file, or if an earlier release has restored it.
+    if first.parent.is_none_or(|parent| parent.cluster_id == 0) && first.rank() > REVISION_MARGIN {
         return None;
     }
+    let (start, _) = first.span?;
+    let others = graph.lineages().filter(|other| !graph.are_related(own, other));
+    let ends = others.filter_map(|other| graph.lineage(other).into_iter().max_by_key(|node| node.end_time()));
     // A lineage that is still being written belongs to a namesake in another namespace.
-    let ends = others.iter().filter_map(|lineage| lineage.branches.last());
-    let newest = ends.filter(|end| end.to <= first.from).max_by_key(|end| end.to)?;
+    let newest: &Node<'_> = ends
+        .filter(|end| end.end_time() <= start)
+        .max_by_key(|end| end.end_time())?;
     Some(format!(
-        "cluster id {:x}, up to revision {} at {}",
-        newest.cluster_id,
-        newest.last_revision,
-        Timestamp(newest.to).exact()
+        "cluster id {}, up to revision {} at {}",
+        newest.id,
+        newest.rank(),
+        newest.end_time().exact()
     ))
 }

@@ -2,7 +2,7 @@
 
 use super::replay::Replay;
 use crate::backup::Error;
-use crate::backup::catalog::Point;
+use crate::planner::resolver::Route;
 use crate::planner::verification::DifferentKeys;
 use archive::{Change, Sink};
 use std::collections::BTreeMap;
@@ -40,19 +40,19 @@ impl Sink for Copies {
     }
 }
 
-/// Reads one point after the other, with its snapshot in `scratch`. `None` if a part is unusable.
+/// Reads one route after the other, with its snapshot in `scratch`. `None` if a part is unusable.
 pub(super) async fn different_keys(
     replay: &mut Replay,
-    points: [Point; 2],
+    routes: [Route; 2],
     scratch: &Path,
 ) -> Result<Option<DifferentKeys>, Error> {
     let mut copies = Copies::default();
-    for (current, point) in points.iter().enumerate() {
+    for (current, route) in routes.iter().enumerate() {
         tokio::fs::remove_file(scratch).await.ok();
-        let Some(snapshot) = replay.download(&point.base, scratch).await? else {
+        let Some(snapshot) = replay.download(&route.snapshot, scratch).await? else {
             return Ok(None);
         };
-        let Some(read) = replay.feed(&snapshot, point, Copies { current, ..copies }).await? else {
+        let Some(read) = replay.feed(&snapshot, route, Copies { current, ..copies }).await? else {
             return Ok(None);
         };
         copies = read;

@@ -6,13 +6,11 @@
 use super::difference::different_keys;
 use super::recorder::Recording;
 use super::replay::Replay;
-use super::{failure, now, read_segment, spool_segment, upload};
-use crate::backup::catalog::{Point, parent_key};
+use super::{failure, now, read_segment, spool_segment, upload, upload_empty};
 use crate::backup::listing::Listing;
-use crate::backup::source::BackupFilter;
 use crate::backup::worker::blocking;
 use crate::backup::{Error, store};
-use crate::planner::backup::Parent;
+use crate::planner::resolver::Route;
 use archive::recorder::HEARTBEAT;
 use archive::timeline::Proof;
 use archive::{Base, Segment, Timeline, replay, segment};
@@ -91,38 +89,10 @@ async fn maintain_regularly(recording: &Recording) {
     }
 }
 
-/// Stores an empty object, whose name is the fact.
-async fn upload_mark(recording: &Recording, listing: &Listing, key: String) -> Result<(), Error> {
-    let spool = &recording.job.spool;
-    let empty = tempfile::NamedTempFile::new_in(spool).map_err(Error::unwritable(spool))?;
-    upload(&listing.location, &key, empty.path()).await?;
-    recording.state().add_key(key);
-    Ok(())
-}
-
-/// Records the parent of the current timeline, which may not have a snapshot yet.
-async fn record_parent(recording: &Recording, listing: &Listing, timelines: &[Timeline]) -> Result<(), Error> {
-    let known = recording.state().known.parent.clone();
-    let due = known.and_then(|(id, parent)| {
-        let timeline = timelines
-            .iter()
-            .find(|timeline| format!("{:x}", timeline.id.cluster_id) == id.trim_start_matches('0'))?;
-        let is_missing = listing.contents.parent(timeline).is_none();
-        Parent::decode(&parent)
-            .filter(|_| is_missing)
-            .map(|parent| parent_key(&timeline.directory, &parent))
-    });
-    match due {
-        Some(key) => upload_mark(recording, listing, key).await,
-        None => Ok(()),
-    }
-}
-
 async fn maintain(recording: &Recording) -> Result<(), Error> {
     let Some((listing, timelines)) = own_timelines(recording) else {
         return Ok(());
     };
-    record_parent(recording, &listing, &timelines).await?;
     let (mut merged, mut verified) = (0, 0);
     for timeline in &timelines {
         let mut read = Vec::new();
@@ -297,15 +267,17 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
     };
     let spool = &recording.job.spool;
     let directory = tempfile::tempdir_in(spool).map_err(Error::unwritable(spool))?;
-    let mut replay = Replay::new(listing.clone(), BackupFilter::default());
-    let point = Point {
+    let mut replay = Replay {
+        listing: listing.clone(),
+    };
+    let route = Route {
         timeline: Some(timeline.directory.clone()),
         revision: newest.revision,
-        ..Point::snapshot(before)
+        ..Route::to_snapshot(contents.snapshot(before))
     };
     let scratch = directory.path().join("snapshot.db");
-    let hash = match replay.download(before, &scratch).await? {
-        Some(snapshot) => replay.hash(&snapshot, &point, manifest.compact_revision).await?,
+    let hash = match replay.download(&route.snapshot, &scratch).await? {
+        Some(snapshot) => replay.hash(&snapshot, &route, manifest.compact_revision).await?,
         None => None,
     };
     let Some(hash) = hash else {
@@ -320,7 +292,9 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
         to: newest.revision,
         holds: hash == manifest.hash,
     };
-    upload_mark(recording, &listing, format!("{}{}", timeline.directory, proof.name())).await?;
+    let key = format!("{}{}", timeline.directory, proof.name());
+    upload_empty(&listing.location, &key, spool).await?;
+    recording.state().add_key(key);
     let (from, to) = (proof.from, proof.to);
     if proof.holds {
         tracing::info!("the replay from revision {from} to {to} has the hash of the snapshot");
@@ -331,7 +305,13 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
         manifest.hash
     );
     recording.state().disproved.insert(timeline.id);
-    if let Some(keys) = different_keys(&mut replay, [point, Point::snapshot(newest)], &scratch).await? {
+    if let Some(keys) = different_keys(
+        &mut replay,
+        [route, Route::to_snapshot(contents.snapshot(newest))],
+        &scratch,
+    )
+    .await?
+    {
         let witnesses = if manifest.confirmed_by.is_empty() {
             "no other member confirms the snapshot, so either may be correct"
         } else {

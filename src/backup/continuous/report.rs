@@ -12,6 +12,7 @@ use crate::backup::{Error, Manifest};
 use crate::planner::Timestamp;
 use crate::planner::cause::abridge;
 use crate::planner::continuous::Window;
+use crate::planner::resolver::Identity;
 use archive::recorder::TOLERANCE;
 use archive::{Base, Segment, Timeline, TimelineId};
 use history::activity::{self, Activity};
@@ -33,9 +34,9 @@ pub struct Known {
     pub version: String,
     /// Names of the backups that a check has found unusable.
     pub unusable: Vec<String>,
-    /// The cluster's id, and its [`Manifest::parent`].
+    /// Set if the operator runs the cluster. The windows of other clusters in the same directory are then left out.
     #[serde(default)]
-    pub parent: Option<(String, String)>,
+    pub identity: Option<Identity>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -277,7 +278,10 @@ impl State {
     }
 
     fn status(&self, listing: &Listing, timelines: &[Timeline], bases: &[Base]) -> ArchiveStatus {
-        let mut windows = listing.contents.windows(timelines, bases);
+        let (timelines, mut windows) = listing
+            .contents
+            .own_windows(timelines, bases, self.known.identity.as_ref());
+        let timelines = timelines.as_slice();
         let recorded = self.recorded();
         if let Some((id, (revision, time))) = recorded
             && let Some(open) = windows

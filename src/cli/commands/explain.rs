@@ -139,7 +139,7 @@ fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, is_lost: boo
 fn is_abnormal(condition: &Condition) -> bool {
     let normal = match condition.kind.as_str() {
         "Progressing" | "Degraded" | "Upgrading" | "Paused" | "RecoveryRequired" | "VolumeGone" | "VolumesLeft"
-        | "BackupsLeft" | "DiskFull" | "UpdateHalted" | "MembersCrashed" => ConditionStatus::False,
+        | "BackupsLeft" | "BackupWarning" | "DiskFull" | "UpdateHalted" | "MembersCrashed" => ConditionStatus::False,
         // For other tools: they repeat the others.
         "Ready" | "Reconciling" | "Stalled" => return false,
         _ => ConditionStatus::True,

@@ -9,6 +9,7 @@
 mod live;
 mod retry;
 mod sources;
+mod stored;
 pub mod undelete;
 
 use super::table::{self, plain};

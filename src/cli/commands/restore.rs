@@ -1,15 +1,14 @@
-//! `kubectl quorate restore`: chooses a backup and shows its data loss.
+//! `kubectl quorate restore`: shows what a restore would use, and its data loss.
 //!
 //! ```text
 //! manifest   `--manifest`: a new EtcdCluster, which the user applies      in_place   `--in-place`: rolls the cluster back
-//! point      `--at`: finds the backup from which the archive leads to a time
-//! snapshot   lets the operator check the snapshot that would be restored
+//! choice     asks the resolver                                            snapshot   lets the operator check the chosen snapshot
 //! ```
 //! Invariant: what is not known, such as whether the backup still exists, is reported as unknown.
 
+mod choice;
 mod in_place;
 mod manifest;
-mod point;
 mod snapshot;
 
 use super::follow::ChangeOptions;
@@ -24,12 +23,13 @@ use crate::cli::describe;
 use crate::planner::ClusterId;
 use crate::planner::backup::{Lineage, Phase, Run};
 use crate::planner::continuous::Target as When;
-use anyhow::{Context, bail};
+use anyhow::{anyhow, bail};
+use choice::{Chooser, Chosen};
 use clap::{ArgGroup, Args};
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
-use snapshot::{Candidates, Checked, unusable};
+use snapshot::unusable;
 use std::cmp::Reverse;
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub struct Options {
     /// Print the data loss, and the manifest of a new cluster. Nothing is restored
     #[arg(long, alias = "plan", group = "mode")]
     pub manifest: bool,
-    /// Roll the running cluster back. Its name, Service and certificates stay
+    /// Roll the cluster back, with or without quorum. Its name, Service and certificates stay
     #[arg(long, group = "mode", requires = "data", conflicts_with = "into")]
     pub in_place: bool,
     /// Do not ask for confirmation
@@ -58,7 +58,7 @@ pub struct Options {
     pub no_backup: bool,
     #[command(flatten)]
     pub change: ChangeOptions,
-    /// Name of the backup [default with --manifest: the newest verified one]
+    /// Name of the backup [default with --manifest: the latest state in all stores]
     #[arg(long, group = "data")]
     pub backup: Option<String>,
     /// Restore this revision, time (RFC 3339) or time ago (10m) from the continuous backup
@@ -140,78 +140,47 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         .filter(|run| run.completed.is_some() && run.phase != Phase::Failed)
         .collect();
     runs.sort_by_key(|run| Reverse((run.completed, run.stored.revision)));
-    let (name, point) = match (&options.backup, options.at) {
-        (Some(name), _) => (name.clone(), None),
-        (None, Some(at)) => point::find(&objects, at).map(|(name, point)| (name, Some(point)))?,
-        (None, None) => {
-            let name = newest(&runs, lineage, &known.name)?;
-            let point = runs
-                .iter()
-                .find(|run| run.name == name)
-                .and_then(|run| point::latest(&objects, run));
-            (name, point)
+    let alternatives = |excluded: &[String]| -> Vec<String> {
+        let others = runs.iter().filter(|run| !excluded.contains(&run.name));
+        others.take(LISTED_MAX).map(|run| describe(run, lineage)).collect()
+    };
+    if options.backup.is_none() && options.at.is_none() {
+        must_not_follow_a_loss(&runs, lineage)?;
+    }
+    let chooser = Chooser {
+        backend: &*backend,
+        cluster: &known,
+        options,
+        objects: objects.clone(),
+    };
+    let chosen = chooser.choose().await.map_err(|error| {
+        let list: String = alternatives(&[]).iter().map(|line| format!("\n  {line}")).collect();
+        match (&options.backup, options.at) {
+            (_, Some(_)) if objects.iter().all(|object| object.spec.continuous.is_none()) => {
+                anyhow!("--at needs a continuous backup: set `continuous: {{}}` in an EtcdBackup with a schedule. {error:#}")
+            }
+            (_, Some(_)) => anyhow!("--at: {error:#}"),
+            (Some(name), None) => anyhow!("--backup {name}: {error:#}{list}"),
+            (None, None) => {
+                anyhow!("{} has no usable verified backup; bootstrap.restore.source can name one in a store: {error:#}{list}", known.name)
+            }
         }
-    };
-    let backup = objects
-        .iter()
-        .find(|object| object.name_any() == name)
-        .with_context(|| format!("--backup {name}: {} has no such EtcdBackup", known.name))?;
-    let archive = convert::continuous(backup).zip(point);
-    let window = archive.as_ref().and_then(|(archive, point)| archive.window_for(*point));
-    let candidates = match window.zip(point) {
-        Some((window, point)) => Candidates::Bases(point::bases(backup, window, point, &runs, &objects)),
-        None => Candidates::Only(backup),
-    };
-    let Checked {
-        snapshot,
-        unchecked,
-        skipped,
-        warnings,
-    } = snapshot::choose(&*backend, &known, options, candidates).await;
-    let others = runs
-        .iter()
-        .filter(|run| run.name != name && !skipped.contains(&run.name));
-    let alternatives: Vec<String> = others.take(LISTED_MAX).map(|run| describe(run, lineage)).collect();
-    let current = current_revision(&*backend, &known).await;
-    if let (Some(When::Revision(target)), Some(window), Some(current)) = (point, window, current)
-        && target > current.max(window.last)
-    {
-        bail!("--at {target}: the cluster has only reached revision {current}");
-    }
-    let mut plan = match &snapshot {
-        Some(snapshot) => plan(&known, snapshot, current, lineage, alternatives)?,
-        None => Plan {
-            backup: name.clone(),
-            artifact: window.map_or(String::new(), |window| {
-                format!("timeline {} of the archive", window.timeline)
-            }),
-            revision: window.map_or(0, |window| window.first),
-            revision_known: current.max(known.status.revision_high_water),
-            revision_is_current: current.is_some(),
-            alternatives,
-            ..Plan::default()
-        },
-    };
-    if let Some(window) = window {
-        plan.policy = Some(name);
-        plan.cluster_id = window.cluster_id;
-    }
-    if let Some(why) = unchecked
+    })?;
+    if let Some(why) = chosen
+        .unchecked
         .as_ref()
         .filter(|_| options.in_place && !options.change.dry_run)
     {
         bail!("nothing was changed: {why}. Correct the cause, and run the command again");
     }
-    plan.warnings.extend(warnings.into_iter().chain(unchecked));
-    if let Some(point) = point {
-        plan.target = Some(point);
-        plan.revisions_lost = match point {
-            When::Revision(revision) if window.is_none_or(|window| window.cluster_id == lineage.cluster_id) => {
-                plan.revision_known.map(|highest| (highest - revision).max(0))
-            }
-            _ => None,
-        };
+    let current = current_revision(&*backend, &known).await;
+    if let (Some(When::Revision(target)), Some(current)) = (options.at, current)
+        && target > current
+    {
+        bail!("--at {target}: the cluster has only reached revision {current}");
     }
+    let excluded = [chosen.skipped.clone(), vec![chosen.plan.route.snapshot.backup.clone()]].concat();
+    let mut plan = plan(&known, (chosen, options.at), current, lineage, alternatives(&excluded))?;
     if options.in_place {
         return in_place::run(&*backend, &known, options, &plan, output).await;
     }
@@ -239,8 +208,8 @@ fn describe(run: &Run, lineage: Lineage) -> String {
     )
 }
 
-/// The newest usable backup of `runs`, which has the newest first. The user must choose if it may be the result of the accident.
-fn newest(runs: &[Run], lineage: Lineage, cluster: &str) -> anyhow::Result<String> {
+/// The user must choose if the newest backup may be the result of the accident. `runs` has the newest first.
+fn must_not_follow_a_loss(runs: &[Run], lineage: Lineage) -> anyhow::Result<()> {
     let list = || {
         runs.iter()
             .take(LISTED_MAX)
@@ -252,10 +221,7 @@ fn newest(runs: &[Run], lineage: Lineage, cluster: &str) -> anyhow::Result<Strin
         .filter(|run| run.verified && run.phase == Phase::Completed)
         .collect();
     let Some(newest) = usable.first() else {
-        bail!(
-            "{cluster} has no usable verified backup; bootstrap.restore.source can name one in a store{}",
-            list()
-        );
+        return Ok(());
     };
     if let Some(larger) = usable.iter().find(|run| run.keys > newest.keys.saturating_mul(2)) {
         bail!(
@@ -266,7 +232,7 @@ fn newest(runs: &[Run], lineage: Lineage, cluster: &str) -> anyhow::Result<Strin
             list()
         );
     }
-    Ok(newest.name.clone())
+    Ok(())
 }
 
 /// The revision that the members report now. The status may be minutes behind.
@@ -288,7 +254,53 @@ async fn current_revision(backend: &dyn Backend, known: &KnownCluster) -> Option
     tokio::time::timeout(MEMBERS_TIMEOUT, revision).await.ok()?
 }
 
+/// `at` is the target as the user has given it.
 fn plan(
+    known: &KnownCluster,
+    (chosen, at): (Chosen, Option<When>),
+    current: Option<i64>,
+    lineage: Lineage,
+    alternatives: Vec<String>,
+) -> anyhow::Result<Plan> {
+    let route = &chosen.plan.route;
+    let mut plan = match &chosen.snapshot {
+        Some(snapshot) => snapshot_plan(known, snapshot, current, lineage, alternatives)?,
+        None => Plan {
+            backup: route.snapshot.backup.clone(),
+            artifact: route.timeline.as_ref().map_or(route.snapshot.key.clone(), |timeline| {
+                format!("timeline {timeline} of the archive")
+            }),
+            revision: route.snapshot.revision,
+            keys: i64::try_from(route.snapshot.keys).unwrap_or(i64::MAX),
+            revision_known: current.max(known.status.revision_high_water),
+            revision_is_current: current.is_some(),
+            alternatives,
+            ..Plan::default()
+        },
+    };
+    plan.warnings
+        .extend(chosen.warnings.into_iter().chain(chosen.unchecked));
+    if chosen.snapshot.is_none() || at.is_some() || route.revision > route.snapshot.revision {
+        plan.cluster_id = chosen.plan.cluster_id;
+    }
+    if at.is_none() && route.revision == route.snapshot.revision {
+        return Ok(plan);
+    }
+    plan.policy = chosen.policy;
+    // What is shown is what is restored, although the archive keeps growing.
+    plan.target = at
+        .filter(|at| *at != When::Latest)
+        .or(Some(When::Revision(route.revision)));
+    plan.revisions_lost = match plan.target {
+        Some(When::Revision(revision)) if plan.cluster_id == lineage.cluster_id => {
+            plan.revision_known.map(|highest| (highest - revision).max(0))
+        }
+        _ => None,
+    };
+    Ok(plan)
+}
+
+fn snapshot_plan(
     known: &KnownCluster,
     backup: &EtcdBackup,
     current: Option<i64>,
@@ -378,6 +390,10 @@ fn summary(plan: &Plan) -> Vec<String> {
 fn text(plan: &Plan) -> String {
     let mut lines = summary(plan);
     lines.extend(plan.alternatives.iter().map(|other| format!("or --backup {other}")));
+    lines.push(
+        "once the new cluster runs, remove its bootstrap, or a later rebuild will ask whether to go back to this state"
+            .to_owned(),
+    );
     lines.push("nothing was restored; apply this manifest to restore:".to_owned());
     let mut text = String::new();
     // A message with a line break must not end the comment.
@@ -408,11 +424,8 @@ mod tests {
             cluster_id: None,
             since: None,
         };
-        assert_eq!(
-            newest(&[run("new", 690), run("old", 700)], lineage, "db").unwrap(),
-            "new"
-        );
-        let error = newest(&[run("new", 3), run("old", 700)], lineage, "db")
+        assert!(must_not_follow_a_loss(&[run("new", 690), run("old", 700)], lineage).is_ok());
+        let error = must_not_follow_a_loss(&[run("new", 3), run("old", 700)], lineage)
             .unwrap_err()
             .to_string();
         assert!(error.contains("--backup") && error.contains("700 keys"), "{error}");

@@ -3,7 +3,7 @@
 use crate::api::status::{Condition, ConditionStatus, EtcdClusterStatus};
 
 /// Conditions that describe a problem of a cluster that works, by the status that they have then.
-const PROBLEMS: [(&str, ConditionStatus); 13] = [
+const PROBLEMS: [(&str, ConditionStatus); 15] = [
     ("OldQuorumKept", ConditionStatus::False),
     ("UpdateHalted", ConditionStatus::True),
     ("DataVerified", ConditionStatus::False),
@@ -16,6 +16,8 @@ const PROBLEMS: [(&str, ConditionStatus); 13] = [
     ("Spread", ConditionStatus::False),
     ("VolumesLeft", ConditionStatus::True),
     ("BackupsLeft", ConditionStatus::True),
+    ("BackupWarning", ConditionStatus::True),
+    ("RestoreRecorded", ConditionStatus::False),
     ("ClientsWithinLimits", ConditionStatus::False),
 ];
 

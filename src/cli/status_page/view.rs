@@ -393,7 +393,7 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
         }),
         (_, None) => {}
     }
-    const ACTIONABLE: [&str; 7] = [
+    const ACTIONABLE: [&str; 9] = [
         "MembersCrashed",
         "BackupReady",
         "CertificatesValid",
@@ -401,6 +401,8 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
         "PlatformReady",
         "VolumesLeft",
         "BackupsLeft",
+        "BackupWarning",
+        "RestoreRecorded",
     ];
     let actionable = problems(status).filter(|problem| ACTIONABLE.contains(&problem.kind.as_str()));
     tasks.extend(actionable.map(|found| Task {

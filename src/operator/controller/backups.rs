@@ -31,6 +31,7 @@ use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, NoReport, Report};
 use crate::backup::location::KEY_FIELD;
 use crate::backup::mounts;
+use crate::operator::reconciler::backups::JobInputs;
 use crate::operator::reconciler::backups::lifecycle::{self, FINALIZER, Next};
 use crate::operator::reconciler::backups::{
     self, Admission, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, REQUEUE_WAITING, RESYNC,
@@ -40,8 +41,8 @@ use crate::operator::runtime::kubernetes::cache::Key;
 use crate::operator::runtime::kubernetes::jobs::{self, Progress};
 use crate::operator::runtime::kubernetes::reader::{ReadApi, Reader, is_object_name};
 use crate::operator::runtime::kubernetes::{self, Failure};
-use crate::planner::backup::{Provenance, Request};
-use crate::planner::{ClusterId, Timestamp};
+use crate::planner::Timestamp;
+use crate::planner::backup::Request;
 use crate::system::backoff::Backoff;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
@@ -510,14 +511,20 @@ impl BackupRuntime for KubernetesBackups<'_> {
         self.context.backups.filter(Some(self.namespace), is_child)
     }
 
-    fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp> {
-        convert::lineage_start(self.context.clusters.get(&cluster_of(policy)?)?.as_ref())
+    fn inputs(&self, object: &EtcdBackup) -> Option<JobInputs> {
+        Some(origin::inputs(
+            self.context.clusters.get(&cluster_of(object)?)?.as_ref(),
+        ))
     }
 
-    fn provenance(&self, policy: &EtcdBackup) -> Option<(ClusterId, Provenance)> {
-        let cluster = self.context.clusters.get(&cluster_of(policy)?)?;
-        let status = cluster.status.as_ref()?;
-        Some((ClusterId::parse(status.cluster_id.as_ref()?)?, status.restored.clone()?))
+    fn volume_claimant(&self, policy: &EtcdBackup) -> Option<String> {
+        let claim = &policy.spec.destination.pvc.as_ref()?.claim_name;
+        let pods = &self.context.runtime.watched.pods;
+        let recorder = pods.get(&Key::new(self.namespace, &pod::name(self.name, Purpose::Record)));
+        let claimants = pods.filter(Some(self.namespace), |other| {
+            mounts::must_yield(recorder.as_deref(), other, claim, self.now())
+        });
+        claimants.first().map(|pod| pod.name_any())
     }
 
     fn policy(&self, backup: &EtcdBackup) -> Option<Arc<EtcdBackup>> {

@@ -227,7 +227,7 @@ impl ClusterWorker {
     }
 }
 
-/// The backups of a cluster, and the one that it is restored from, which may belong to another cluster.
+/// The backups of a cluster, and those of the cluster that it is restored from.
 fn backups_of(context: &Context, object: &EtcdCluster) -> Vec<Arc<EtcdBackup>> {
     let key = Key::of(object);
     let restore = object
@@ -241,7 +241,12 @@ fn backups_of(context: &Context, object: &EtcdCluster) -> Vec<Arc<EtcdBackup>> {
             .get(&Key::new(&key.namespace, &restore.backup_ref.as_ref()?.name))
     });
     let mut backups = context.backups.of_cluster(&key);
-    backups.extend(source.filter(|source| !source.is_of(&key.name)));
+    if let Some(source) = source.filter(|source| !source.is_of(&key.name)) {
+        match &source.spec.cluster_ref {
+            Some(origin) => backups.extend(context.backups.of_cluster(&Key::new(&key.namespace, &origin.name))),
+            None => backups.push(source),
+        }
+    }
     backups
 }
 

@@ -3,6 +3,7 @@
 //! ```text
 //! lifecycle   the next action for one backup (pure)      policy   the schedule and the status of a policy
 //! recorder    keeps the recorder of a continuous policy running, and publishes its report
+//! inputs      what a job is told about its cluster
 //! ```
 //! A runtime stores the objects and runs [`Job`]s: as pods, or as tasks.
 //!
@@ -10,6 +11,7 @@
 //! 1. Schedules are carried out in [`policy`] and nowhere else.
 //! 2. The status explains what a backup waits for, with the field and the remedy.
 
+mod inputs;
 pub mod lifecycle;
 mod policy;
 mod recorder;
@@ -21,8 +23,9 @@ use crate::api::status::ConditionStatus;
 use crate::api::{EtcdBackup, convert, decode};
 use crate::backup::continuous::report::{Known, NoReport, Report};
 use crate::backup::run::Outcome;
-use crate::planner::backup::{Provenance, Request};
-use crate::planner::{ClusterId, Timestamp};
+use crate::planner::Timestamp;
+use crate::planner::backup::Request;
+pub use inputs::JobInputs;
 use lifecycle::Next;
 use std::sync::Arc;
 use std::time::Duration;
@@ -146,11 +149,8 @@ pub trait BackupRuntime: Send + Sync {
     /// The backups that a policy has created.
     fn children(&self, policy: &EtcdBackup) -> Vec<Arc<EtcdBackup>>;
 
-    /// When the cluster of a policy was created, if the operator runs its members.
-    fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp>;
-
-    /// The current id of a policy's cluster, and what it was last restored from.
-    fn provenance(&self, policy: &EtcdBackup) -> Option<(ClusterId, Provenance)>;
+    /// What is known of the EtcdCluster that an object refers to.
+    fn inputs(&self, object: &EtcdBackup) -> Option<JobInputs>;
 
     /// The policy that has created a backup.
     fn policy(&self, backup: &EtcdBackup) -> Option<Arc<EtcdBackup>>;
@@ -207,6 +207,8 @@ pub trait BackupRuntime: Send + Sync {
     fn delete_job(&self, object: &EtcdBackup, job: &Job) -> impl Future<Output = Result<(), Error>> + Send;
     /// What the recorder of a policy gets from the runtime at its start. It is restarted when this changes.
     fn recorder_settings(&self, policy: &EtcdBackup) -> String;
+    /// The job of a restore that needs the volume of a policy's recorder, and cannot have it while the recorder runs.
+    fn volume_claimant(&self, policy: &EtcdBackup) -> Option<String>;
     /// Queries the running recorder of a policy. The error names the remedy.
     fn report(&self, policy: &EtcdBackup, known: Known) -> impl Future<Output = Result<Report, NoReport>> + Send;
 }

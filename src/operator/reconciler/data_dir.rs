@@ -17,10 +17,11 @@
 use super::REVISION_MARGIN;
 use super::etcd::error_contains;
 use super::volume::{LogRecord, SalvageRecord};
-use crate::backup::source::Fetched;
+use crate::backup::restore::Fetched;
 use crate::etcd_client::Connections;
 use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
+use crate::planner::resolver::Defect;
 use crate::system::files;
 use crate::system::process::{self, Program, Programs};
 use serde::Deserialize;
@@ -178,13 +179,15 @@ impl DataDir {
         above_revision: i64,
         hash: &str,
         ports: PrivatePorts,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<Recovered>, Error> {
         let (data, before, after) = (self.data(), self.file("data.before"), self.file("data.after"));
         let (complete, done) = (self.file("data.after.mark"), self.file("recovered"));
         let is_marked =
             |file: &Path| -> Result<bool, Error> { Ok(files::read(file)?.is_some_and(|text| text == hash.as_bytes())) };
+        // It has the hash in its name, so that the result of an earlier recovery is never read.
+        let result = self.file(&format!("recovered-{hash}.json"));
         if is_marked(&done)? {
-            return Ok(());
+            return Ok(files::read_json(&result)?);
         }
         if !is_marked(&complete)? || (!after.exists() && !data.exists()) {
             if !data.exists() && before.exists() {
@@ -192,14 +195,20 @@ impl DataDir {
             }
             files::remove(&complete)?;
             files::remove(&after)?;
-            self.commit_log(member, ports).await?;
+            let applied = self.commit_log(member, ports).await?;
             let database = data.join("member").join("snap").join("db");
             let floor = RevisionFloor {
                 above: Some(above_revision),
                 bump: None,
             };
-            self.create_data(&database, Trust::SkipHashCheck, &after, member, floor)
+            let revision = self
+                .create_data(&database, Trust::SkipHashCheck, &after, member, floor)
                 .await?;
+            let recovered = Recovered {
+                revision: revision.max(applied).max(1),
+                start_revision: revision.saturating_add(floor.bump_from(revision)),
+            };
+            files::write_json(&result, &recovered)?;
             files::write(&complete, hash.as_bytes())?;
         }
         if after.exists() {
@@ -212,7 +221,8 @@ impl DataDir {
         files::write(&done, hash.as_bytes())?;
         files::remove(&complete)?;
         // The previous data is among the copies.
-        Ok(files::remove(&before)?)
+        files::remove(&before)?;
+        Ok(files::read_json(&result)?)
     }
 
     /// Creates `data` from a snapshot file, and removes the file. Returns `None` for an empty start.
@@ -248,13 +258,37 @@ impl DataDir {
         Ok(provenance)
     }
 
+    /// Writes what can be read from the damaged data of `member` into a snapshot file. Other data than was planned is a defect.
+    pub async fn fetch_salvaged(
+        &self,
+        member: &str,
+        expected: &Fingerprint,
+        into: &Path,
+    ) -> Result<Result<Fetched, Defect>, Error> {
+        let record = match self.salvage(into, Some(expected)).await {
+            Err(error @ Error::Changed(_)) => {
+                return Ok(Err(Defect {
+                    key: String::new(),
+                    cause: error.to_string(),
+                }));
+            }
+            salvaged => salvaged?,
+        };
+        let mut fetched = Fetched::described(format!("revision {} in the damaged data of {member}", record.revision));
+        fetched.provenance.cluster_id = expected.cluster_id.map(|id| id.to_string());
+        fetched.provenance.revision = record.revision;
+        Ok(Ok(fetched))
+    }
+
     /// The result of the restore that made `data`.
     pub fn provenance(&self) -> Result<Option<Provenance>, Error> {
         Ok(files::read_json(&self.file(PROVENANCE))?.flatten())
     }
 
     /// Runs the member alone until it has committed its log, then stops it.
-    async fn commit_log(&self, member: &NewMember, ports: PrivatePorts) -> Result<(), Error> {
+    /// Returns the revision that the member then reports, or 0 if it requires a login for that. A compaction may have removed the last
+    /// record, so the database alone can show a lower one.
+    async fn commit_log(&self, member: &NewMember, ports: PrivatePorts) -> Result<i64, Error> {
         let client = format!("http://127.0.0.1:{}", ports.client);
         let arguments = [
             format!("--name={}", member.name),
@@ -277,8 +311,14 @@ impl DataDir {
             crate::system::clock::scaled_to_size(SERVES_ALONE, db_bytes),
         )
         .await;
+        let status = async { Connections::new().member(&client).await?.status().await };
+        let revision = if served.is_ok() {
+            status.await.map_or(0, |status| status.revision)
+        } else {
+            0
+        };
         process.stop(STOP_GRACE).await;
-        served.map_err(|why| Error::ServesNotAlone {
+        served.map(|()| revision).map_err(|why| Error::ServesNotAlone {
             name: member.name.clone(),
             why: format!("{why}; last log lines: {}", process::last_lines(&log, 3).join(" | ")),
         })
@@ -333,6 +373,16 @@ enum Trust {
     Verified {
         revision: i64,
     },
+}
+
+/// The result of a recovery from a survivor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Recovered {
+    /// The revision of the survivor, after its whole log was applied.
+    pub revision: i64,
+    /// The revision at which the cluster continues.
+    pub start_revision: i64,
 }
 
 impl RevisionFloor {

@@ -11,11 +11,13 @@
 //! 3. An operation checks the live state before it acts, and returns [`Error::Refused`] when that differs from what the plan
 //!    was based on.
 
+use super::data_dir::Recovered;
 use super::volume::{LogRecord, SalvageRecord, VolumeState};
 use crate::etcd_client::{self, Connections};
-use crate::planner::backup::Fingerprint;
-use crate::planner::backup::{Request, Run, Search};
+use crate::planner::backup::Request;
+use crate::planner::resolver::Defect;
 use crate::planner::step::{CreateMode, StartMode};
+use crate::planner::survey::SurveyJob;
 use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Plan, Timestamp};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,8 +33,8 @@ pub enum Error {
     #[error("{0}")]
     InProgress(String),
     /// The data to restore is damaged, missing, another one than planned, or encrypted with a missing key.
-    #[error("{0}")]
-    Unusable(String),
+    #[error("{}", .0.cause)]
+    Unusable(Defect),
     /// A call to a member failed.
     #[error(transparent)]
     Member(#[from] etcd_client::Error),
@@ -92,22 +94,6 @@ pub struct MemberVolume {
     pub state: VolumeState,
 }
 
-/// The `EtcdBackup` in whose destination this backup was found.
-pub fn found_in<'a>(found: &'a [FoundBackup], expected: Option<&Fingerprint>) -> Option<&'a str> {
-    let matches = |run: &Run| expected.is_none_or(|expected| *expected == run.stored);
-    let found = found
-        .iter()
-        .find(|one| matches!(&one.found, Ok(Some(run)) if matches(run)))?;
-    Some(&found.policy)
-}
-
-/// The newest verified backup of a cluster in the destination of an `EtcdBackup`, or why it cannot be searched.
-#[derive(Debug, Clone)]
-pub struct FoundBackup {
-    pub policy: String,
-    pub found: Result<Option<Run>, String>,
-}
-
 /// Reads one cluster. It has no means to change anything.
 pub trait Observer: Send + Sync {
     fn now(&self) -> Timestamp;
@@ -117,9 +103,6 @@ pub trait Observer: Send + Sync {
 
     /// Observes volumes, processes and members once.
     fn observe(&mut self) -> impl Future<Output = Result<ClusterState, Error>> + Send;
-
-    /// What is known of the destinations of the cluster's `EtcdBackup`s, by the manifests there.
-    fn search_backups(&mut self, search: &Search) -> impl Future<Output = Result<Vec<FoundBackup>, Error>> + Send;
 
     /// Connections to the members, shared with work in the background.
     fn connections(&self) -> Arc<Connections>;
@@ -160,6 +143,9 @@ pub trait Runtime: Send + Sync {
 
     /// Creates the object of a backup, unless it exists.
     fn create_backup(&mut self, request: &Request) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Keeps these surveys running, and stops all others. Returns the problems to report.
+    fn run_surveys(&mut self, jobs: &[SurveyJob]) -> impl Future<Output = Vec<String>> + Send;
 
     /// Stops all members of a deleted cluster. Their data is kept unless `delete_data` is set.
     fn release(&mut self, delete_data: bool) -> impl Future<Output = Result<(), Error>> + Send;
@@ -225,11 +211,12 @@ pub trait MemberRuntime: Runtime {
     /// Copies a stopped member's data.
     fn copy_data(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Makes a stopped member the only one of a new cluster. `hash` identifies the recovery.
+    /// Makes a stopped member the only one of a new cluster. `hash` identifies the recovery. The result is `None` if an earlier
+    /// release has done the work.
     fn recover_data(
         &mut self,
         member: &str,
         above_revision: i64,
         hash: &str,
-    ) -> impl Future<Output = Result<(), Error>> + Send;
+    ) -> impl Future<Output = Result<Option<Recovered>, Error>> + Send;
 }

@@ -10,6 +10,8 @@ use super::etcd::{self, error_contains};
 use super::runtime::{Error, MemberRuntime, MemberVolume, Observer, Runtime};
 use super::volume::OriginRecord;
 use crate::etcd_client::{self, Listed, Member, Status};
+use crate::planner::ClusterId;
+use crate::planner::backup::Provenance;
 use crate::planner::resources::template;
 use crate::planner::spec::MinorVersion;
 use crate::planner::state::AlarmKind;
@@ -97,7 +99,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
                     "its data belongs to cluster {found}, not {expected}"
                 )));
             }
-            recover_quorum(runtime, &survivor.name, volume, *above_revision, hash).await
+            recover_quorum(runtime, &survivor.name, volume, (*cluster_id, *above_revision), hash).await
         }
         Step::PointService { name, to_new_members } => runtime.route_clients(name, *to_new_members).await,
         Step::ExpandVolume { member, bytes } => {
@@ -330,7 +332,7 @@ async fn recover_quorum<R: MemberRuntime>(
     runtime: &mut R,
     survivor: &str,
     volume: MemberVolume,
-    above_revision: i64,
+    (cluster_id, above_revision): (Option<ClusterId>, i64),
     hash: &str,
 ) -> Result<(), Error> {
     let mut state = volume.state;
@@ -345,7 +347,15 @@ async fn recover_quorum<R: MemberRuntime>(
     // If the recovery is abandoned halfway, no member may start on its partial data.
     state.recovering = Some(hash.to_owned());
     runtime.save_volume(survivor, state.clone()).await?;
-    runtime.recover_data(survivor, above_revision, hash).await?;
+    if let Some(recovered) = runtime.recover_data(survivor, above_revision, hash).await? {
+        state.provenance = Some(Provenance {
+            source: format!("the surviving member {survivor}"),
+            cluster_id: cluster_id.map(|id| id.to_string()),
+            revision: recovered.revision,
+            start_revision: recovered.start_revision,
+            ..Provenance::default()
+        });
+    }
     // The member has a new identity, which its next response reports.
     (state.member_id, state.cluster_id) = (None, None);
     state.invalidate_content();

@@ -8,7 +8,7 @@
 //! volumes   PersistentVolumeClaims                claims         claims that were never bound
 //! data_jobs pods that work on a member's data     data_command   what runs in those pods
 //! events    events.k8s.io                         status         the status subresource
-//! certificates  TLS Secrets and their rotation    backup_search  finds the backup to restore
+//! certificates  TLS Secrets and their rotation    surveys        reads the stores for the resolver
 //! account   ServiceAccount of backup pods         external       external members
 //! backups   creates EtcdBackups          predecessor    what is left of an earlier cluster
 //! releases  other releases of the operator           resources      requests and limits as admitted
@@ -35,7 +35,6 @@
 mod account;
 mod adopted_services;
 mod apply;
-mod backup_search;
 pub mod backups;
 mod blocked;
 pub mod cache;
@@ -76,6 +75,7 @@ mod settings;
 mod source;
 mod stale_pods;
 mod status;
+pub mod surveys;
 mod volumes;
 pub mod watched;
 
@@ -83,6 +83,7 @@ use self::apply::Creation;
 use crate::api::decode::Decoded;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::operator::reconciler::access::AccessSync;
+use crate::operator::reconciler::data_dir::Recovered;
 use crate::operator::reconciler::passwords::ClientPasswords;
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::operator::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
@@ -90,6 +91,7 @@ use crate::planner::ClusterSpec;
 use crate::planner::backup::Request;
 use crate::planner::fleet::Turn;
 use crate::planner::step::{CreateMode, StartMode};
+use crate::planner::survey::SurveyJob;
 use crate::planner::update::{Operator, Trial};
 use crate::planner::{ClusterState, Ensure, Journal, Next, Plan};
 use crate::system::clock::Instant;
@@ -446,6 +448,10 @@ impl Runtime for KubernetesRuntime {
         Ok(backups::create(&self.api(), &self.shared.events, policy, request, is_last).await?)
     }
 
+    async fn run_surveys(&mut self, jobs: &[SurveyJob]) -> Vec<String> {
+        self.keep_surveys(jobs).await
+    }
+
     async fn release(&mut self, delete_data: bool) -> Result<(), Error> {
         Ok(self.release_cluster(delete_data).await?)
     }
@@ -548,7 +554,12 @@ impl MemberRuntime for KubernetesRuntime {
         self.copy(member).await
     }
 
-    async fn recover_data(&mut self, member: &str, above_revision: i64, hash: &str) -> Result<(), Error> {
+    async fn recover_data(
+        &mut self,
+        member: &str,
+        above_revision: i64,
+        hash: &str,
+    ) -> Result<Option<Recovered>, Error> {
         self.recover(member, above_revision, hash).await
     }
 }

@@ -7,7 +7,7 @@
 //! up        `quorate local up`                  manifests  the file that it applies
 //! clients   credentials of clients in the spec   external   external members
 //! upstream  etcd's programs on PATH              observer   everything that only reads
-//! backup_search  finds the backup to restore     passwords  the root password and the token key
+//! surveys        reads the stores                passwords  the root password and the token key
 //! arguments, ports, journal, lock
 //! ```
 //! Invariants:
@@ -17,7 +17,6 @@
 //! 3. Data is deleted only when a retired volume is purged, or by a deletion that the owner asked for.
 
 pub mod arguments;
-mod backup_search;
 pub mod backups;
 mod clients;
 mod external;
@@ -32,13 +31,17 @@ pub mod ports;
 pub mod presence;
 pub mod records;
 pub mod secure;
+mod surveys;
 pub mod up;
 mod upstream;
 
+use crate::api::status::EtcdClusterStatus;
 use crate::api::status::MemberRole;
 use crate::backup::run::SourceCluster;
 use crate::etcd_client::login;
 use crate::operator::reconciler::access::AccessSync;
+use crate::operator::reconciler::backups::JobInputs;
+use crate::operator::reconciler::data_dir::Recovered;
 use crate::operator::reconciler::passwords::ClientPasswords;
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::operator::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
@@ -46,6 +49,7 @@ use crate::planner::backup::Request;
 use crate::planner::resources::template;
 use crate::planner::spec::Engine;
 use crate::planner::step::{CreateMode, StartMode};
+use crate::planner::survey::SurveyJob;
 use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan, Step, Timestamp};
 use crate::system::environment::timestamp_of;
 use crate::system::files;
@@ -132,6 +136,32 @@ impl From<crate::operator::reconciler::data_dir::Error> for Error {
     }
 }
 
+impl LocalRuntime {
+    /// Tells the backup jobs how to reach the cluster.
+    fn offer_to_backups(&self, plan: &Plan) {
+        let observer = &self.observer;
+        let inputs = JobInputs::new(
+            &EtcdClusterStatus::from(plan),
+            &observer.record.uid,
+            observer.desired.created,
+        );
+        let source = SourceCluster {
+            cluster: observer.desired.name.clone(),
+            cluster_id: inputs.cluster_id.map(|id| id.0),
+            cluster_uid: inputs.cluster_uid.clone(),
+            parent: inputs.parent(),
+            undecided: inputs.undecided.clone(),
+            endpoints: inputs
+                .voters
+                .iter()
+                .filter_map(|name| observer.endpoints.get(name).cloned())
+                .collect(),
+            connections: Arc::clone(&observer.connections),
+        };
+        self.sources.lock().insert(source.cluster.clone(), (source, inputs));
+    }
+}
+
 impl Runtime for LocalRuntime {
     type Observer = LocalObserver;
 
@@ -144,32 +174,6 @@ impl Runtime for LocalRuntime {
     }
 
     async fn record_observation(&mut self, state: &mut ClusterState) -> Result<(), Error> {
-        let voters = state.members.iter().filter(|member| member.healthy());
-        let voters = voters.filter(|member| {
-            member
-                .report
-                .as_ref()
-                .is_some_and(|report| !report.learner && !state.journal.verification.is_damaged(report.member_id))
-        });
-        let cluster_id = voters
-            .clone()
-            .find_map(|member| Some(member.report.as_ref()?.cluster_id));
-        let provenance = cluster_id.and_then(|id| state.provenance(id));
-        let source = SourceCluster {
-            undecided: state.journal.verification.undecided_members(),
-            cluster: self.observer.desired.name.clone(),
-            cluster_id: cluster_id.map(|id| id.0),
-            parent: provenance.as_ref().and_then(|known| Some(known.parent()?.encode())),
-            cluster_uid: self.observer.desired.created.map(|_| self.observer.record.uid.clone()),
-            endpoints: voters
-                .filter_map(|member| self.observer.endpoints.get(&member.name).cloned())
-                .collect(),
-            connections: Arc::clone(&self.observer.connections),
-        };
-        self.sources.lock().insert(
-            source.cluster.clone(),
-            (source, self.observer.desired.created, provenance),
-        );
         for (name, record) in std::mem::take(&mut self.observer.exits) {
             self.put_process_record(&name, &record)?;
         }
@@ -190,10 +194,6 @@ impl Runtime for LocalRuntime {
     }
 
     async fn persist(&mut self, journal: &Journal) -> Result<(), Error> {
-        // A backup may start before the next observation.
-        if let Some((source, ..)) = self.sources.lock().get_mut(&self.observer.desired.name) {
-            source.undecided = journal.verification.undecided_members();
-        }
         Ok(journal::save(&self.observer.layout, journal)?)
     }
 
@@ -204,12 +204,18 @@ impl Runtime for LocalRuntime {
             .iter()
             .filter(|member| member.role == MemberRole::Learner);
         self.learners = learners.map(|member| member.name.clone()).collect();
+        self.offer_to_backups(plan);
         self.write_client_env(plan)?;
         Ok(self.write_status(plan)?)
     }
 
     async fn emit(&mut self, event: &Event) {
         log_event(&self.observer.layout, event, self.verbose);
+    }
+
+    async fn run_surveys(&mut self, jobs: &[SurveyJob]) -> Vec<String> {
+        let problem = self.observer.keep_surveys(jobs).err();
+        Vec::from_iter(problem.map(|error| format!("cannot read the stores: {error}")))
     }
 
     async fn release(&mut self, delete_data: bool) -> Result<(), Error> {
@@ -361,7 +367,12 @@ impl MemberRuntime for LocalRuntime {
         Ok(self.data_dir(member).copy(copies, &format!("{member}-")).await?)
     }
 
-    async fn recover_data(&mut self, member: &str, above_revision: i64, hash: &str) -> Result<(), Error> {
+    async fn recover_data(
+        &mut self,
+        member: &str,
+        above_revision: i64,
+        hash: &str,
+    ) -> Result<Option<Recovered>, Error> {
         self.recover(member, above_revision, hash).await
     }
 }

@@ -1,6 +1,8 @@
 //! Validation and conversion of `EtcdCluster`.
 
+use crate::continuous::RestoreTarget;
 use kube::ResourceExt;
+use planner::continuous::Target;
 
 use super::backup::policy;
 use super::clients::{audit_log, clients, external_addresses, passwords};
@@ -389,11 +391,17 @@ fn bootstrap(check: &mut Checker, bootstrap: Option<&spec::Bootstrap>) -> plan::
                     return plan::Bootstrap::New;
                 }
             };
-            if let Some(Err(why)) = restore.target.as_ref().map(super::restore_target) {
-                check.reject("spec.bootstrap.restore.target", why);
-            }
+            let cluster_id = restore.cluster_id.as_deref().map(planner::ClusterId::parse);
+            check.require(
+                cluster_id != Some(None),
+                "spec.bootstrap.restore.clusterID",
+                "is not hexadecimal: use an id from the status, or from `quorate backups`",
+            );
             plan::Bootstrap::Restore(plan::RestoreSource {
                 from,
+                target: target(check, "spec.bootstrap.restore.target", restore.target.as_ref()),
+                cluster_id: cluster_id.flatten(),
+                is_optional: restore.optional,
                 revision_bump: restore
                     .revision_bump
                     .map(|n| check.count("spec.bootstrap.restore.revisionBump", n)),
@@ -408,6 +416,12 @@ fn bootstrap(check: &mut Checker, bootstrap: Option<&spec::Bootstrap>) -> plan::
             plan::Bootstrap::New
         }
     }
+}
+
+fn target(check: &mut Checker, path: &str, target: Option<&RestoreTarget>) -> Option<Target> {
+    super::restore_target(target?)
+        .map_err(|why| check.reject(path, why))
+        .ok()
 }
 
 fn repair(check: &mut Checker, repair: &spec::Repair) -> plan::Repair {
@@ -431,6 +445,11 @@ fn recovery(check: &mut Checker, recovery: &spec::Recovery) -> plan::Recovery {
         "spec.recovery.backupRef",
         "is valid only with recovery.from: Backup",
     );
+    check.require(
+        recovery.target.is_none() || from_backup,
+        "spec.recovery.target",
+        "is valid only with recovery.from: Backup",
+    );
     if let Some(hash) = &recovery.acknowledge {
         let hex = hash.len() == 16 && hash.chars().all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c));
         check.require(
@@ -445,9 +464,10 @@ fn recovery(check: &mut Checker, recovery: &spec::Recovery) -> plan::Recovery {
         from: match recovery.from {
             spec::RecoverySource::Survivor => plan::RecoveryPreference::Survivor,
             spec::RecoverySource::Salvage => plan::RecoveryPreference::Salvage,
-            spec::RecoverySource::Backup => {
-                plan::RecoveryPreference::Backup(recovery.backup_ref.as_ref().map(|r| r.name.clone()))
-            }
+            spec::RecoverySource::Backup => plan::RecoveryPreference::Backup {
+                name: recovery.backup_ref.as_ref().map(|r| r.name.clone()),
+                target: target(check, "spec.recovery.target", recovery.target.as_ref()),
+            },
         },
         from_backup_automatic: recovery.from_backup == spec::FromBackup::Automatic,
     }

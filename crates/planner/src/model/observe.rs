@@ -34,6 +34,7 @@ impl World {
             fresh_names,
             journal: self.journal.clone(),
             backups: self.backups.clone(),
+            stores: self.observe_stores(),
             defrag_tick: None,
             operator: self.operator.clone(),
             problems: Vec::new(),

@@ -30,6 +30,7 @@
 //! - `policy NAME` adds a backup policy without a schedule; `no-backups on` lets its backups fail
 //! - `volume-size GIB` sets the size of all volumes; `backup NAME REVISION` adds a verified backup; `acknowledge`
 //!   approves the recovery plan
+//! - `archive REVISION` continues the newest backup up to a revision; `store-down on` makes the store unreadable
 //! - `backup NAME REVISION foreign` adds one of an earlier cluster; `spoil NAME` lets the restore of a backup fail;
 //!   `salvageable REVISION [partly]` sets what is found in damaged data
 //! - `tick SECONDS` runs the cluster without the operator; `sleep SECONDS` only advances the clock
@@ -292,6 +293,11 @@ impl Script {
                     min_keep: 1,
                 },
             }),
+            "archive" => {
+                let last = rest[0].parse().map_err(|_| "archive REVISION")?;
+                self.world.archive_up_to(last).ok_or("there is no backup")?;
+            }
+            "store-down" => self.world.is_store_down = on,
             "no-backups" => self.world.no_backups = on,
             "acknowledge" => {
                 let Some(Next::Blocked {
@@ -335,8 +341,22 @@ impl Script {
             ["repair", "manual"] => spec.repair.automatic = false,
             ["repair.after", n] => spec.repair.after = seconds(n)?,
             ["recovery", mode] => spec.recovery.automatic = *mode == "automatic",
-            ["recovery.from", "backup"] => spec.recovery.from = RecoveryPreference::Backup(None),
-            ["recovery.from", "backup", name] => spec.recovery.from = RecoveryPreference::Backup(Some((*name).into())),
+            ["recovery.from", "backup"] => {
+                spec.recovery.from = RecoveryPreference::Backup {
+                    name: None,
+                    target: None,
+                }
+            }
+            ["recovery.from", "backup", name] => {
+                spec.recovery.from = RecoveryPreference::Backup {
+                    name: Some((*name).into()),
+                    target: None,
+                }
+            }
+            ["recovery.target", target] => {
+                let target = crate::continuous::Target::decode(target);
+                spec.recovery.from = RecoveryPreference::Backup { name: None, target };
+            }
             ["recovery.from", "survivor"] => spec.recovery.from = RecoveryPreference::Survivor,
             ["recovery.from", "salvage"] => spec.recovery.from = RecoveryPreference::Salvage,
             ["restore", request @ ..] => {

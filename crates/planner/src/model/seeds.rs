@@ -7,7 +7,7 @@ use super::{Faults, SimMember, World};
 use crate::journal::Journal;
 use crate::reason::Reason;
 use crate::step::Step;
-use crate::{Next, backup, backup_search, resources};
+use crate::{Next, backup, plan, resources};
 
 /// `count` seeds starting at `first`; built with `QUORATE_SEEDS=20`, twenty times as many. (The variable is read at
 /// compile time, because the planner and its tests do not read the environment.)
@@ -179,6 +179,11 @@ fn total_loss_restores_a_backup_after_approval() {
             phase: backup::Phase::Completed,
             completed: Some(world.now),
             verified: true,
+            stored: backup::Fingerprint {
+                cluster_id: world.journal.cluster_id,
+                revision: 1,
+                ..Default::default()
+            },
             ..Default::default()
         });
         let next = world.reconcile(Faults::None);
@@ -215,9 +220,10 @@ fn stores_are_searched_although_a_learner_responds() {
         world.tick();
         world.reconcile(Faults::None);
     }
-    let state = world.observe();
+    let mut state = world.observe();
+    state.stores.known.push(Default::default());
     assert!(state.members.iter().any(|member| member.report.is_some()));
-    assert!(backup_search(&world.spec, &state, world.now).is_some());
+    assert!(!plan(&world.spec, &state, world.now).surveys.is_empty());
 }
 
 #[test]

@@ -1,11 +1,13 @@
 //! Carries out steps on the model, with the refusals of a real runtime.
 
 use crate::backup::Fingerprint;
+use crate::backup::Provenance;
 use crate::prelude::*;
-use crate::spec::BackupSource;
+use crate::resolver::REVISION_MARGIN;
 use crate::state::Route;
 use crate::state::Salvage;
 use crate::state::{HealthStatus, ListedMember, Member, Node, RetiredVolume};
+use crate::step::RestoreData;
 use crate::step::{CreateMode, MemberRef, Placement, StartMode, Step};
 use crate::{ClusterId, MemberId, resources};
 
@@ -14,18 +16,23 @@ use super::{Disk, SimMember, World};
 pub(super) const UNUSABLE: &str = "it is damaged";
 const MIB: u64 = 1 << 20;
 
+fn provenance(parent: Option<ClusterId>, revision: i64) -> Provenance {
+    Provenance {
+        cluster_id: parent.map(|id| id.to_string()),
+        revision,
+        start_revision: revision + REVISION_MARGIN,
+        ..Provenance::default()
+    }
+}
+
 impl World {
     pub(super) fn carry_out(&mut self, step: &Step) -> Result<(), String> {
         match step {
             Step::Record { .. } | Step::Release { .. } => {}
             Step::CreateMember {
-                create:
-                    CreateMode::Restored {
-                        backup: BackupSource::Backup(name),
-                        ..
-                    },
+                create: CreateMode::Restored { data, .. },
                 ..
-            } if self.unusable.contains(name) => return Err(UNUSABLE.into()),
+            } if data.backup().is_some_and(|name| self.unusable.contains(&name)) => return Err(UNUSABLE.into()),
             Step::CreateMember { name, create } => self.create(name, create),
             Step::StartMember { member, start } => self.start(member, start)?,
             Step::StopMember { member } => {
@@ -150,7 +157,7 @@ impl World {
             external: false,
             damage: 0,
         };
-        if let CreateMode::Restored { .. } = create {
+        if let CreateMode::Restored { data, .. } = create {
             let id = MemberId(1000 + self.counter);
             let cluster = ClusterId(500 + self.counter);
             member.disk = Some(Disk {
@@ -167,6 +174,9 @@ impl World {
             });
             member.wrote = true;
             member.volume.recovering = create.recovery();
+            if let RestoreData::Backup(plan) = data {
+                member.volume.provenance = Some(provenance(plan.cluster_id, plan.route.revision));
+            }
             self.loss_accepted = true;
             self.recovered = true;
         }
@@ -323,6 +333,7 @@ impl World {
         }
         member.volume.cluster_id = Some(cluster);
         let disk = member.disk.as_mut().ok_or("no data")?;
+        member.volume.provenance = Some(provenance(Some(disk.cluster), disk.log_length.cast_signed()));
         disk.cluster = cluster;
         disk.config.retain(|l| l.id == disk.id);
         disk.config.iter_mut().for_each(|l| l.learner = false);

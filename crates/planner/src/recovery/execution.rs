@@ -1,11 +1,12 @@
 //! Carries out a recovery that was decided and read back.
 
 use super::proposal::completeness;
-use super::{QuorumLoss, REQUEUE, basis, wait_for_members, withdraw};
+use super::{QuorumLoss, REQUEUE, archived, basis, stores, wait_for_members, withdraw};
 use crate::journal::Replacement;
-use crate::journal::{Journal, RecoveryDecision, RecoverySource};
+use crate::journal::{Journal, RecoveryDecision, RecoverySource, StoreCheck};
 use crate::prelude::*;
 use crate::reason::Reason;
+use crate::resolver::Survivor;
 use crate::spec::Engine;
 use crate::state::NodeState;
 use crate::state::{Data, ListedMember, Member, Process};
@@ -30,7 +31,13 @@ pub(super) fn resume(view: &ClusterView<'_>, journal: &mut Journal, decision: &R
         return None;
     }
     match &decision.from {
-        RecoverySource::Survivor { candidates, .. } => resume_with_survivor(view, journal, decision, candidates),
+        RecoverySource::Survivor { candidates, stores, .. } => match recovered_member(view, decision) {
+            Some(recovered) => Some(resume_recovered(view, journal, decision, recovered, stores)),
+            None => match stores {
+                StoreCheck::Newer(new) => Some(resume_replacement(view, journal, decision, new)),
+                StoreCheck::Due { .. } | StoreCheck::Done => resume_with_survivor(view, journal, decision, candidates),
+            },
+        },
         RecoverySource::Replacement(new) => Some(resume_replacement(view, journal, decision, new)),
     }
 }
@@ -56,9 +63,6 @@ fn resume_with_survivor(
     decision: &RecoveryDecision,
     candidates: &[String],
 ) -> Option<Next> {
-    if let Some(done) = recovered_member(view, decision) {
-        return Some(start_alone(view, journal, decision, done));
-    }
     let loss = QuorumLoss::new(view);
     let mut survivors: Vec<(&ListedMember, &Member)> = loss
         .alive
@@ -108,6 +112,51 @@ fn resume_with_survivor(
     Some(take(step, decision))
 }
 
+/// Starts a survivor on which the recovery has completed, or restores what a store has beyond it.
+fn resume_recovered(
+    view: &ClusterView<'_>,
+    journal: &mut Journal,
+    decision: &RecoveryDecision,
+    recovered: &Member,
+    check: &StoreCheck,
+) -> Next {
+    match check {
+        StoreCheck::Done => start_alone(view, journal, decision, recovered),
+        StoreCheck::Due { accepted } => archived::compare(view, journal, decision, recovered, accepted)
+            .unwrap_or_else(|| start_alone(view, journal, decision, recovered)),
+        StoreCheck::Newer(new) => {
+            let survivor = archived::recovered_revision(view, recovered).map(|revision| Survivor::Intact { revision });
+            match view.member(&new.member) {
+                None if stores::has_alternative(view, journal, new, survivor) => archived::record(
+                    journal,
+                    decision,
+                    StoreCheck::default(),
+                    "the restore of the newer writes keeps failing",
+                ),
+                None => create(journal, decision, new),
+                Some(restored) => start_alone(view, journal, decision, restored),
+            }
+        }
+    }
+}
+
+/// Restores the data of a decision into a new member.
+fn create(journal: &mut Journal, decision: &RecoveryDecision, new: &Replacement) -> Next {
+    let Some(data) = new.data.clone() else {
+        return withdraw(journal, decision, "an earlier release has planned it");
+    };
+    let create = CreateMode::Restored {
+        data,
+        recovery: Some(decision.hash.clone()),
+        token: new.token.clone(),
+        above_revision: Some(journal.revision_high_water),
+        revision_bump: None,
+        skip_hash_check: false,
+    };
+    let name = new.member.clone();
+    take(Step::CreateMember { name, create }, decision)
+}
+
 /// Restores and verifies the data first. Only then are the other members stopped, and their data is never changed.
 fn resume_replacement(
     view: &ClusterView<'_>,
@@ -128,23 +177,10 @@ fn resume_replacement(
         return withdraw(journal, decision, "the request has expired");
     }
     let Some(restored) = restored else {
-        let create = CreateMode::Restored {
-            backup: new.source.clone(),
-            expected: new.expected.clone(),
-            target: new.target,
-            recovery: Some(decision.hash.clone()),
-            token: new.token.clone(),
-            above_revision: Some(journal.revision_high_water),
-            revision_bump: None,
-            skip_hash_check: false,
-        };
-        return take(
-            Step::CreateMember {
-                name: new.member.clone(),
-                create,
-            },
-            decision,
-        );
+        if stores::has_alternative(view, journal, new, None) {
+            return withdraw(journal, decision, "its store has failed, and another one has the data");
+        }
+        return create(journal, decision, new);
     };
     if let Some(stop) = next_stop(view, journal, decision, &new.member).filter(|_| !is_gone(restored)) {
         return take(stop, decision);

@@ -1,59 +1,69 @@
-//! Rolls a running cluster back to a backup: publish the plan, wait for its approval, back up the present state, then recover.
+//! Rolls a cluster back on request: publish the plan, wait for its approval, back up the present state, then recover.
 //!
 //! Invariants:
-//! - A request that is not approved delays no repair, and has no effect on a cluster without quorum.
+//! - A request that is not approved delays no repair and no automatic recovery.
 //! - The plan's hash covers the cluster id, which the restore changes. So an approval is used once, even if the journal is lost.
+//! - The approval of a plan that backs up the present state does not hold without quorum, when that backup cannot be taken.
 
 use super::proposal::{self, Proposal};
-use super::replacement::{self, Choice};
+use super::{GRACE_PROVEN, QuorumLoss, lost_for, stores};
 use crate::Next;
-use crate::backup::{Fingerprint, Phase, Policy, Request, Run};
-use crate::continuous::Target;
-use crate::journal::Journal;
+use crate::backup::{Phase, Policy, Request};
+use crate::journal::{Journal, RecoverySource};
 use crate::prelude::*;
 use crate::reason::Reason;
+use crate::resolver::{self, Choice, Resolution, Subject};
 use crate::resources::short_hash;
-use crate::spec::BackupSource;
+use crate::spec::RestoreRequest;
+use crate::step::RestoreData;
+use crate::survey::{self, Answer, Inquiry, Purpose};
 use crate::view::ClusterView;
 
 enum Stage {
+    /// The names of the stores that are being read.
+    Reading(Vec<String>),
     Refused(Reason),
     Unapproved(Proposal),
     BackingUp(Request),
     Ready(Proposal),
 }
 
-/// Stands for the timeline of a policy that has the target. No object describes its snapshots if the cluster was rebuilt since.
-fn archive_of(view: &ClusterView<'_>, policy: &str, target: Target) -> Option<Run> {
-    let archive = view
-        .spec
-        .backups
-        .iter()
-        .find(|known| known.name == policy)?
-        .continuous
-        .as_ref()?;
-    let window = archive.window_for(target)?;
-    Some(Run {
-        name: policy.to_owned(),
-        policy: Some(policy.to_owned()),
-        stored: Fingerprint {
-            cluster_id: window.cluster_id,
-            revision: 0,
-            checksum: format!("timeline-{}", window.timeline),
-        },
-        ..Run::default()
-    })
-}
-
-fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
+/// The request, unless it is fulfilled or cannot be acted on now.
+fn open_request<'a>(view: &ClusterView<'a>, journal: &Journal) -> Option<&'a RestoreRequest> {
     let spec = view.spec;
     let request = spec
         .restore
         .as_ref()
         .filter(|request| journal.restored.as_ref() != Some(&request.0))?;
-    if !view.quorate || journal.recovery.is_some() || spec.paused || spec.deleting.is_some() || spec.replicas == 0 {
+    if spec.paused || spec.deleting.is_some() || spec.replicas == 0 {
         return None;
     }
+    // A forgotten request must not hide the recovery plan.
+    let is_lost = journal.cluster_id.is_some() && lost_for(view, journal) >= GRACE_PROVEN;
+    (view.quorate || (is_lost && request.expired(view.now).is_none())).then_some(request)
+}
+
+/// The question for which the stores must be read now.
+pub fn inquiry(view: &ClusterView<'_>, journal: &Journal) -> Option<Inquiry> {
+    let request = open_request(view, journal).filter(|request| request.expired(view.now).is_none())?;
+    if let Some(decision) = &journal.recovery {
+        decision.request.as_ref()?;
+        decision
+            .from
+            .replacement()
+            .filter(|new| stores::is_failing(journal, new))?;
+    }
+    Some(Inquiry {
+        purpose: Purpose::Rollback,
+        subject: Subject::Known(view.identity(journal)?),
+        request: view.state.stores.request(request.backup(), request.target().ok()?),
+        since: request.0.clone(),
+    })
+}
+
+fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
+    let spec = view.spec;
+    let request = open_request(view, journal).filter(|_| journal.recovery.is_none())?;
     let refused = |why: String| Some(Stage::Refused(Reason::RestoreRefused { why }));
     if spec.has_external_members(journal) {
         return refused("the operator does not run all members of this cluster".to_owned());
@@ -63,57 +73,46 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
             "the request has expired (until={until}): make a new one, or remove it"
         ));
     }
-    let target = match request.target() {
-        Ok(target) => target,
-        Err(text) => return refused(format!("at={text} is neither a revision nor a time in RFC 3339")),
-    };
-    let archive = target.and_then(|target| archive_of(view, request.backup(), target));
-    let Choice { run, skipped } = match &archive {
-        Some(run) => Choice {
-            run: Some(run),
-            skipped: Vec::new(),
-        },
-        None => replacement::choose(view, journal, Some(request.backup())),
-    };
-    let Some(run) = run else {
-        return refused(skipped.join(". "));
-    };
-    if let Some(why) = replacement::rejection(view, journal, &run.stored, target, Some(run)) {
-        return refused(why.to_owned());
+    if let Err(text) = request.target() {
+        return refused(format!("at={text} is neither a revision nor a time in RFC 3339"));
     }
+    let inquiry = inquiry(view, journal)?;
+    let resolution = match inquiry.resolve(view, journal, None) {
+        Answer::Waiting(pending) => return Some(Stage::Reading(pending)),
+        Answer::Refused(refusal) => return refused(refusal.to_string()),
+        Answer::Resolved(resolution) => resolution,
+    };
+    let Resolution {
+        choice: Choice::Backup(restore),
+        caveats,
+        ..
+    } = &resolution
+    else {
+        return None;
+    };
+    // The request names the state. The revision of a time may differ a little between two stores.
+    let named = match inquiry.request {
+        resolver::Request::Backup { .. } => restore.route.snapshot.fingerprint.as_ref(),
+        resolver::Request::State(_) => None,
+    };
     let hash = short_hash(&format!(
-        "in place {} {} {} {}",
-        spec.uid,
-        journal.cluster_id?,
-        request.0,
-        replacement::identity(run, target)
+        "in place {} {} {} {:?} {named:?} {}",
+        spec.uid, journal.cluster_id?, request.0, restore.cluster_id, view.quorate
     ));
-    let from = match replacement::source(
-        view,
-        BackupSource::Backup(run.name.clone()),
-        (&run.stored, target),
-        &hash,
-    ) {
-        Ok(from) => from,
+    let from = match stores::replacement(view, RestoreData::Backup(restore.clone()), &hash) {
+        Ok(new) => RecoverySource::Replacement(new),
         Err(reason) => return Some(Stage::Refused(reason)),
     };
-    // The settings of the old backup may lack the current encryption key.
-    let is_its_policy = |policy: &&Policy| Some(&policy.name) == run.policy.as_ref();
-    let policy = spec
-        .backups
-        .iter()
-        .find(is_its_policy)
-        .or(spec.backups.iter().find(|policy| !policy.suspended));
-    let present = Request {
-        policy: policy.map_or(&run.name, |policy| &policy.name).clone(),
-        name: format!("{}-before-{hash:.8}", spec.name),
-        scheduled: view.now,
-    };
-    let (plan, loss) = replacement::describe(view, journal, (run, target), &skipped);
-    let plan = match request.skips_backup() {
-        true => plan,
-        false => format!("take backup {} of the current state, then {plan}", present.name),
-    };
+    let present = backup_of_present(view, &restore.store, &hash).filter(|_| view.quorate && !request.skips_backup());
+    let mut plan = stores::describe(view, restore) + &stores::remarks(&resolution);
+    if let Some(present) = &present {
+        plan = format!("take backup {} of the current state, then {plan}", present.name);
+    } else if view.quorate && !request.skips_backup() {
+        return refused(
+            "no EtcdBackup has settings for a backup of the current state: add one, or skip that backup".to_owned(),
+        );
+    }
+    let loss = stores::loss_bound(view, journal, restore, caveats);
     let is_approved = spec.recovery.acknowledged.contains(&hash);
     let mut proposal = Proposal::new(
         view,
@@ -123,15 +122,43 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
         Some("it discards newer writes".to_owned()),
     );
     proposal.decision.request = Some(request.0.clone());
-    let is_saved = view
-        .state
-        .backups
+    if !view.quorate {
+        proposal.decision.hung = QuorumLoss::new(view).hung(view);
+    }
+    let is_saved = |present: &Request| {
+        let mut backups = view.state.backups.iter();
+        backups.any(|run| run.name == present.name && run.phase == Phase::Completed)
+    };
+    Some(match present {
+        _ if !is_approved => Stage::Unapproved(proposal),
+        Some(present) if !is_saved(&present) => Stage::BackingUp(present),
+        Some(_) | None => Stage::Ready(proposal),
+    })
+}
+
+/// The backup before a rollback from `store`. It has the settings of a policy if there is one, because those of an old backup may lack
+/// the current encryption key.
+fn backup_of_present(view: &ClusterView<'_>, store: &str, hash: &str) -> Option<Request> {
+    let (policies, stores) = (&view.spec.backups, &view.state.stores.known);
+    let store = stores.iter().find(|known| known.id == store)?;
+    let writes_there = |policy: &&Policy| store.policies.contains(&policy.name);
+    let policy = policies
         .iter()
-        .any(|run| run.name == present.name && run.phase == Phase::Completed);
-    Some(match (is_approved, is_saved || request.skips_backup()) {
-        (false, _) => Stage::Unapproved(proposal),
-        (true, false) => Stage::BackingUp(present),
-        (true, true) => Stage::Ready(proposal),
+        .find(writes_there)
+        .or(policies.iter().find(|policy| !policy.suspended));
+    let own = || {
+        core::iter::once(store)
+            .chain(stores)
+            .filter(|store| store.is_own)
+            .find_map(|store| store.backups.last())
+    };
+    let settings = policy
+        .map(|policy| &policy.name)
+        .or_else(|| Some(&own()?.snapshot.backup))?;
+    Some(Request {
+        policy: settings.clone(),
+        name: format!("{}-before-{hash:.8}", view.spec.name),
+        scheduled: view.now,
     })
 }
 
@@ -139,7 +166,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
 pub fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     match stage(view, journal)? {
         Stage::Ready(proposal) => Some(proposal::decide(view, journal, proposal)),
-        Stage::Refused(_) | Stage::Unapproved(_) | Stage::BackingUp(_) => None,
+        Stage::Reading(_) | Stage::Refused(_) | Stage::Unapproved(_) | Stage::BackingUp(_) => None,
     }
 }
 
@@ -157,8 +184,18 @@ pub fn backup(view: &ClusterView<'_>, journal: &Journal) -> Option<Request> {
 
 /// Reports what a request waits for, unless `next` is a step.
 pub fn offer(view: &ClusterView<'_>, journal: &Journal, next: Next) -> Next {
-    match stage(view, journal).filter(|_| !matches!(next, Next::Take { .. })) {
+    if matches!(
+        next,
+        Next::Take { .. }
+            | Next::Blocked {
+                reason: Reason::SplitBrain { .. }
+            }
+    ) {
+        return next;
+    }
+    match stage(view, journal) {
         None | Some(Stage::Ready(_)) => next,
+        Some(Stage::Reading(pending)) => survey::wait(pending),
         Some(Stage::Refused(reason)) => Next::Blocked { reason },
         Some(Stage::Unapproved(proposal)) => proposal::decide(view, &mut journal.clone(), proposal),
         Some(Stage::BackingUp(request)) => {

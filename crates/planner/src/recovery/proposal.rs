@@ -1,14 +1,15 @@
 //! Proposes a recovery plan with its evidence and potential data loss.
 
-use super::{QuorumLoss, basis, lost_for, replacement, stuck};
+use super::{QuorumLoss, archived, basis, lost_for, replacement, stuck};
 use crate::Next;
-use crate::journal::{Journal, LastLeader, RecoveryDecision, RecoverySource};
+use crate::journal::{Journal, LastLeader, RecoveryDecision, RecoverySource, StoreCheck};
 use crate::prelude::*;
-use crate::reason::{Reason, rounded};
+use crate::reason::{Occasion, Reason, rounded};
 use crate::resources::short_hash;
 use crate::spec::Engine;
 use crate::state::{ListedMember, Member};
 use crate::step::Step;
+use crate::survey;
 use crate::view::ClusterView;
 
 /// Why a recovery is not automatic after the journal was lost.
@@ -22,7 +23,7 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &mut Journal, loss: &Quor
     } else if loss.alive.is_empty() {
         Err(stuck(view, loss.lost(view)))
     } else {
-        Ok(from_survivor(view, journal, loss))
+        from_survivor(view, journal, loss).map_err(survey::wait)
     };
     match proposal {
         Ok(mut proposal) => {
@@ -40,8 +41,11 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
         approval_reason,
     } = proposal;
     decision.basis = basis(view, &decision.hash);
-    let (spec, in_place) = (&view.spec.recovery, decision.request.is_some());
-    let acknowledged = spec.acknowledged.contains(&decision.hash);
+    let occasion = match decision.request {
+        Some(_) => Occasion::Rollback,
+        None => Occasion::QuorumLoss,
+    };
+    let acknowledged = view.spec.recovery.acknowledged.contains(&decision.hash);
     let RecoveryDecision {
         hash, plan, loss_bound, ..
     } = decision.clone();
@@ -55,7 +59,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
                 plan,
                 loss_bound,
                 approval_reason,
-                in_place,
+                occasion,
                 backup: decision.from.backup(),
             },
         },
@@ -104,7 +108,8 @@ impl Proposal {
     }
 }
 
-fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Proposal {
+/// Fails with the names of the stores that are still being read.
+fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Result<Proposal, Vec<String>> {
     let mut candidates: Vec<(&ListedMember, &Member)> = loss.alive.clone();
     let is_suspect =
         |listed: &ListedMember| view.verification.is_undecided() || view.verification.is_damaged(listed.id);
@@ -129,12 +134,33 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
             names.join(", ")
         ),
     };
-    let plan = format!("{choice}, then replace the others; evidence: {}", evidence.join("; "));
-    let loss_bound = loss_bound(view, journal, complete, revision);
-    let hash = hash(view, loss, &format!("survivors {}", names.join(",")));
+    // No store can have more than a survivor with every acknowledged write.
+    let addition = if complete {
+        archived::Addition::default()
+    } else {
+        archived::addition(view, journal, revision)?
+    };
+    let plan = format!(
+        "{choice}, then replace the others{}; evidence: {}",
+        addition.text,
+        evidence.join("; ")
+    );
+    let loss_bound = loss_bound(view, journal, complete, addition.revision);
+    let hash = hash(
+        view,
+        loss,
+        &format!("survivors {}{}", names.join(","), addition.concerns),
+    );
     let from = RecoverySource::Survivor {
         name,
         candidates: names,
+        stores: if complete {
+            StoreCheck::Done
+        } else {
+            StoreCheck::Due {
+                accepted: addition.concerns,
+            }
+        },
     };
     let approval_reason = if !view.spec.recovery.automatic {
         Some("recovery.mode is Manual".into())
@@ -158,7 +184,13 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
             names.join(", ")
         ))
     };
-    Proposal::new(view, hash, from, (plan, loss_bound), approval_reason)
+    Ok(Proposal::new(
+        view,
+        hash,
+        from,
+        (plan, loss_bound),
+        approval_reason.or(addition.objection),
+    ))
 }
 
 /// The survivor led, or had caught up with a leader, after the lost members were gone, and the other voters cannot form a quorum without
@@ -184,7 +216,7 @@ fn proven_complete(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<
     view.spec.engine == Engine::Quorate && others < view.quorum()
 }
 
-fn loss_bound(view: &ClusterView<'_>, journal: &Journal, complete: bool, survivor_revision: i64) -> String {
+pub(super) fn loss_bound(view: &ClusterView<'_>, journal: &Journal, complete: bool, survivor_revision: i64) -> String {
     if complete {
         return "no acknowledged writes".into();
     }

@@ -98,7 +98,7 @@ impl DataDir {
             data.append(Entry { term: 1, kind });
         }
         let missing = min_revision.unwrap_or(0).saturating_sub(source.revision()).max(0);
-        data.revision_offset = source.revision_offset + missing + 1_000_000;
+        data.revision_offset = source.revision_offset + missing + quorate::planner::resolver::REVISION_MARGIN;
         data
     }
 

@@ -1,20 +1,21 @@
-//! The store of backups, and the pods that take, check, delete, find and read them.
+//! The store of backups, and the pods that take, check and delete them.
 
 use super::argument;
 use crate::api::object::{Key, field, text, timestamp};
-use crate::etcd::Etcd;
 use crate::etcd::data::{DataDir, hash_id};
 use crate::world::State;
-use quorate::backup::source::BackupFilter;
-use quorate::planner::ClusterId;
-use quorate::planner::backup::Fingerprint;
+use quorate::backup::Manifest;
 use serde_json::{Value, json};
 
-const STORE_DOWN: &str = "the store refuses connections";
-const PREFIX: &str = "simulated/";
+pub(super) const STORE_DOWN: &str = "the store refuses connections";
 
 #[derive(Debug, Clone)]
 pub struct StoredBackup {
+    pub name: String,
+    /// The name and the UID of its cluster, and what that was restored from.
+    cluster: String,
+    cluster_uid: Option<String>,
+    parent: Option<String>,
     pub data: DataDir,
     pub taken: String,
     pub defect: Option<Defect>,
@@ -31,25 +32,33 @@ pub enum Defect {
 }
 
 impl StoredBackup {
-    fn fingerprint(&self, key: &str) -> Fingerprint {
-        let cluster_id = self.data.cluster_id ^ u64::from(self.defect == Some(Defect::Foreign));
-        let checksum = format!("{:x}", hash_id(&[key, &cluster_id.to_string(), &self.taken]));
-        Fingerprint {
-            cluster_id: Some(ClusterId(cluster_id)),
-            revision: self.data.revision(),
-            checksum,
-        }
+    pub(super) fn key(&self) -> String {
+        format!("{}/{}", self.cluster, self.name)
+    }
+
+    pub(super) fn manifest(&self) -> Manifest {
+        let is_foreign = self.defect == Some(Defect::Foreign);
+        let (key, cluster_id) = (self.key(), self.data.cluster_id ^ u64::from(is_foreign));
+        let checksum = format!("{:x}", hash_id(&[&key, &cluster_id.to_string(), &self.taken]));
+        let (uid, parent) = if is_foreign {
+            (Some("foreign"), None)
+        } else {
+            (self.cluster_uid.as_deref(), self.parent.as_deref())
+        };
+        let manifest = json!({
+            "format": 1, "backup": self.name, "cluster": self.cluster, "clusterID": format!("{cluster_id:x}"), "clusterUID": uid,
+            "parent": parent, "memberID": "1", "etcdVersion": "3.7.3", "revision": self.data.revision(), "raftTerm": 1, "keys": 1,
+            "hash": 1, "compactRevision": -1, "snapshotBytes": 1, "snapshotSha256": "", "artifact": key, "artifactBytes": 1,
+            "artifactSha256": checksum, "compression": "none", "takenAt": self.taken, "verified": self.taken,
+        });
+        serde_json::from_value(manifest).expect("a manifest")
     }
 }
 
-pub fn key_of(name: &str) -> String {
-    format!("{PREFIX}{name}")
-}
-
-/// Key of the EtcdBackup that a pod works for.
-fn requested_key(pod: &Value) -> String {
+/// Name of the EtcdBackup that a pod works for.
+fn requested_name(pod: &Value) -> String {
     let object: Value = serde_json::from_str(argument(pod, "--object").unwrap_or_default()).unwrap_or_default();
-    key_of(text(&object, "/metadata/name"))
+    text(&object, "/metadata/name").to_owned()
 }
 
 fn outcome(message: &str, defect: Option<&str>) -> String {
@@ -60,12 +69,12 @@ pub(super) fn remove(state: &mut State, pod: &Value) -> Result<String, String> {
     if state.etcd.store_down {
         return Err(outcome(STORE_DOWN, None));
     }
-    state.etcd.backups.remove(&requested_key(pod));
+    state.etcd.backups.remove(&requested_name(pod));
     Ok(json!({"status": {}}).to_string())
 }
 
 pub(super) fn check(state: &State, pod: &Value) -> Result<String, String> {
-    match state.etcd.backups.get(&requested_key(pod)).map(|backup| backup.defect) {
+    match state.etcd.backups.get(&requested_name(pod)).map(|backup| backup.defect) {
         _ if state.etcd.store_down => Err(outcome(STORE_DOWN, None)),
         None => Err(outcome("it does not exist", Some("Missing"))),
         Some(Some(Defect::Sealed)) => Err(outcome("its key is missing", Some("KeyMissing"))),
@@ -118,14 +127,18 @@ pub(super) fn take(state: &mut State, key: &Key, pod: &Value) -> Result<String, 
     if expected.is_some_and(|id| id != data.cluster_id) {
         return Err(failed("the cluster id does not match"));
     }
-    let (key, now) = (requested_key(pod), timestamp(state.store.now()));
+    let now = timestamp(state.store.now());
     let backup = StoredBackup {
+        name: requested_name(pod),
+        cluster: argument(pod, "--cluster").unwrap_or_default().to_owned(),
+        cluster_uid: argument(pod, "--cluster-uid").map(str::to_owned),
+        parent: argument(pod, "--parent").map(str::to_owned),
         data: data.clone(),
         taken: now.clone(),
         defect: None,
     };
-    let checksum = backup.fingerprint(&key).checksum;
-    etcd.backups.insert(key.clone(), backup);
+    let (key, checksum) = (backup.key(), backup.manifest().artifact_sha256);
+    etcd.backups.insert(backup.name.clone(), backup);
     Ok(json!({"status": {
         "phase": "Completed", "completedAt": now, "failures": 0,
         "artifact": {
@@ -136,67 +149,4 @@ pub(super) fn take(state: &mut State, key: &Key, pod: &Value) -> Result<String, 
         "verified": {"time": now, "hash": "00", "revision": data.revision(), "keys": 1},
     }})
     .to_string())
-}
-
-/// The newest backup that a pod's arguments select.
-fn select<'a>(etcd: &'a Etcd, pod: &Value) -> Result<Option<(&'a String, &'a StoredBackup)>, String> {
-    if etcd.store_down {
-        return Err(STORE_DOWN.to_owned());
-    }
-    let selection: BackupFilter =
-        serde_json::from_str(argument(pod, "--selection").unwrap_or_default()).map_err(|error| error.to_string())?;
-    let location: Value = serde_json::from_str(argument(pod, "--location").unwrap_or_default()).unwrap_or_default();
-    let named = selection.key.as_deref().or(location["s3"]["key"].as_str());
-    let matches = |(key, backup): &(&String, &StoredBackup)| {
-        let stored = backup.fingerprint(key);
-        named.is_none_or(|named| named == *key)
-            && selection
-                .expected
-                .as_ref()
-                .is_none_or(|expected| *expected == stored.encode())
-            && selection
-                .cluster_id
-                .as_ref()
-                .is_none_or(|id| ClusterId::parse(id) == stored.cluster_id)
-            && selection.backup.as_ref().is_none_or(|name| key_of(name) == **key)
-            && !selection.except.contains(&stored.checksum)
-    };
-    Ok(etcd
-        .backups
-        .iter()
-        .filter(matches)
-        .max_by_key(|(_, backup)| &backup.taken))
-}
-
-/// The manifest of the selected backup, or `null`.
-pub(super) fn find(etcd: &Etcd, pod: &Value) -> Result<String, String> {
-    let manifest = select(etcd, pod)?.map(|(key, backup)| {
-        let stored = backup.fingerprint(key);
-        json!({
-            "format": 1, "backup": key.trim_start_matches(PREFIX), "cluster": "db",
-            "clusterID": stored.cluster_id.map(|id| id.to_string()), "memberID": "1", "etcdVersion": "3.7.3",
-            "revision": stored.revision, "raftTerm": 1, "keys": 1, "hash": 1, "compactRevision": -1, "snapshotBytes": 1,
-            "snapshotSha256": "", "artifact": key, "artifactBytes": 1, "artifactSha256": stored.checksum, "compression": "none",
-            "takenAt": backup.taken, "verified": backup.taken,
-        })
-    });
-    Ok(json!(manifest).to_string())
-}
-
-/// The data of the selected backup with the words by which a plan names it, or why it is unusable.
-pub(super) fn read(etcd: &Etcd, pod: &Value) -> Result<Result<(DataDir, String), &'static str>, String> {
-    let Some((key, backup)) = select(etcd, pod)? else {
-        return Ok(Err("the expected backup does not exist"));
-    };
-    Ok(match backup.defect {
-        Some(Defect::Damaged) => Err("it is damaged"),
-        Some(Defect::Sealed) => Err("its key is missing"),
-        Some(Defect::Foreign) => Ok((backup.data.clone(), "restore the data of another cluster".to_owned())),
-        None => {
-            let selection: BackupFilter =
-                serde_json::from_str(argument(pod, "--selection").unwrap_or_default()).unwrap_or_default();
-            let description = format!("restore backup {} ", key.trim_start_matches(PREFIX));
-            super::recorder::replay(etcd, &backup.data, selection.target).map(|data| (data, description))
-        }
-    })
 }

@@ -1,12 +1,19 @@
 //! Pods of the operator that run to completion: recovery, salvage and restore.
 
 use super::kubelet::attach_volume;
+use super::surveys;
 use super::{argument, backup_jobs, claim_of};
+use crate::api::object::timestamp;
 use crate::api::object::{Key, field, text, uid};
 use crate::checks::Invariant;
 use crate::etcd::data::DataDir;
 use crate::etcd::{Etcd, Volume};
 use crate::world::State;
+use quorate::api::schedule::parse_rfc3339;
+use quorate::backup::restore::provenance;
+use quorate::planner::backup::Provenance;
+use quorate::planner::resolver::Defect;
+use quorate::planner::step::RestoreData;
 use serde_json::{Value, json};
 
 /// The termination message of a pod that succeeded or failed; `None` while it waits.
@@ -23,7 +30,10 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<St
         ["backup", ..] if arguments.contains(&"--check") => Some(backup_jobs::check(state, pod)),
         ["backup", ..] => Some(backup_jobs::take(state, key, pod)),
         ["read-history", ..] | ["--version"] => Some(Ok(String::new())),
-        [_, "search", ..] => Some(backup_jobs::find(&state.etcd, pod)),
+        [_, "search", ..] => {
+            let now = parse_rfc3339(&timestamp(state.store.now())).unwrap_or_default();
+            Some(surveys::survey(&mut state.etcd, pod, now))
+        }
         [_, "salvage", ..] => Some(Ok(match damaged_data(state, key, pod) {
             Some(data) => {
                 let id = format!("{:x}", data.cluster_id);
@@ -36,13 +46,21 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<St
                 .store
                 .get(&Key::new("persistentvolumeclaims", &key.namespace, claim_of(pod)?))?;
             attach_volume(state, &claim, &key.name);
-            let source = match argument(pod, "--salvage") {
-                Some(_) => Ok(damaged_data(state, key, pod)
-                    .map(|data| (data, "salvage revision".to_owned()))
-                    .ok_or("the data has changed")),
-                None => backup_jobs::read(&state.etcd, pod),
+            let data: RestoreData = serde_json::from_str(argument(pod, "--data")?).ok()?;
+            let source = match &data {
+                RestoreData::Backup(plan) => surveys::read(&state.etcd, plan),
+                RestoreData::Salvage { .. } => {
+                    let changed = Defect {
+                        key: String::new(),
+                        cause: "the data has changed".to_owned(),
+                    };
+                    Ok(damaged_data(state, key, pod)
+                        .map(|data| (data, "salvage revision".to_owned()))
+                        .ok_or(changed))
+                }
+                RestoreData::Empty => Ok(Ok((DataDir::new(0, 0), "an empty snapshot".to_owned()))),
             };
-            Some(source.map(|source| restore(&mut state.etcd, uid(&claim), source, key, pod).to_string()))
+            Some(source.map(|source| restore(&mut state.etcd, uid(&claim), (&data, source), key, pod).to_string()))
         }
         [_, command, ..] => {
             let claim = Key::new("persistentvolumeclaims", &key.namespace, claim_of(pod)?);
@@ -60,7 +78,7 @@ fn work_on_volume(etcd: &mut Etcd, id: &str, command: &str, pod: &Value) -> Resu
     let data = volume.data.clone();
     let mark = argument(pod, "--mark").unwrap_or_default();
     if command == "recover" && volume.recovery == mark {
-        return Ok(mark.to_owned());
+        return Ok(volume.result.to_string());
     }
     let data = data.ok_or("the volume has no data")?;
     match command {
@@ -74,24 +92,29 @@ fn work_on_volume(etcd: &mut Etcd, id: &str, command: &str, pod: &Value) -> Resu
         }
         "recover" => {
             mark.clone_into(&mut volume.recovery);
-            volume.data = Some(single_member_data(pod, &data));
+            let recovered = single_member_data(pod, &data, 0);
+            volume.result = json!({"revision": data.revision(), "startRevision": recovered.revision()});
+            volume.data = Some(recovered);
+            let result = volume.result.to_string();
             let owner = volume.owner.clone();
             etcd.index_volume(id);
             check_recovery(etcd, owner, &data);
-            Ok(mark.to_owned())
+            Ok(result)
         }
         _ => Err(format!("invalid command {command:?}")),
     }
 }
 
 /// Data of a new single-member cluster, as the pod's arguments describe it.
-fn single_member_data(pod: &Value, source: &DataDir) -> DataDir {
+fn single_member_data(pod: &Value, source: &DataDir, highest_revision: i64) -> DataDir {
     DataDir::restore(
         source,
         argument(pod, "--name").unwrap_or_default(),
         argument(pod, "--peer-url").unwrap_or_default(),
         argument(pod, "--token").unwrap_or_default(),
-        argument(pod, "--above-revision").and_then(|text| text.parse().ok()),
+        argument(pod, "--above-revision")
+            .and_then(|text| text.parse().ok())
+            .max(Some(highest_revision)),
     )
 }
 
@@ -108,14 +131,20 @@ fn damaged_data(state: &State, key: &Key, pod: &Value) -> Option<DataDir> {
     state.etcd.volumes.get(uid(&claim))?.data.clone()
 }
 
-fn restore(etcd: &mut Etcd, id: &str, source: Result<(DataDir, String), &str>, key: &Key, pod: &Value) -> Value {
+fn restore(
+    etcd: &mut Etcd,
+    id: &str,
+    (data, source): (&RestoreData, Result<(DataDir, String), Defect>),
+    key: &Key,
+    pod: &Value,
+) -> Value {
     let volume = etcd.volumes.get(id).cloned().unwrap_or_default();
     if volume.data.is_some() {
         if volume.restored.is_none() {
             let message = format!("pod {} restores over data that no restore wrote", key.name);
             etcd.report(Invariant::RestoreIntoEmpty, message);
         }
-        return json!({"done": "already restored"});
+        return volume.result;
     }
     if volume.used {
         let message = format!("pod {} restores onto a volume that lost its data", key.name);
@@ -125,15 +154,25 @@ fn restore(etcd: &mut Etcd, id: &str, source: Result<(DataDir, String), &str>, k
         Ok(found) => found,
         Err(why) => return json!({"unusable": why}),
     };
+    let (provenance, highest_revision) = match data {
+        RestoreData::Backup(plan) => (Some(provenance(plan, &description)), plan.highest_revision),
+        RestoreData::Salvage { .. } | RestoreData::Empty => (None, 0),
+    };
+    let data = single_member_data(pod, &source, highest_revision);
+    let result = match provenance {
+        Some(provenance) => json!({"from": Provenance { start_revision: data.revision(), ..provenance }}),
+        None => json!({"done": "restored"}),
+    };
     let restored = Volume {
-        data: Some(single_member_data(pod, &source)),
+        data: Some(data),
+        result: result.clone(),
         used: true,
         restored: Some(description),
         ..volume
     };
     etcd.volumes.insert(id.to_owned(), restored);
     etcd.index_volume(id);
-    json!({"done": "restored"})
+    result
 }
 
 /// A recovery from one member is allowed if a majority lost its data, or if a user accepted the loss.

@@ -7,8 +7,10 @@ use crate::api::object::{text, timestamp};
 use crate::etcd::Etcd;
 use crate::etcd::data::{DataDir, EntryKind};
 use crate::world::State;
+use archive::{Segment, TimelineId};
+use quorate::api::schedule::parse_rfc3339;
 use quorate::etcd_client::api::Stream;
-use quorate::planner::continuous::Target;
+use quorate::planner::resolver::Defect;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -16,7 +18,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// The timeline of one cluster id.
 #[derive(Debug, Clone)]
 pub struct Archive {
+    /// The start of the keys of its segments.
+    directory: String,
     data: DataDir,
+    since: String,
     time: String,
     /// The segment with this revision is damaged.
     pub hole: Option<i64>,
@@ -27,6 +32,33 @@ pub struct Archive {
 impl Archive {
     pub fn revision(&self) -> i64 {
         self.data.revision()
+    }
+
+    /// Its segments. Each hole has one of its own, and that of a known hole is gone.
+    fn segments(&self) -> Vec<Segment> {
+        let time = |text| parse_rfc3339(text).unwrap_or_default().0;
+        let holes = self.hole.into_iter().chain(self.unnoticed_hole);
+        let mut ends: Vec<i64> = holes
+            .flat_map(|hole| [hole - 1, hole])
+            .chain([0, self.revision()])
+            .collect();
+        ends.sort_unstable();
+        ends.dedup();
+        let segments = ends.windows(2).map(|pair| Segment {
+            after: pair[0],
+            last: pair[1],
+            from: time(&self.since),
+            to: time(&self.time),
+            ..Segment::default()
+        });
+        segments.filter(|segment| Some(segment.last) != self.hole).collect()
+    }
+
+    pub(super) fn keys(&self) -> Vec<String> {
+        self.segments()
+            .iter()
+            .map(|segment| format!("{}{}", self.directory, segment.name()))
+            .collect()
     }
 
     /// How far the recorder believes that a snapshot can be replayed.
@@ -60,10 +92,23 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value, address: &str) {
     for data in leaders.filter(|_| !etcd.store_down).collect::<Vec<_>>() {
         let known = etcd.archives.get(&data.cluster_id);
         let (hole, unnoticed_hole) = known.map_or((None, None), |known| (known.hole, known.unnoticed_hole));
+        let timeline = TimelineId {
+            cluster_id: data.cluster_id,
+            start: 1,
+        };
+        let directory = format!(
+            "{}/simulated.archive/{timeline}/",
+            argument(pod, "--cluster").unwrap_or_default()
+        );
+        let (directory, since) = known.map_or((directory, time.clone()), |known| {
+            (known.directory.clone(), known.since.clone())
+        });
         etcd.archives.insert(
             data.cluster_id,
             Archive {
+                directory,
                 data,
+                since,
                 time: time.clone(),
                 hole,
                 unnoticed_hole,
@@ -86,7 +131,7 @@ fn report(etcd: &Etcd) -> Value {
     let window = |(key, base): &(&String, &StoredBackup)| {
         json!({
             "from": base.taken, "to": archive.time, "firstRevision": base.data.revision(), "lastRevision": archive.reach(&base.data),
-            "timeline": format!("{id:x}-1"), "base": key.rsplit('/').next(),
+            "timeline": format!("{id:x}-1"), "base": key,
         })
     };
     let needs_snapshot = bases
@@ -127,25 +172,31 @@ pub fn connect(state: &State, address: &str) -> Option<Box<dyn Stream>> {
 }
 
 /// The data of a snapshot with the archive replayed on top.
-pub(super) fn replay(etcd: &Etcd, base: &DataDir, target: Option<Target>) -> Result<DataDir, &'static str> {
-    let Some((archive, target)) = etcd.archives.get(&base.cluster_id).zip(target) else {
+pub(super) fn replay(etcd: &Etcd, base: &DataDir, revision: i64) -> Result<DataDir, Defect> {
+    let Some(archive) = etcd
+        .archives
+        .get(&base.cluster_id)
+        .filter(|_| revision > base.revision())
+    else {
         return Ok(base.clone());
     };
-    let reach = archive
-        .reach(base)
-        .min(archive.reach_before(archive.unnoticed_hole, base));
-    let revision = match target {
-        Target::AtLeast(least) if least <= reach => reach,
-        Target::Revision(revision) if (base.revision()..=reach).contains(&revision) => revision,
-        Target::Latest if reach >= archive.revision() => reach,
-        _ => return Err("a segment is damaged"),
-    };
-    let mut data = if revision == base.revision() {
-        base
-    } else {
-        &archive.data
+    if revision
+        > archive
+            .reach(base)
+            .min(archive.reach_before(archive.unnoticed_hole, base))
+    {
+        let damaged = archive
+            .segments()
+            .into_iter()
+            .find(|segment| Some(segment.last) == archive.unnoticed_hole);
+        return Err(Defect {
+            key: damaged
+                .map(|segment| format!("{}{}", archive.directory, segment.name()))
+                .unwrap_or_default(),
+            cause: "a segment is damaged".to_owned(),
+        });
     }
-    .clone();
+    let mut data = archive.data.clone();
     let mut excess = data.revision() - revision;
     while excess > 0 {
         let dropped = Arc::make_mut(&mut data.log).pop();

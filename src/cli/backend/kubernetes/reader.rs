@@ -5,7 +5,7 @@
 
 use super::operator::releases;
 use crate::api::EtcdBackup;
-use crate::backup::continuous::query::Query;
+use crate::backup::continuous::query::{Query, Response};
 use crate::cli::backend::{HistoryStore, KnownCluster};
 use crate::cli::describe;
 use crate::operator::controller::backups::pod::{self, Origin, READER_START_TIMEOUT};
@@ -23,7 +23,7 @@ use kube::api::{AttachParams, DeleteParams};
 use kube::{Api, Client, ResourceExt};
 use std::fs::File;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncSeekExt, AsyncWriteExt, BufReader};
 
 const BINARY: &str = "/usr/local/bin/quorate";
 
@@ -57,7 +57,7 @@ impl PodStore {
 
 #[async_trait(?Send)]
 impl HistoryStore for PodStore {
-    async fn query(&mut self, query: &Query, out: &File) -> anyhow::Result<()> {
+    async fn query(&mut self, query: &Query, out: &File) -> anyhow::Result<Response> {
         let reader = match self.reader.take() {
             // A pod that has been idle for long has exited, and the operator deletes it.
             Some(reader) if reader.is_running().await => reader,
@@ -189,8 +189,8 @@ impl Reader {
         }
     }
 
-    /// Copies the excerpt to `out`, and the progress to stderr.
-    async fn query(&self, query: &Query, out: &File) -> anyhow::Result<()> {
+    /// Appends the excerpt to `out`, and the progress to stderr.
+    async fn query(&self, query: &Query, out: &File) -> anyhow::Result<Response> {
         self.wait_for_start().await?;
         let command = [
             BINARY,
@@ -207,7 +207,7 @@ impl Reader {
             .await
             .context("running a command in the pod")?;
         let streams = process.stdout().zip(process.stderr()).zip(process.take_status());
-        let ((mut stdout, stderr), status) = streams.context("the API server did not open a stream")?;
+        let ((stdout, stderr), status) = streams.context("the API server did not open a stream")?;
         let mut file = tokio::fs::File::from_std(out.try_clone()?);
         let log = async {
             let (mut lines, mut error) = (BufReader::new(stderr).lines(), None);
@@ -219,11 +219,18 @@ impl Reader {
             }
             error
         };
-        let (copied, error) = tokio::join!(tokio::io::copy(&mut stdout, &mut file), log);
-        copied?;
+        let copy = async {
+            let (mut stdout, mut response) = (BufReader::new(stdout), String::new());
+            stdout.read_line(&mut response).await?;
+            file.seek(std::io::SeekFrom::End(0)).await?;
+            tokio::io::copy_buf(&mut stdout, &mut file).await.map(|_| response)
+        };
+        let (response, error) = tokio::join!(copy, log);
+        let response = response?;
         file.flush().await?;
         match status.await {
-            Some(status) if status.status.as_deref() == Some("Success") => Ok(()),
+            Some(status) if status.status.as_deref() == Some("Success") => serde_json::from_str(&response)
+                .context("the response of the pod cannot be read: use a plugin with the operator's version"),
             status => bail!(
                 "{}",
                 error

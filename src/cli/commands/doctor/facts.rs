@@ -112,8 +112,10 @@ pub(crate) struct Backups {
     /// Whether EtcdBackup objects can be read.
     pub visible: bool,
     pub policies: Vec<Policy>,
-    /// Why the newest backup is failing, overdue or unusable, or what an earlier cluster has left in its store.
+    /// Why the latest state cannot be restored, what an earlier cluster has left in its store, or which store lacks the last restore.
     pub problem: Option<String>,
+    /// The message of the condition `BackupWarning`.
+    pub warning: Option<String>,
     /// The last verified backup and its time.
     pub verified: Option<(String, i64)>,
     /// Continuous policies: whether the archive is current, and its description.

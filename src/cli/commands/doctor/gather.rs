@@ -19,7 +19,7 @@ use crate::cli::describe::conditions::problems;
 use crate::cli::describe::windows;
 use crate::etcd_client::Member;
 use crate::etcd_client::range::RangeReader;
-use crate::planner::status::DATA_VERIFIED;
+use crate::planner::status::{BACKUP_WARNING, DATA_VERIFIED, RESTORE_RECORDED};
 use crate::system::environment::timestamp_of;
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
@@ -54,7 +54,10 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
                     .find(|found| found.kind == kind)
                     .map(|found| found.message.clone())
             };
-            facts.backups.problem = problem("BackupReady").or_else(|| problem("BackupsLeft"));
+            facts.backups.problem = ["BackupReady", "BackupsLeft", RESTORE_RECORDED]
+                .into_iter()
+                .find_map(problem);
+            facts.backups.warning = problem(BACKUP_WARNING);
             facts.crashes = problem("MembersCrashed");
             let is_different = |found: &&Condition| found.kind == DATA_VERIFIED && found.is_false();
             facts.difference = problems(&known.status)
@@ -141,6 +144,7 @@ fn backups(objects: &[EtcdBackup]) -> Backups {
             (windows::problem(policy, now).is_none(), description)
         });
     Backups {
+        warning: None,
         archives: archives.collect(),
         visible: true,
         problem: None,

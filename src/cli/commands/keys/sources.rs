@@ -3,19 +3,20 @@
 //! Invariant: a source that fails is reported. Its absence is never taken for an empty history.
 
 use super::live::Live;
-use crate::backup::continuous::query::{Query, Span};
-use crate::backup::{pod, source};
-use crate::cli::backend::{Backend, HistoryStore, KnownCluster};
+use super::stored::{Span, Stored};
+use crate::backup::pod;
+use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::commands::Selection;
 use crate::cli::describe;
+use crate::planner::Timestamp;
 use crate::planner::continuous::Target;
+use crate::planner::resolver::Subject;
 use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use history::deletions::LOOK_BACK;
 use history::excerpt::{self, Writer};
 use history::{Excerpt, Filter};
-use kube::ResourceExt;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
@@ -50,9 +51,7 @@ pub(super) struct Sources {
     /// A continuous backup is known, or the user has asked for the backups.
     pub has_archive: bool,
     prefers_stored: bool,
-    /// Each store, or why it cannot be opened.
-    stores: Vec<Result<Box<dyn HistoryStore>, String>>,
-    selection: source::BackupFilter,
+    stored: Stored,
 }
 
 /// The keys at one revision.
@@ -98,21 +97,17 @@ impl Sources {
         let given = given
             .map(|source| pod::open_source(&source, &options.secrets, Path::new(pod::VOLUME)))
             .transpose()?;
+        let chosen = pod::chosen_cluster(options.cluster_id.as_deref())?;
         let mut sources = Sources {
             filter,
             live: Err("no cluster was named".to_owned()),
             has_archive: given.is_some() || options.stored,
             prefers_stored: given.is_some() || options.stored,
-            stores: given
-                .into_iter()
-                .map(|location| Ok(Box::new(location) as Box<dyn HistoryStore>))
-                .collect(),
-            selection: source::BackupFilter {
-                cluster_id: options.cluster_id.clone(),
-                ..source::BackupFilter::default()
-            },
+            stored: given
+                .map(|location| Stored::of_location(location, chosen.clone()))
+                .unwrap_or_default(),
         };
-        if !sources.stores.is_empty() && cluster.is_none() && selection.is_default() {
+        if !sources.stored.is_empty() && cluster.is_none() && selection.is_default() {
             return Ok(sources);
         }
         let members = match selection.endpoints()? {
@@ -120,8 +115,10 @@ impl Sources {
             None => {
                 let backend = selection.backend().await?;
                 let known = backend.one(cluster).await?;
-                if sources.stores.is_empty() {
-                    sources.add_stores(&*backend, &known, options.image.as_deref()).await?;
+                if sources.stored.is_empty() {
+                    sources
+                        .add_stores(&*backend, &known, chosen, options.image.as_deref())
+                        .await?;
                 }
                 backend.connect(&known).await
             }
@@ -131,73 +128,34 @@ impl Sources {
         Ok(sources)
     }
 
-    /// Adds the destinations of a cluster's backups, those of continuous policies first.
+    /// Adds the destinations of a cluster's backups. `chosen` is what `--cluster-id` selects in them.
     async fn add_stores(
         &mut self,
         backend: &dyn Backend,
         known: &KnownCluster,
+        chosen: Subject,
         image: Option<&str>,
     ) -> anyhow::Result<()> {
-        let mut objects = backend.backups(known).await?;
-        objects.sort_by_key(|object| (object.spec.continuous.is_none(), object.spec.schedule.is_none()));
+        let objects = backend.backups(known).await?;
         self.has_archive |= objects.iter().any(|object| object.spec.continuous.is_some());
-        let uid = backend.creation(known)?.and_then(|creation| creation.uid);
-        let mut seen = Vec::new();
-        for object in objects {
-            if seen.contains(&object.spec.destination) {
-                continue;
-            }
-            seen.push(object.spec.destination.clone());
-            let store = backend.store(known, &object, image);
-            self.stores
-                .push(store.map_err(|error| format!("EtcdBackup {}: {}", object.name_any(), describe::error(error))));
-        }
-        self.selection.cluster = Some(known.name.clone());
-        if self.selection.cluster_id.is_none() {
-            (self.selection.cluster_id, self.selection.cluster_uid) = (known.status.cluster_id.clone(), uid);
-            self.selection.lineage = known
-                .status
-                .restored
-                .as_ref()
-                .and_then(|restored| restored.lineage.clone());
-        }
+        let subject = match backend.identity(known)? {
+            Some(identity) if chosen == Subject::default() => Subject::Known(identity),
+            _ => chosen,
+        };
+        self.stored = Stored::of_cluster(backend, known, &objects, subject, image);
         Ok(())
     }
 
     /// Deletes the pods that have read stores. Later queries start new ones.
     pub async fn close(&mut self) -> Filter {
-        for store in self.stores.iter_mut().flatten() {
-            store.close().await;
-        }
+        self.stored.close().await;
         self.filter.clone()
     }
 
-    /// The excerpt from the first store that has one.
     async fn stored(&mut self, span: Span) -> anyhow::Result<File> {
-        let query = Query {
-            filter: self.filter.clone(),
-            span,
-            selection: self.selection.clone(),
-        };
-        let mut problems = Vec::new();
-        for store in &mut self.stores {
-            let file = scratch()?;
-            let read = match store {
-                Ok(store) => store.query(&query, &file).await,
-                Err(why) => Err(anyhow!("{why}")),
-            };
-            match read {
-                Ok(()) => {
-                    problems.iter().for_each(|problem| eprintln!("warning: {problem}"));
-                    return Ok(file);
-                }
-                Err(error) => problems.push(describe::error(error)),
-            }
-        }
-        match problems.is_empty() {
-            true => bail!("there is no EtcdBackup; --source can name backups"),
-            false => bail!("{}", problems.join("; ")),
-        }
+        let file = scratch()?;
+        self.stored.read(&self.filter, span, &file).await?;
+        Ok(file)
     }
 
     /// Appends a part of the live history to a file.
@@ -221,7 +179,7 @@ impl Sources {
             Target::Time(_) => Err(anyhow!("the live history has no timestamps")),
             Target::Revision(_) if self.prefers_stored => Err(anyhow!("the backups were requested")),
             Target::Revision(revision) => self.append_live(&file, None, Some(revision)).await,
-            Target::Latest | Target::AtLeast(_) => self.append_live(&file, None, None).await,
+            Target::Latest => self.append_live(&file, None, None).await,
         };
         let file = match live {
             Ok(()) => file,
@@ -249,9 +207,9 @@ impl Sources {
             let file = scratch()?;
             let appended = self.append_live(&file, Some(1), None).await;
             found = match appended.and_then(|()| Ok(Excerpt::open(file)?)) {
-                Ok(excerpt) if self.stores.is_empty() || is_live_enough(&excerpt)? => return Ok(excerpt),
+                Ok(excerpt) if self.stored.is_empty() || is_live_enough(&excerpt)? => return Ok(excerpt),
                 Ok(excerpt) => Some(excerpt),
-                Err(error) if self.stores.is_empty() => return Err(error),
+                Err(error) if self.stored.is_empty() => return Err(error),
                 Err(error) => {
                     eprintln!("warning: {}", describe::error(error));
                     None
@@ -259,7 +217,7 @@ impl Sources {
             };
         }
         for since in [SystemEnvironment.timestamp().0.saturating_sub(LOOK_BACK), 0] {
-            let file = match self.stored(Span::Since(since)).await {
+            let file = match self.stored(Span::Since(Timestamp(since))).await {
                 Ok(file) => file,
                 Err(error) if found.is_none() => return Err(error),
                 Err(error) => {

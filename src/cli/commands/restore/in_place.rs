@@ -4,13 +4,14 @@
 
 use super::{Options, Plan, summary};
 use crate::api::convert::{RECOVER_ANNOTATION, RESTORE_ANNOTATION};
-use crate::api::status::{ClusterPhase, MigrationKind, MigrationStatus};
+use crate::api::status::{ClusterPhase, MigrationKind, MigrationStatus, RecoveryStatus};
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::commands::follow::{ChangeOptions, follow, settled};
 use crate::cli::commands::request::{annotate, token};
 use crate::cli::commands::{Format, dry_run, table};
 use crate::planner::resources::short_hash;
 use crate::planner::spec::RestoreRequest;
+use crate::planner::status::{RECORDING, RESTORE_RECORDED};
 use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::{Context, bail};
 use serde::Serialize;
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 /// A rollback that cannot run for this long must not surprise its user later. A longer `--timeout` extends it.
 const VALIDITY: Duration = Duration::from_secs(3600);
+const RECORDING_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Serialize)]
 struct Outcome {
@@ -28,6 +30,9 @@ struct Outcome {
     plan: String,
     done: bool,
     revision: Option<i64>,
+    /// Set if a store does not know of the restore.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 pub(super) async fn run(
@@ -48,10 +53,6 @@ pub(super) async fn run(
                 "{name} is being adopted or handed over: finish or undo that, or restore into a new cluster with --manifest"
             )
         }
-        Some(ClusterPhase::QuorumLost) => bail!(
-            "{name} has no quorum: set spec.recovery.from to Backup and spec.recovery.backupRef.name to {}, then approve the plan",
-            plan.source()
-        ),
         Some(
             phase @ (ClusterPhase::Paused
             | ClusterPhase::Hibernating
@@ -64,7 +65,7 @@ pub(super) async fn run(
             bail!("a restore of {name} is in progress")
         }
         _ if options.change.dry_run => {
-            let first = if options.no_backup {
+            let first = if options.no_backup || known.status.phase() == Some(ClusterPhase::QuorumLost) {
                 ""
             } else {
                 "back up the current state, then "
@@ -106,25 +107,30 @@ pub(super) async fn run(
         short_hash(&jiff::Timestamp::now().to_string()),
         until.exact()
     );
-    annotate(backend, known, RESTORE_ANNOTATION, request.trim_end()).await?;
-    let (hash, approved) = match confirm(backend, known, options, plan).await {
+    let request = request.trim_end();
+    annotate(backend, known, RESTORE_ANNOTATION, request).await?;
+    let offer = match confirm(backend, known, options, (plan, request)).await {
         Ok(confirmed) => confirmed,
         Err(error) => {
             annotate(backend, known, RESTORE_ANNOTATION, "").await?;
             return Err(error);
         }
     };
-    annotate(backend, known, RECOVER_ANNOTATION, &hash).await?;
+    annotate(backend, known, RECOVER_ANNOTATION, &offer.hash).await?;
     let mut outcome = Outcome {
         cluster: name.clone(),
         backup: plan.source().to_owned(),
-        plan: approved,
+        plan: offer.plan.clone(),
         done: false,
         revision: None,
+        warning: None,
     };
     if !options.change.no_wait {
-        let is_restored = |now: &KnownCluster| now.status.cluster_id != known.status.cluster_id;
-        let has_failed = |now: &KnownCluster| !is_restored(now) && refusal(now, Some(&hash)).is_some();
+        let has_new_id = |now: &KnownCluster| now.status.cluster_id != known.status.cluster_id;
+        // A recovery gives the cluster a new id too. Operators of earlier releases do not report the request.
+        let is_restored = |now: &KnownCluster| has_new_id(now) && now.status.restore_request == offer.request;
+        let has_failed =
+            |now: &KnownCluster| !is_restored(now) && (has_new_id(now) || refusal(now, Some(&offer.hash)).is_some());
         let now = follow(
             backend,
             name,
@@ -134,19 +140,28 @@ pub(super) async fn run(
         )
         .await?;
         annotate(backend, known, RESTORE_ANNOTATION, "").await?;
+        if has_failed(&now) && has_new_id(&now) {
+            bail!("{name} was recovered in the meantime, and has not been rolled back: run the command again");
+        }
         if has_failed(&now) {
             bail!(
                 "{name} was not changed: {}",
-                refusal(&now, Some(&hash)).unwrap_or_default()
+                refusal(&now, Some(&offer.hash)).unwrap_or_default()
             );
         }
+        outcome.warning = wait_until_recorded(backend, now.clone()).await;
         (outcome.done, outcome.revision) = (true, now.status.revision);
     }
     table::print(&outcome, output, |_| match outcome.done {
         true => {
             let replayed = plan.target.map(|target| format!(", replayed up to {target}"));
             format!(
-                "{name}: restored from {}{}\n",
+                "{}{name}: restored from {}{}\n",
+                outcome
+                    .warning
+                    .as_ref()
+                    .map(|warning| format!("warning: {warning}\n"))
+                    .unwrap_or_default(),
                 outcome.backup,
                 replayed.unwrap_or_default()
             )
@@ -156,6 +171,22 @@ pub(super) async fn run(
             backend.command("explain", known)
         ),
     })
+}
+
+/// Waits until every store knows of the restore, or until that has failed. Returns the message of the condition if one does not.
+async fn wait_until_recorded(backend: &dyn Backend, mut now: KnownCluster) -> Option<String> {
+    let end = tokio::time::Instant::now() + RECORDING_TIMEOUT;
+    loop {
+        let mut conditions = now.status.conditions.iter();
+        let unrecorded = conditions
+            .find(|known| known.kind == RESTORE_RECORDED && known.is_false())?
+            .clone();
+        if unrecorded.reason != RECORDING || tokio::time::Instant::now() > end {
+            return Some(unrecorded.message);
+        }
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        now = backend.one(Some(&now.name)).await.unwrap_or(now);
+    }
 }
 
 /// Whether the cluster has external members, or may get them.
@@ -181,25 +212,32 @@ fn refusal<'a>(known: &'a KnownCluster, hash: Option<&str>) -> Option<&'a str> {
         .map(|known| known.message.as_str())
 }
 
-/// Waits for the operator's plan and asks the user. Returns its hash and its text.
+/// Waits for the operator's plan for a request, and asks the user.
 async fn confirm(
     backend: &dyn Backend,
     known: &KnownCluster,
     options: &Options,
-    plan: &Plan,
-) -> anyhow::Result<(String, String)> {
+    (plan, request): (&Plan, &str),
+) -> anyhow::Result<RecoveryStatus> {
     let earlier = known.status.recovery.as_ref().map(|recovery| recovery.hash.clone());
     let offer = |now: &KnownCluster| {
-        now.status
-            .recovery
-            .clone()
-            .filter(|offer| Some(&offer.hash) != earlier.as_ref())
+        let offer = now.status.recovery.clone()?;
+        let is_ours = match &offer.request {
+            Some(answered) => answered == request,
+            // Operators of earlier releases do not report the request. The plan of a cluster without quorum is not for it.
+            None => {
+                now.status.phase() != Some(ClusterPhase::QuorumLost)
+                    && Some(&offer.hash) != earlier.as_ref()
+                    && offer.restores_backup(plan.source())
+            }
+        };
+        is_ours.then_some(offer)
     };
     let is_refused = |now: &KnownCluster| refusal(now, None).is_some() && refusal(now, None) != refusal(known, None);
     let wait = ChangeOptions {
         no_wait: false,
         dry_run: false,
-        timeout: 120,
+        timeout: 300,
     };
     let now = follow(
         backend,
@@ -210,14 +248,6 @@ async fn confirm(
     )
     .await?;
     let offer = offer(&now).with_context(|| refusal(&now, None).unwrap_or_default().to_owned())?;
-    // The operator offers an older backup in place of an unusable one, and has plans of its own if quorum is lost meanwhile.
-    if now.status.phase() == Some(ClusterPhase::QuorumLost) || !offer.restores_backup(plan.source()) {
-        bail!(
-            "{} cannot be restored; the operator offers instead: {}",
-            plan.source(),
-            offer.plan
-        );
-    }
     eprintln!(
         "{}\nplan {}: {}\nall clients lose their connection until the restored member serves",
         summary(plan).join("\n"),
@@ -230,5 +260,5 @@ async fn confirm(
         std::io::stdin().read_line(&mut line)?;
         anyhow::ensure!(line.trim() == known.name, "not confirmed: nothing was changed");
     }
-    Ok((offer.hash, offer.plan))
+    Ok(offer)
 }

@@ -39,6 +39,7 @@ pub(super) fn add(
             // These concern the state of the old cluster.
             (spec.recovery.acknowledge, spec.recovery.backup_ref, spec.recovery.from) =
                 (None, None, RecoverySource::Survivor);
+            spec.recovery.target = None;
             spec.paused = false;
             if !spec.clients.is_empty() || !spec.service.client.external_addresses.is_empty() {
                 plan.warnings.push("two clusters cannot share the Secrets of spec.clients, or external addresses: change them, or delete the old cluster first".to_owned());
@@ -60,7 +61,7 @@ pub(super) fn add(
     match plan.target {
         Some(Target::Time(time)) => spec["bootstrap"]["restore"]["target"] = json!({ "time": time.exact() }),
         Some(Target::Revision(revision)) => spec["bootstrap"]["restore"]["target"] = json!({ "revision": revision }),
-        Some(Target::Latest | Target::AtLeast(_)) | None => {}
+        Some(Target::Latest) | None => {}
     }
     let object = |kind: &str, name: &str, spec: Value| {
         let mut metadata = json!({ "name": name });

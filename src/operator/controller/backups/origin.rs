@@ -4,14 +4,22 @@ use super::login::LoginSource;
 use super::pod::Origin;
 use super::{KubernetesBackups, cluster_of, policy_of};
 use crate::api::parts::NameRef;
-use crate::api::{EtcdBackup, convert};
-use crate::operator::reconciler::backups::Obstacle;
+use crate::api::{EtcdBackup, EtcdCluster, convert};
+use crate::operator::reconciler::backups::{JobInputs, Obstacle};
 use crate::operator::runtime::kubernetes::cache::Key;
 use crate::operator::runtime::kubernetes::names::Names;
 use crate::planner::ClusterSpec;
-use crate::planner::Journal;
 use crate::system::address;
 use kube::ResourceExt;
+
+pub(super) fn inputs(cluster: &EtcdCluster) -> JobInputs {
+    let status = cluster.status.clone().unwrap_or_default();
+    JobInputs::new(
+        &status,
+        &cluster.uid().unwrap_or_default(),
+        convert::lineage_start(cluster),
+    )
+}
 
 impl KubernetesBackups<'_> {
     /// The members to read from, or the reason why there are none. A recorder outlives members, so it uses their Service.
@@ -56,7 +64,7 @@ impl KubernetesBackups<'_> {
         // Only fields that cannot change are used, so that a rejected spec does not stop backups.
         let mut desired = ClusterSpec::new(&name, &cluster.uid().unwrap_or_default(), 0);
         self.namespace.clone_into(&mut desired.namespace);
-        let (spec, cluster_uid) = (&cluster.spec, convert::lineage_start(&cluster).and(cluster.uid()));
+        let (spec, inputs) = (&cluster.spec, inputs(&cluster));
         let adopted = spec
             .bootstrap
             .as_ref()
@@ -70,9 +78,14 @@ impl KubernetesBackups<'_> {
         let status = cluster.status.clone().unwrap_or_default();
         let serving = status.members.iter();
         let is_recorder = object.spec.continuous.is_some();
-        let journal = status.journal.as_ref().filter(|_| !is_recorder).map(Journal::from);
-        let undecided = journal.unwrap_or_default().verification.undecided_members();
-        let serving = serving.filter(|member| member.is_healthy_voter());
+        let (cluster_id, cluster_uid) = (inputs.cluster_id.map(|id| id.to_string()), inputs.cluster_uid.clone());
+        // A recorder takes no snapshot, and must not be restarted for a dispute.
+        let undecided = if is_recorder {
+            Vec::new()
+        } else {
+            inputs.undecided.clone()
+        };
+        let serving = serving.filter(|member| inputs.voters.contains(&member.name));
         let (external, own): (Vec<_>, Vec<_>) = serving.partition(|member| member.client_url.is_some());
         let external = match is_recorder {
             true => status
@@ -96,10 +109,10 @@ impl KubernetesBackups<'_> {
                 pull_secrets: self.pull_secrets(object),
                 cluster: name,
                 endpoints: external.iter().filter_map(|member| member.client_url.clone()).collect(),
-                cluster_id: status.cluster_id.clone(),
+                cluster_id,
                 cluster_uid,
                 undecided,
-                parent: None,
+                parent: inputs.parent(),
                 tls_secret: source.as_ref().map(|secret| secret.name.clone()),
             });
         }
@@ -122,8 +135,8 @@ impl KubernetesBackups<'_> {
             pull_secrets: self.pull_secrets(object),
             cluster: name,
             endpoints,
-            cluster_id: status.cluster_id,
-            parent: status.restored.and_then(|restored| Some(restored.parent()?.encode())),
+            cluster_id,
+            parent: inputs.parent(),
             cluster_uid,
             undecided,
             login,

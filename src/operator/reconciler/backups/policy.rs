@@ -4,12 +4,13 @@
 //! 1. The name of a backup is a function of policy and tick, so repeating a tick never creates a second backup.
 //! 2. A backup that waits with outdated settings is replaced. Its successor is created first, so that its tick is not lost.
 //! 3. A policy is not `Ready` from a failed backup until the next one has completed, nor while a backup cannot run.
-//! 4. Until a backup with the current settings exists, its job is tried without being started.
+//! 4. A policy does not wait for its schedule after a restore, or after a change of its destination.
+//! 5. Until a backup with the current settings exists, its job is tried without being started.
 
 use super::lifecycle::{RETRYING, set_condition};
 use super::{
-    Admission, BackupRuntime, Obstacle, Purpose, QUEUED, REQUEUE_REJECTED, REQUEUE_WAITING, RESYNC, obstacle, publish,
-    recorder, report,
+    Admission, BackupRuntime, JobInputs, Obstacle, Purpose, QUEUED, REQUEUE_REJECTED, REQUEUE_WAITING, RESYNC,
+    obstacle, publish, recorder, report,
 };
 use crate::api::continuous::ARCHIVING;
 use crate::api::etcd_backup::{BackupPhase, POD_BLOCKED};
@@ -17,6 +18,7 @@ use crate::api::schedule::rfc3339;
 use crate::api::status::ConditionStatus;
 use crate::api::{EtcdBackup, convert, decode};
 use crate::operator::reconciler::runtime::{Error, Event};
+use crate::planner::Timestamp;
 use crate::planner::backup::{self, Phase, Run, ScheduleState};
 use crate::planner::continuous::extra_snapshot;
 use crate::planner::resources::short_hash;
@@ -55,7 +57,8 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         }
     }
     let runs: Vec<Run> = children.iter().filter_map(|child| convert::run(child)).collect();
-    let due = backup::plan(&policy, &runs, runtime.cluster_created(object), now);
+    let inputs = runtime.inputs(object).unwrap_or_default();
+    let due = backup::plan(&policy, &runs, inputs.created, now);
     let is_deleting = object.metadata.deletion_timestamp.is_some();
     if !is_deleting {
         for name in &due.prune {
@@ -67,15 +70,14 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         true => (None, None),
         false => recorder::reconcile(runtime, object, (&policy, &runs), &mut status).await?,
     };
-    // Until the store has a backup from after a rollback, its newest one is the discarded state. A recorder asks for one itself.
-    let after_rollback = || {
-        let (id, restored) = runtime.provenance(object)?;
-        let is_due = restored.warning.is_some() && !policy.suspended && policy.continuous.is_none();
-        let is_stored = runs.iter().any(|run| run.stored.cluster_id == Some(id));
-        extra_snapshot(&policy, &runs, Some(id), now).filter(|_| is_due && !is_stored)
+    // A recorder asks for a snapshot itself.
+    let catch_up = || {
+        let is_due =
+            !policy.suspended && policy.continuous.is_none() && lacks_current_backup(object, &children, &inputs);
+        extra_snapshot(&policy, &runs, inputs.cluster_id, now).filter(|_| is_due)
     };
     // This comes last: a quota that rejects the backup must not stop retention or the recorder.
-    if let Some(request) = due.create.clone().or_else(after_rollback).filter(|_| !is_deleting) {
+    if let Some(request) = due.create.clone().or_else(catch_up).filter(|_| !is_deleting) {
         runtime.create(object, &request).await?;
     }
     let newest = runs.iter().max_by_key(|run| run.scheduled);
@@ -143,6 +145,26 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     Ok(pause.min(if is_deleting { REQUEUE_WAITING } else { RESYNC }))
 }
 
+/// Whether the backups of a policy are all from before the last restore, or in another destination.
+fn lacks_current_backup(policy: &EtcdBackup, children: &[Arc<EtcdBackup>], inputs: &JobInputs) -> bool {
+    let Some(cluster_id) = inputs.cluster_id.filter(|_| !inputs.voters.is_empty()) else {
+        return false;
+    };
+    let destination = convert::child(policy, "", Timestamp(0)).spec.destination;
+    let stored: Vec<_> = children
+        .iter()
+        .filter_map(|child| Some((child, convert::fingerprint(child)?)))
+        .collect();
+    let has_current = stored.iter().any(|(child, stored)| {
+        stored.cluster_id == Some(cluster_id) && child.spec.destination.is_same_place(&destination)
+    });
+    let has_discarded_data = inputs
+        .restored
+        .as_ref()
+        .is_some_and(|restored| restored.warning.is_some());
+    !has_current && (has_discarded_data || !stored.is_empty())
+}
+
 /// The replacement of a backup that is waiting with other settings than its policy has now. The spec of a backup is immutable.
 fn successor(policy: &EtcdBackup, child: &EtcdBackup) -> Option<EtcdBackup> {
     let is_waiting = child.phase() == BackupPhase::Pending && child.condition("Ready").is_some();
@@ -185,7 +207,6 @@ fn backup_problem(children: &[Arc<EtcdBackup>]) -> Option<(&str, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::planner::Timestamp;
 
     fn policy(bucket: &str) -> EtcdBackup {
         let spec =

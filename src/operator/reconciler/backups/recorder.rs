@@ -94,7 +94,10 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         Response::Blocked(why) => (ConditionStatus::Unknown, (POD_BLOCKED.to_owned(), why)),
         Response::Missing(why) => (ConditionStatus::Unknown, ("NoReport".to_owned(), why)),
         Response::Report(report) => {
-            let restored = runtime.provenance(object).map(|(id, _)| id);
+            let restored = runtime
+                .inputs(object)
+                .filter(|inputs| inputs.restored.is_some())
+                .and_then(|inputs| inputs.cluster_id);
             if let Some(request) = extra_snapshot(policy, runs, restored, now).filter(|_| report.needs_snapshot) {
                 runtime.create(object, &request).await?;
             }
@@ -153,7 +156,16 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
         runtime.recorder_settings(object),
     );
     let basis = format!("{}-{}", short_hash(&store), short_hash(&settings));
-    let Some(job) = runtime.job(object).await? else {
+    let job = runtime.job(object).await?;
+    if let Some(claimant) = runtime.volume_claimant(object) {
+        if let Some(job) = job {
+            runtime.delete_job(object, &job).await?;
+        }
+        return Ok(Response::Missing(format!(
+            "the recorder is stopped until pod {claimant} has read its volume"
+        )));
+    }
+    let Some(job) = job else {
         if let Some(obstacle) = runtime.obstacle(object, Purpose::Record).await? {
             return Ok(Response::Missing(obstacle.describe().1.to_owned()));
         }
@@ -232,9 +244,9 @@ fn known(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) -> Kno
             .filter(|child| child.metadata.name.as_ref() == Some(name));
         named.any(|child| child.spec.destination.is_same_place(&destination))
     };
-    let provenance = runtime.provenance(object);
+    let identity = runtime.inputs(object).and_then(|inputs| inputs.identity());
     Known {
-        parent: provenance.and_then(|(id, restored)| Some((id.to_string(), restored.parent()?.encode()))),
+        identity: identity.filter(|identity| identity.uid.is_some()),
         version: short_hash(&names(Phase::Completed).collect::<Vec<_>>().join(",")),
         unusable: names(Phase::Unusable).filter(is_here).collect(),
     }

@@ -1,7 +1,6 @@
 //! The writes that follow from an observation. They come before the plan is made, and disrupt no member.
 
-use super::{Failure, KubernetesRuntime, apply, jobs};
-use crate::operator::reconciler::runtime::Observer;
+use super::{Failure, KubernetesRuntime, apply};
 use crate::operator::reconciler::volume::VolumeState;
 use crate::planner::step::StartMode;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
@@ -12,8 +11,6 @@ use serde_json::json;
 pub(super) enum Chore {
     DeletePod(Box<Pod>),
     DeleteClaim(Box<PersistentVolumeClaim>),
-    CreateJob(Box<Pod>),
-    DeleteJob(Box<Pod>),
     /// Applies a merge patch to the annotations of a pod.
     Annotate(Box<Pod>, serde_json::Value),
     /// From its next start on, the container of this pod resumes from its data or exits.
@@ -45,14 +42,6 @@ impl KubernetesRuntime {
                 Chore::DeleteClaim(claim) => {
                     let deleted = apply::delete(&self.api::<PersistentVolumeClaim>(), &*claim, None).await;
                     report("delete the unfinished volume", claim.name_any(), deleted);
-                }
-                Chore::CreateJob(pod) => {
-                    let created = jobs::create(&self.client, &pod).await;
-                    report("create pod", pod.name_any(), created.map(drop).map_err(Failure::Api));
-                }
-                Chore::DeleteJob(pod) => {
-                    let deleted = jobs::delete(&self.api(), &pod, self.observer.now()).await;
-                    report("delete the unneeded pod", pod.name_any(), deleted);
                 }
                 Chore::Annotate(pod, annotations) => {
                     report("annotate pod", pod.name_any(), self.annotate(&pod, annotations).await);

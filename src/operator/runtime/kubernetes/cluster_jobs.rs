@@ -1,4 +1,4 @@
-//! Describes the job pods of a cluster: those on a member's volume, and searches of stores. Pure.
+//! Describes the job pods of a cluster: those on a member's volume, and surveys of stores. Pure.
 //!
 //! Invariant: a job on a volume is placed like a member, because the first pod that mounts a claim determines where it is bound.
 
@@ -6,22 +6,24 @@ use super::data_command::DAMAGED;
 use super::jobs::{JobPod, Mount, StoreAccess};
 use super::names::{MEMBER, Names, ROLE, WORK};
 use super::render::{MOUNT, Render};
-use crate::api::parts::{PodTemplate, Store};
-use crate::api::{EtcdBackup, convert};
+use super::surveys::SURVEY;
+use crate::api::parts::PodTemplate;
+use crate::backup::mounts;
+use crate::backup::stores::Access;
+use crate::planner::resources::short_hash;
+use crate::planner::survey::{Purpose, SurveyJob};
 use crate::system::clock;
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaimVolumeSource, PodAffinityTerm, Volume, VolumeMount, WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
 use serde_json::json;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Users cannot raise this deadline, so it allows for a slow disk, a slow store and a long archive.
 const VOLUME_LIFETIME: Duration = Duration::from_secs(6 * 3600);
-const SEARCH_LIFETIME: Duration = Duration::from_secs(900);
+const SURVEY_LIFETIME: Duration = Duration::from_secs(900);
 
 impl Render {
     /// A job that runs `quorate volume WORK` on the volume of a stopped member.
@@ -48,19 +50,42 @@ impl Render {
         }
     }
 
-    /// A job that reads the manifests in `store`. It runs where the pods of `backup` do.
-    pub(super) fn search_job(&self, name: &str, arguments: Vec<String>, store: Store, backup: &EtcdBackup) -> JobPod {
-        let own_secrets = Some(&backup.spec.image_pull_secrets).filter(|own| !own.is_empty());
-        JobPod {
-            metadata: self.job_metadata(name),
-            arguments,
-            template: backup.spec.pod_template.clone().unwrap_or_default(),
-            store: Some(read_access(store, Some(backup))),
-            resources: backup.spec.resources.clone(),
-            pull_secrets: own_secrets.unwrap_or(&self.spec().image_pull_secrets).clone(),
-            lifetime: Some(SEARCH_LIFETIME),
+    /// A job that surveys a store. It runs where the pods of the store's `EtcdBackup` do, or else where a restore would.
+    pub(super) fn survey_job(&self, survey: &SurveyJob, access: &Access) -> JobPod {
+        let mut metadata = self.job_metadata(&self.names.search_pod(&survey.id));
+        metadata
+            .labels
+            .get_or_insert_default()
+            .insert(SURVEY.into(), survey.id.clone());
+        let question = serde_json::to_string(&survey.question).unwrap_or_default();
+        let mut job = JobPod {
+            metadata,
+            arguments: vec![
+                "volume".to_owned(),
+                "search".to_owned(),
+                location_argument(access),
+                format!("--selection={question}"),
+            ],
+            template: self.volume_job_template(),
+            resources: Some(self.resources()),
+            pull_secrets: self.spec().image_pull_secrets.clone(),
+            lifetime: Some(SURVEY_LIFETIME),
             ..JobPod::default()
+        };
+        if let Some(backup) = &access.object {
+            job.template = backup.spec.pod_template.clone().unwrap_or_default();
+            job.resources.clone_from(&backup.spec.resources);
+            if !backup.spec.image_pull_secrets.is_empty() {
+                job.pull_secrets.clone_from(&backup.spec.image_pull_secrets);
+            }
         }
+        if survey.purpose == Purpose::Status {
+            job.mounts.push(mounts::spool());
+            job.store = Some(store_access(access, !survey.question.records_links));
+        } else {
+            read_for_restore(&mut job, access);
+        }
+        job
     }
 
     pub(super) fn job_metadata(&self, name: &str) -> ObjectMeta {
@@ -112,20 +137,30 @@ impl Render {
     }
 }
 
-/// Read access to a store, with the identity of the EtcdBackup that has it as its destination.
-pub(super) fn read_access(store: Store, backup: Option<&EtcdBackup>) -> StoreAccess {
+pub(super) fn location_argument(access: &Access) -> String {
+    format!(
+        "--location={}",
+        serde_json::to_string(&access.store).unwrap_or_default()
+    )
+}
+
+/// The job has the identity of the EtcdBackup that has the store as its destination.
+fn store_access(access: &Access, read_only: bool) -> StoreAccess {
+    let object = access.object.as_ref();
     StoreAccess {
-        store,
-        read_only: true,
-        identity: backup.map(|backup| backup.spec.pod_template.clone().unwrap_or_default()),
+        store: access.store.clone(),
+        read_only,
+        identity: object.map(|backup| backup.spec.pod_template.clone().unwrap_or_default()),
     }
 }
 
-/// See [`convert::effective_backup`]. The policy is looked up in `known`.
-pub(super) fn with_policy_settings(backup: &EtcdBackup, known: &[Arc<EtcdBackup>]) -> EtcdBackup {
-    let name = backup.labels().get(convert::SCHEDULED_BY_LABEL);
-    let policy = known.iter().find(|known| known.metadata.name.as_ref() == name);
-    convert::effective_backup(backup, policy.map(Arc::as_ref))
+/// Gives a job read access to a store. A recorder that holds its volume on another node is stopped for it.
+pub(super) fn read_for_restore(job: &mut JobPod, access: &Access) {
+    job.store = Some(store_access(access, true));
+    if let Some(pvc) = &access.store.pvc {
+        let labels = job.metadata.labels.get_or_insert_default();
+        labels.insert(mounts::RESTORES_FROM.into(), short_hash(&pvc.claim_name));
+    }
 }
 
 /// Mounts the volume of a damaged member read-only. If that member's pod keeps trying to start on a node, the job must run there.
@@ -161,11 +196,12 @@ fn claim_mount(name: &str, claim: &str, path: &str) -> Mount {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::EtcdCluster;
+    use crate::api::{EtcdBackup, EtcdCluster, convert};
     use crate::operator::runtime::kubernetes::Settings;
     use crate::planner::ClusterSpec;
     use crate::planner::step::StartMode;
     use serde_json::Value;
+    use std::sync::Arc;
 
     const CLUSTER: &str = "
 podTemplate:
@@ -198,9 +234,16 @@ podTemplate:
         EtcdBackup::new("b", serde_yaml::from_str(spec).unwrap())
     }
 
+    fn access(backup: &EtcdBackup) -> Access {
+        Access {
+            store: backup.spec.destination.clone(),
+            object: Some(backup.clone()),
+        }
+    }
+
     fn restore(backup: &EtcdBackup) -> Value {
         let mut job = render().volume_job("m", "restore", Vec::new());
-        job.store = Some(read_access(backup.spec.destination.clone(), Some(backup)));
+        read_for_restore(&mut job, &access(backup));
         json!(job.render(&render().settings))
     }
 
@@ -217,9 +260,15 @@ podTemplate:
     }
 
     #[test]
-    fn restores_and_searches_have_the_identity_of_the_backup() {
+    fn restores_and_surveys_have_the_identity_of_the_backup() {
         let object = backup(IDENTITY);
-        let search = render().search_job("s", Vec::new(), object.spec.destination.clone(), &object);
+        let survey = SurveyJob {
+            id: "s".to_owned(),
+            store: String::new(),
+            purpose: Purpose::Recovery,
+            question: Default::default(),
+        };
+        let search = render().survey_job(&survey, &access(&object));
         for pod in [restore(&object), json!(search.render(&Settings::default()))] {
             assert_eq!(pod["spec"]["serviceAccountName"], "writer");
             assert_eq!(pod["metadata"]["labels"]["identity"], "use");

@@ -3,10 +3,13 @@
 use crate::api::parts::Store;
 use crate::backup::location::{StoreContext, StoreLocation};
 use crate::backup::pod;
-use crate::backup::source::{self, BackupFilter, Fetched};
+use crate::backup::restore;
+use crate::backup::survey::{self, message};
 use crate::operator::reconciler::data_dir::{self, DataDir, NewMember, PrivatePorts, RevisionFloor};
-use crate::planner::backup::{Fingerprint, Provenance};
+use crate::planner::backup::Provenance;
 use crate::planner::cause::abridge;
+use crate::planner::resolver::Defect;
+use crate::planner::step::RestoreData;
 use crate::system::files;
 use crate::system::process::Programs;
 use serde::{Deserialize, Serialize};
@@ -29,7 +32,7 @@ pub enum Restored {
     Done(String),
     From(Provenance),
     /// Why a retry with the same data is of no use.
-    Unusable(String),
+    Unusable(Defect),
 }
 
 impl Restored {
@@ -77,7 +80,7 @@ pub enum DataCommand {
         #[arg(long)]
         token: String,
         /// Location of the backup, as in `spec.bootstrap.restore.source`, in JSON.
-        #[arg(long, required_unless_present = "salvage")]
+        #[arg(long)]
         location: Option<String>,
         /// The revision that the key space must exceed.
         #[arg(long)]
@@ -88,19 +91,16 @@ pub enum DataCommand {
         /// Accept a file without a hash at its end.
         #[arg(long)]
         skip_hash_check: bool,
-        /// Which backup in the location, in JSON.
-        #[arg(long, default_value = "{}")]
-        selection: String,
-        /// Restore salvaged data instead, which must have this fingerprint.
+        /// What to restore, as the operator has planned it, in JSON.
         #[arg(long)]
-        salvage: Option<String>,
+        data: String,
     },
-    /// Print the manifest of the newest verified backup of a cluster, or null. Needs no volume.
+    /// Print what a store holds of a cluster. Needs no volume.
     Search {
         /// Location, as in `spec.destination` of an EtcdBackup, in JSON.
         #[arg(long)]
         location: String,
-        /// Which backups in the location, in JSON.
+        /// The question of the resolver, in JSON.
         #[arg(long)]
         selection: String,
     },
@@ -114,7 +114,8 @@ pub enum Error {
     Data(#[from] data_dir::Error),
     #[error(transparent)]
     Backup(#[from] crate::backup::Error),
-
+    #[error(transparent)]
+    Message(#[from] message::Error),
     #[error("{0}")]
     Other(String),
 }
@@ -152,8 +153,7 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
             mark,
         } => {
             let member = NewMember::new(name, peer_url, token);
-            dir.recover(&member, *above_revision, mark, PORTS).await?;
-            Ok(mark.clone())
+            json(&dir.recover(&member, *above_revision, mark, PORTS).await?)
         }
         DataCommand::Restore {
             name,
@@ -163,27 +163,29 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
             above_revision,
             revision_bump,
             skip_hash_check,
-            selection,
-            salvage,
+            data,
         } => {
             if dir.data().exists() {
                 return json(&Restored::of(dir.provenance()?));
             }
             let snapshot = root.join("snapshot.db");
-            let fetched = match (salvage, location) {
-                (None, Some(location)) => fetch(location, selection, &snapshot).await,
-                _ => {
-                    let expected = salvage.as_deref().and_then(Fingerprint::decode);
-                    damaged
-                        .salvage(&snapshot, expected.as_ref())
-                        .await
-                        .map(|_| Fetched::described("the damaged data".to_owned()))
-                        .map_err(Error::from)
+            let fetched = match parse("--data", data)? {
+                RestoreData::Backup(plan) => {
+                    restore::execute(&open(location.as_deref().unwrap_or_default())?, &plan, &snapshot).await?
                 }
+                RestoreData::Salvage { member, expected } => {
+                    damaged.fetch_salvaged(&member, &expected, &snapshot).await?
+                }
+                RestoreData::Empty => Ok(restore::write_empty(&snapshot).await?),
             };
             let fetched = match fetched {
-                Err(error) if error.is_defect() => return json(&Restored::Unusable(abridge(&error.to_string(), 3000))),
-                other => other?,
+                Ok(fetched) => fetched,
+                Err(Defect { key, cause }) => {
+                    return json(&Restored::Unusable(Defect {
+                        key,
+                        cause: abridge(&cause, 2500),
+                    }));
+                }
             };
             let floor = RevisionFloor {
                 above: *above_revision,
@@ -195,18 +197,11 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
                     .await?,
             ))
         }
-        DataCommand::Search { location, selection } => json(
-            &source::search(&open(location)?, &parse("--selection", selection)?)
-                .await?
-                .pop(),
-        ),
-    }
-}
-
-impl Error {
-    fn is_defect(&self) -> bool {
-        matches!(self, Error::Data(data_dir::Error::Changed(_)))
-            || matches!(self, Error::Backup(error) if error.defect().is_some())
+        DataCommand::Search { location, selection } => {
+            let question = parse("--selection", selection)?;
+            let inventory = survey::run(&open(location)?, &question, Path::new(pod::SPOOL)).await?;
+            Ok(message::encode(inventory, &question, message::BYTES_MAX)?)
+        }
     }
 }
 
@@ -222,10 +217,4 @@ fn open(location: &str) -> Result<StoreLocation, Error> {
     let (store, secrets): (Store, _) = (parse("--location", location)?, pod::MountedSecrets(pod::SECRETS.into()));
     let opened = StoreLocation::open(&store, &secrets, StoreContext::Pod(Path::new(pod::VOLUME)));
     Ok(opened.map_err(crate::backup::Error::from)?)
-}
-
-/// Downloads the backup into a file, and describes it.
-async fn fetch(location: &str, selection: &str, into: &Path) -> Result<Fetched, Error> {
-    let selection: BackupFilter = parse("--selection", selection)?;
-    Ok(source::download(&open(location)?, &selection, into).await?)
 }

@@ -3,24 +3,22 @@
 //! Invariant: one pod per volume at a time. Its name is a function of the member and the work, so a restarted operator waits
 //! for the pod that exists.
 
-use super::backup_search::selection_arguments;
-use super::cluster_jobs::{self, read_access, with_policy_settings};
+use super::cluster_jobs::{self, location_argument};
 use super::data_command::Restored;
 use super::jobs::{self, JobPod, Progress};
 use super::names::MEMBER;
 use super::{Failure, KubernetesObserver, KubernetesRuntime, image_trial, pods, stale_pods};
-use crate::backup::{mounts, source};
-use crate::operator::reconciler::runtime::{Error, Observer, found_in};
+use crate::backup::mounts;
+use crate::operator::reconciler::data_dir::Recovered;
+use crate::operator::reconciler::runtime::{Error, Observer};
 use crate::operator::reconciler::volume::LogRecord;
 use crate::operator::reconciler::volume::SalvageRecord;
 use crate::planner::backup::Provenance;
-use crate::planner::spec::BackupSource;
-use crate::planner::step::CreateMode;
+use crate::planner::step::{CreateMode, RestoreData};
 use crate::system::clock;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::Api;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// A running job on existing data is waited for this long at a time, so that the plan does not change under it.
@@ -37,10 +35,11 @@ impl KubernetesObserver {
         jobs::progress(pod, &self.watched.nodes, self.now())
     }
 
-    /// Collects the results of searches, and returns what keeps the cluster's jobs from running.
+    /// Notes the pods of surveys, and returns what keeps the cluster's jobs from running.
     pub(super) fn observe_jobs(&mut self, pods: &[Pod]) -> Vec<String> {
         let mut problems = Vec::new();
         self.trial_pod = None;
+        self.surveys.pods.clear();
         for pod in pods {
             if !self.is_ours(pod) || !pods::is_data_job(pod) {
                 continue;
@@ -49,12 +48,10 @@ impl KubernetesObserver {
                 self.trial_pod = Some(Box::new(pod.clone()));
                 continue;
             }
-            let progress = self.job_progress(pod);
-            let is_search = !pod.labels().contains_key(MEMBER);
-            if let Progress::Blocked(why) | Progress::Unreachable(why) = progress {
+            if !pod.labels().contains_key(MEMBER) {
+                self.surveys.pods.push(pod.clone());
+            } else if let Progress::Blocked(why) | Progress::Unreachable(why) = self.job_progress(pod) {
                 problems.push(why);
-            } else if let Some(result) = progress.result().filter(|_| is_search) {
-                self.finish_search(pod, result);
             }
         }
         problems
@@ -78,7 +75,12 @@ impl KubernetesRuntime {
         self.run_job(&job, EXCLUSIVE_TIME).await.map(drop)
     }
 
-    pub(super) async fn recover(&self, member: &str, above_revision: i64, hash: &str) -> Result<(), Error> {
+    pub(super) async fn recover(
+        &self,
+        member: &str,
+        above_revision: i64,
+        hash: &str,
+    ) -> Result<Option<Recovered>, Error> {
         let arguments = vec![
             format!("--name={member}"),
             format!("--peer-url={}", self.observer.render.peer_url(member)),
@@ -87,15 +89,16 @@ impl KubernetesRuntime {
             format!("--mark={hash}"),
         ];
         let job = self.observer.render.volume_job(member, "recover", arguments);
-        self.run_job(&job, EXCLUSIVE_TIME).await.map(drop)
+        // Pods of earlier releases report the hash.
+        Ok(serde_json::from_str(&self.run_job(&job, EXCLUSIVE_TIME).await?)
+            .ok()
+            .flatten())
     }
 
     /// Creates a new member's data from a backup or from a damaged member.
     pub(super) async fn restore_data(&self, member: &str, create: &CreateMode) -> Result<Option<Provenance>, Error> {
         let CreateMode::Restored {
-            backup,
-            expected,
-            target,
+            data,
             token,
             above_revision,
             revision_bump,
@@ -115,38 +118,30 @@ impl KubernetesRuntime {
         arguments.extend(revision_bump.map(|bump| format!("--revision-bump={bump}")));
         arguments.extend(skip_hash_check.then(|| "--skip-hash-check".to_owned()));
         let mut job = render.volume_job(member, "restore", arguments);
-        if let BackupSource::Salvage(damaged) = backup {
-            job.arguments
-                .push(format!("--salvage={}", expected.clone().unwrap_or_default().encode()));
-            self.mount_damaged(&mut job, damaged).await?;
-        } else {
-            let objects: Vec<_> = self.observer.backups.iter().map(Arc::as_ref).collect();
-            let (cluster, found) = (
-                (render.desired.name.as_str(), &render.object.spec),
-                found_in(&self.observer.found, expected.as_ref()),
-            );
-            let mut stores = source::locate(backup, (expected.as_ref(), *target), cluster, &objects, found)
-                .map_err(|invalid| Error::Unusable(invalid.to_string()))?;
-            // A pod mounts one store. Which of several holds the backup is known once the search has finished.
-            let is_searching =
-                expected.is_some() && found.is_none() && stores.len() > 1 && self.observer.searches.is_empty();
-            if is_searching {
-                return Err(Error::InProgress("the stores are being searched".to_owned()));
+        job.arguments.push(format!(
+            "--data={}",
+            serde_json::to_string(data).map_err(Error::runtime)?
+        ));
+        match data {
+            RestoreData::Salvage { member: damaged, .. } => self.mount_damaged(&mut job, damaged).await?,
+            RestoreData::Backup(plan) => {
+                let access = self
+                    .observer
+                    .cluster_stores()
+                    .access_for(plan)
+                    .map_err(Error::runtime)?;
+                job.arguments.push(location_argument(&access));
+                cluster_jobs::read_for_restore(&mut job, &access);
             }
-            let source::Candidate {
-                store,
-                selection,
-                object,
-            } = stores.swap_remove(0);
-            job.arguments.extend(selection_arguments(&store, &selection));
-            let object = object.map(|object| with_policy_settings(object, &self.observer.backups));
-            job.store = Some(read_access(store, object.as_ref()));
+            RestoreData::Empty => {}
         }
         match serde_json::from_str(&self.run_job(&job, POLL_TIME).await?) {
-            Ok(Restored::Unusable(why)) => Err(Error::Unusable(why)),
+            Ok(Restored::Unusable(defect)) => Err(Error::Unusable(defect)),
             Ok(Restored::From(provenance)) => Ok(Some(provenance)),
-            // Pods of earlier releases report text.
-            Ok(Restored::Done(_)) | Err(_) => Ok(None),
+            Ok(Restored::Done(_)) => Ok(None),
+            Err(error) => Err(Error::runtime(format!(
+                "pod {member}-restore did not return a result: {error}"
+            ))),
         }
     }
 

@@ -172,6 +172,7 @@ impl KubernetesObserver {
             fresh_names: self.fresh_names(&claims, render.desired.replicas as usize + 1),
             journal: record.journal,
             backups,
+            stores: self.observe_stores(),
             defrag_tick: convert::defrag_tick(&render.object.spec, at),
             problems: complaints,
             usable_nodes,

@@ -2,7 +2,6 @@
 //! [`Chore`]s, which a preview drops.
 
 use super::adopted_services::AdoptedServices;
-use super::backup_search::SearchResult;
 use super::cache::Key;
 use super::certificates::Secrets;
 use super::chores::Chore;
@@ -12,15 +11,15 @@ use super::reader::{ReadApi, Reader};
 use super::record::{Record, VolumeRecord};
 use super::render::Render;
 use super::source::ObjectSource;
+use super::surveys::Surveys;
 use super::watched::Watched;
 use super::{Failure, Settings, apply};
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::etcd_client::Connections;
 use crate::operator::reconciler::external::ExternalMembers;
 use crate::operator::reconciler::member_names::FreshNames;
-use crate::operator::reconciler::runtime::{Error, FoundBackup, MemberVolume, Observer};
+use crate::operator::reconciler::runtime::{Error, MemberVolume, Observer};
 use crate::operator::reconciler::volume::VolumeState;
-use crate::planner::backup::Search;
 use crate::planner::spec::DeletionPolicy;
 use crate::planner::state::Health;
 use crate::planner::{ClusterSpec, ClusterState, Timestamp};
@@ -38,7 +37,7 @@ pub struct KubernetesObserver {
     pub(super) source: ObjectSource,
     pub(super) environment: Arc<dyn Environment>,
     pub(super) render: Arc<Render>,
-    /// The cluster's `EtcdBackup`s, and the one that it is restored from.
+    /// The cluster's `EtcdBackup`s, and those of the cluster that it is restored from.
     pub(super) backups: Vec<Arc<EtcdBackup>>,
     pub(super) connections: Arc<Connections>,
     /// `None` before the first observation, and after another client wrote it.
@@ -56,10 +55,7 @@ pub struct KubernetesObserver {
     pub(super) nodes: NodeCache,
     pub(super) client_service: ObservedService,
     pub(super) secrets: Secrets,
-    /// Results of the pods that searched for backups, by pod.
-    pub(super) searches: BTreeMap<String, SearchResult>,
-    /// The last results by destination.
-    pub(super) found: Vec<FoundBackup>,
+    pub(super) surveys: Surveys,
     /// The namespace is being deleted, so nothing can be created in it.
     pub(super) namespace_terminating: bool,
     pub(super) chores: Vec<Chore>,
@@ -94,8 +90,7 @@ impl KubernetesObserver {
             nodes: NodeCache::default(),
             client_service: ObservedService::default(),
             secrets: Secrets::default(),
-            searches: BTreeMap::new(),
-            found: Vec::new(),
+            surveys: Surveys::default(),
             namespace_terminating: false,
             chores: Vec::new(),
             trial_pod: None,
@@ -195,10 +190,6 @@ impl Observer for KubernetesObserver {
 
     async fn observe(&mut self) -> Result<ClusterState, Error> {
         Ok(self.observe_cluster().await?)
-    }
-
-    async fn search_backups(&mut self, search: &Search) -> Result<Vec<FoundBackup>, Error> {
-        Ok(self.search_stores(search).await?)
     }
 
     fn connections(&self) -> Arc<Connections> {

@@ -724,7 +724,7 @@ mod tests {
         }
         let mut job = render.volume_job(&member, "inspect", Vec::new());
         let store = serde_yaml::from_str("s3: {bucket: abc, credentialsSecretRef: {name: s3}}").expect("a store");
-        job.store = Some(super::super::cluster_jobs::read_access(store, None));
+        super::super::cluster_jobs::read_for_restore(&mut job, &crate::backup::stores::Access { store, object: None });
         documents.push(serde_yaml::to_string(&job.render(&render.settings)));
         let documents: Vec<String> = documents.into_iter().map(|text| text.expect("writes")).collect();
         let text = documents.join("---\n");

@@ -19,12 +19,12 @@ use crate::backup::seal::Key;
 use crate::backup::{store, trial};
 use crate::etcd_client::Connections;
 use crate::operator::reconciler::backups::{
-    self, Admission, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, lifecycle,
+    self, Admission, Attempt, BackupRuntime, Job, JobInputs, JobState, Obstacle, Purpose, lifecycle,
 };
 use crate::operator::reconciler::runtime::{Error, Event};
-use crate::planner::backup::{Provenance, Request};
+use crate::planner::Timestamp;
+use crate::planner::backup::Request;
 use crate::planner::resources::short_hash;
-use crate::planner::{ClusterId, Timestamp};
 use crate::system::files;
 use crate::system::process::Programs;
 use futures_util::FutureExt;
@@ -44,8 +44,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// No cluster can have this name.
 const STANDALONE: &str = ".standalone";
 
-/// How to reach the healthy voters of each cluster, as of its last observation, when it was created, and what it was restored from.
-pub(super) type Sources = Arc<Mutex<BTreeMap<String, (SourceCluster, Option<Timestamp>, Option<Provenance>)>>>;
+/// How to reach the healthy voters of each cluster, and what its jobs are told about it, as of its last status.
+pub(super) type Sources = Arc<Mutex<BTreeMap<String, (SourceCluster, JobInputs)>>>;
 
 /// All objects of a cluster, sorted by name.
 pub fn objects(layout: &Layout) -> Result<Vec<EtcdBackup>, files::Error> {
@@ -295,14 +295,18 @@ impl BackupRuntime for LocalBackups {
             .collect()
     }
 
-    fn cluster_created(&self, policy: &EtcdBackup) -> Option<Timestamp> {
-        self.sources.lock().get(&policy.spec.cluster_ref.as_ref()?.name)?.1
+    fn inputs(&self, object: &EtcdBackup) -> Option<JobInputs> {
+        Some(
+            self.sources
+                .lock()
+                .get(&object.spec.cluster_ref.as_ref()?.name)?
+                .1
+                .clone(),
+        )
     }
 
-    fn provenance(&self, policy: &EtcdBackup) -> Option<(ClusterId, Provenance)> {
-        let sources = self.sources.lock();
-        let (source, _, provenance) = sources.get(&policy.spec.cluster_ref.as_ref()?.name)?;
-        Some((ClusterId(source.cluster_id?), provenance.clone()?))
+    fn volume_claimant(&self, _: &EtcdBackup) -> Option<String> {
+        None
     }
 
     fn policy(&self, backup: &EtcdBackup) -> Option<Arc<EtcdBackup>> {

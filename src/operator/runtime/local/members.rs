@@ -7,15 +7,13 @@
 use super::presence::{self, Presence};
 use super::records::{ProcessRecord, RetiredRecord, VolumeRecord};
 use super::{LocalRuntime, arguments, now, ports::Ports, random_uid};
-use crate::backup::source::Fetched;
+use crate::backup::restore::{self, Fetched};
 use crate::operator::reconciler::data_dir;
 use crate::operator::reconciler::data_dir::{DataDir, NewMember, PrivatePorts, RevisionFloor};
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::operator::reconciler::volume::{Refusal, VolumeState};
-use crate::planner::backup::Fingerprint;
-use crate::planner::continuous::Target;
 use crate::planner::resources::template;
-use crate::planner::spec::BackupSource;
+use crate::planner::step::RestoreData;
 use crate::planner::step::{CreateMode, StartMode};
 use crate::system::clock;
 use crate::system::files;
@@ -68,9 +66,7 @@ impl LocalRuntime {
         files::remove(&stage)?;
         files::make_directory(&stage)?;
         if let CreateMode::Restored {
-            backup,
-            expected,
-            target,
+            data,
             token,
             above_revision,
             revision_bump,
@@ -79,13 +75,16 @@ impl LocalRuntime {
         } = create
         {
             let snapshot = stage.join("snapshot.db");
-            let fetched = self.fetch(backup, (expected.as_ref(), *target), &snapshot).await;
+            let fetched = self.fetch(data, &snapshot).await;
             if fetched.is_err() {
                 files::remove(&stage)?;
             }
             let fetched = fetched?;
-            self.emit(&Event::normal("BackupFound", format!("found {fetched}")))
-                .await;
+            let event = Event {
+                normal: fetched.provenance.warning.is_none(),
+                ..Event::normal("BackupFound", format!("found {fetched}"))
+            };
+            self.emit(&event).await;
             let dir = DataDir {
                 root: stage.clone(),
                 programs: self.observer.programs.clone(),
@@ -107,22 +106,14 @@ impl LocalRuntime {
     }
 
     /// Writes the data to restore into a snapshot file, and describes it.
-    async fn fetch(
-        &self,
-        source: &BackupSource,
-        (expected, target): (Option<&Fingerprint>, Option<Target>),
-        into: &Path,
-    ) -> Result<Fetched, Error> {
-        let BackupSource::Salvage(member) = source else {
-            return self.observer.download(source, (expected, target), into).await;
-        };
-        match self.data_dir(member).salvage(into, expected).await {
-            Ok(record) => Ok(Fetched::described(format!(
-                "revision {} in the damaged data of {member}",
-                record.revision
-            ))),
-            Err(error @ data_dir::Error::Changed(_)) => Err(Error::Unusable(error.to_string())),
-            Err(error) => Err(error.into()),
+    async fn fetch(&self, data: &RestoreData, into: &Path) -> Result<Fetched, Error> {
+        match data {
+            RestoreData::Backup(plan) => self.observer.download(plan, into).await,
+            RestoreData::Salvage { member, expected } => {
+                let fetched = self.data_dir(member).fetch_salvaged(member, expected, into).await?;
+                fetched.map_err(Error::Unusable)
+            }
+            RestoreData::Empty => restore::write_empty(into).await.map_err(Error::runtime),
         }
     }
 
@@ -293,7 +284,12 @@ impl LocalRuntime {
         Ok(())
     }
 
-    pub(super) async fn recover(&mut self, member: &str, above_revision: i64, hash: &str) -> Result<(), Error> {
+    pub(super) async fn recover(
+        &mut self,
+        member: &str,
+        above_revision: i64,
+        hash: &str,
+    ) -> Result<Option<data_dir::Recovered>, Error> {
         let private = Ports::find(self.observer.layout.root(), &self.ports_in_use()).map_err(Error::runtime)?;
         let private = PrivatePorts {
             client: private.client,

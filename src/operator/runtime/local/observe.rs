@@ -81,6 +81,7 @@ impl LocalObserver {
                 at: Timestamp(retired.at),
             })
             .collect();
+        observed.stores = self.observe_stores()?;
         observed.backups = super::backups::objects(&self.layout)?
             .iter()
             .filter_map(convert::run)

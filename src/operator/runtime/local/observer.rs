@@ -10,8 +10,7 @@ use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::etcd_client::Connections;
 use crate::operator::reconciler::external::ExternalMembers;
 use crate::operator::reconciler::member_names::FreshNames;
-use crate::operator::reconciler::runtime::{Error, FoundBackup, MemberVolume, Observer};
-use crate::planner::backup::Search;
+use crate::operator::reconciler::runtime::{Error, MemberVolume, Observer};
 use crate::planner::resources::short_hash;
 use crate::planner::spec::Engine;
 use crate::planner::spec::Mode;
@@ -24,7 +23,6 @@ use kube::ResourceExt;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
 
 /// Observes one cluster in a directory.
 pub struct LocalObserver {
@@ -44,8 +42,7 @@ pub struct LocalObserver {
     pub(super) fresh_names: FreshNames,
     /// The latest tick of the defragmentation schedule.
     pub(super) defrag_tick: Option<Timestamp>,
-    /// The result of the last search of the stores, and its time.
-    pub(super) found: Option<(Instant, Search, Vec<FoundBackup>)>,
+    pub(super) surveys: super::surveys::Surveys,
     /// Client URLs by member, of the members that were running when they were last observed.
     pub(super) endpoints: BTreeMap<String, String>,
     pub(super) external: ExternalMembers,
@@ -72,7 +69,7 @@ impl LocalObserver {
             health: BTreeMap::new(),
             fresh_names: FreshNames::default(),
             defrag_tick: None,
-            found: None,
+            surveys: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             external: ExternalMembers::default(),
             overridden: Vec::new(),
@@ -169,10 +166,6 @@ impl Observer for LocalObserver {
 
     async fn observe(&mut self) -> Result<ClusterState, Error> {
         self.observe_cluster().await
-    }
-
-    async fn search_backups(&mut self, search: &Search) -> Result<Vec<FoundBackup>, Error> {
-        Ok(self.search_stores(search).await?)
     }
 
     fn connections(&self) -> Arc<Connections> {

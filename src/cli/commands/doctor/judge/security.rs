@@ -261,6 +261,15 @@ pub(super) fn backups(facts: &Facts) -> Finding {
             "kubectl quorate status shows the state of each backup",
         );
     }
+    if let Some(warning) = &facts.backups.warning {
+        let verdict = if verdict == Verdict::Pass {
+            Verdict::Warn
+        } else {
+            verdict
+        };
+        let fix = "`quorate backups LOCATION` lists what a store holds";
+        return finding(section, check, verdict, format!("{seen}; {warning}"), fix);
+    }
     if verdict == Verdict::Pass && active.is_some_and(|policy| policy.verify != Verify::Restore) {
         let seen = format!("{seen}; backups are read back and hashed, but not restored");
         return finding(

@@ -100,6 +100,7 @@ fn healthy() -> Facts {
         crashes: None,
         load: Some(Default::default()),
         backups: Backups {
+            warning: None,
             archives: Vec::new(),
             problem: None,
             visible: true,

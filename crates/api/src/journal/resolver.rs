@@ -1,0 +1,71 @@
+//! What the journal keeps for the resolver.
+//!
+//! Invariant: a part that cannot be decoded is dropped. The stores are then read again, and the restore is planned again.
+
+use planner::journal::{BootstrapRestore, Journal, RecoverySource, StoreCheck};
+use planner::resolver::Link;
+use planner::step::RestoreData;
+use planner::survey::Survey;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ResolverRecord {
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "or_default")]
+    links: Vec<Link>,
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "or_default")]
+    recorded_in: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "or_default")]
+    surveys: Vec<Survey>,
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
+    bootstrap: Option<BootstrapRestore>,
+    /// The data of a recovery that replaces all members.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
+    replacement: Option<RestoreData>,
+    /// The comparison of a survivor with the stores.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
+    store_check: Option<StoreCheck>,
+}
+
+fn or_default<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(deserializer: D) -> Result<T, D::Error> {
+    Ok(serde_json::from_value(serde_json::Value::deserialize(deserializer)?).unwrap_or_default())
+}
+
+impl ResolverRecord {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == ResolverRecord::default()
+    }
+
+    pub(super) fn of(journal: &Journal) -> ResolverRecord {
+        let (replacement, store_check) = match journal.recovery.as_ref().map(|decision| &decision.from) {
+            Some(RecoverySource::Replacement(new)) => (new.data.clone(), None),
+            Some(RecoverySource::Survivor { stores, .. }) => (None, Some(stores.clone())),
+            None => (None, None),
+        };
+        ResolverRecord {
+            links: journal.links.clone(),
+            recorded_in: journal.recorded_in.clone(),
+            surveys: journal.surveys.clone(),
+            bootstrap: journal.bootstrap.as_ref().and_then(|decision| decision.restore.clone()),
+            replacement,
+            store_check,
+        }
+    }
+
+    /// Completes a journal that was made from the other parts of its record.
+    pub(super) fn apply(&self, mut journal: Journal) -> Journal {
+        journal.links.clone_from(&self.links);
+        journal.recorded_in.clone_from(&self.recorded_in);
+        journal.surveys.clone_from(&self.surveys);
+        if let Some(decision) = &mut journal.bootstrap {
+            decision.restore.clone_from(&self.bootstrap);
+        }
+        match journal.recovery.as_mut().map(|decision| &mut decision.from) {
+            Some(RecoverySource::Replacement(new)) => new.data = self.replacement.clone().or(new.data.take()),
+            Some(RecoverySource::Survivor { stores, .. }) => *stores = self.store_check.clone().unwrap_or_default(),
+            None => {}
+        }
+        journal
+    }
+}

@@ -1,0 +1,157 @@
+//! Adds to a recovery from a survivor what only the stores have. A survivor that was cut off lacks the writes that the others have
+//! acknowledged and a recorder has archived.
+//!
+//! Invariants:
+//! - The survivor is compared with the stores after its whole log was applied, because only then is its revision known.
+//! - That comparison is recorded before the survivor is started. Once it may have served, nothing replaces its data.
+
+use super::execution::take;
+use super::{stores, withdraw};
+use crate::Next;
+use crate::journal::{Journal, RecoveryDecision, RecoverySource, StoreCheck};
+use crate::prelude::*;
+use crate::reason::Reason;
+use crate::resolver::{Choice, Note, Resolution, Survivor};
+use crate::resources::short_hash;
+use crate::spec::RecoveryPreference;
+use crate::state::Member;
+use crate::step::{RestoreData, Step};
+use crate::survey::{self, Answer};
+use crate::view::ClusterView;
+
+/// What the stores mean for a recovery from a survivor.
+#[derive(Default)]
+pub(super) struct Addition {
+    /// The plan's words about it.
+    pub text: String,
+    /// See [`stores::concerns`].
+    pub concerns: String,
+    /// Why it needs approval.
+    pub objection: Option<String>,
+    /// The data that has everything of the survivor, and more.
+    pub newer: Option<RestoreData>,
+    /// The revision with which the cluster continues.
+    pub revision: i64,
+}
+
+/// Fails with the names of the stores that are still being read.
+pub(super) fn addition(view: &ClusterView<'_>, journal: &Journal, revision: i64) -> Result<Addition, Vec<String>> {
+    let resolution = match stores::resolve(view, journal, Some(Survivor::Intact { revision })) {
+        Some(Answer::Waiting(pending)) => return Err(pending),
+        Some(Answer::Resolved(resolution)) => resolution,
+        Some(Answer::Refused(_)) | None => {
+            return Ok(Addition {
+                revision,
+                ..Addition::default()
+            });
+        }
+    };
+    let mut addition = Addition {
+        text: stores::remarks(&resolution),
+        concerns: stores::concerns(&resolution),
+        objection: stores::objection(view, journal, &resolution),
+        newer: None,
+        revision,
+    };
+    if let Resolution {
+        choice: Choice::Backup(plan),
+        ..
+    } = resolution
+    {
+        let restore = stores::describe(view, &plan);
+        addition.text = format!(
+            "; it has revision {revision}, so add the later writes: {restore}{}",
+            addition.text
+        );
+        addition.revision = plan.route.revision;
+        // The archive has no users and roles, so this plan may lack some that the survivor has.
+        if plan
+            .route
+            .notes
+            .iter()
+            .any(|note| matches!(note, Note::UsersChangedAt(_)))
+        {
+            addition.concerns += "\nusers";
+            if !view.spec.recovery.from_backup_automatic {
+                let objection = "the backup lacks a change of users or roles (recovery.fromBackup is Acknowledge)";
+                addition.objection = Some(objection.to_owned());
+            }
+        }
+        addition.newer = Some(RestoreData::Backup(plan));
+    }
+    Ok(addition)
+}
+
+/// The revision of a survivor on which the recovery has completed. Jobs of earlier releases did not report it.
+pub(super) fn recovered_revision(view: &ClusterView<'_>, recovered: &Member) -> Option<i64> {
+    let parent = recovered.volume.provenance.as_ref()?;
+    let id = view.state.journal.cluster_id?;
+    (parent.cluster_id == Some(id.to_string())).then_some(parent.revision)
+}
+
+/// Records a new state of the comparison.
+pub(super) fn record(journal: &mut Journal, decision: &RecoveryDecision, check: StoreCheck, what: &str) -> Next {
+    let mut decision = decision.clone();
+    if let RecoverySource::Survivor { stores, .. } = &mut decision.from {
+        *stores = check;
+    }
+    journal.recovery = Some(decision.clone());
+    let what = format!("for recovery {} that {what}", decision.hash);
+    take(Step::Record { what }, &decision)
+}
+
+/// Compares a recovered survivor with the stores. `accepted` are the concerns of the plan that was decided. `None` if there is nothing
+/// to compare.
+pub(super) fn compare(
+    view: &ClusterView<'_>,
+    journal: &mut Journal,
+    decision: &RecoveryDecision,
+    recovered: &Member,
+    accepted: &str,
+) -> Option<Next> {
+    if view.state.stores.known.is_empty() || recovered.may_run() {
+        return None;
+    }
+    let revision = recovered_revision(view, recovered)?;
+    if view.spec.recovery.from != RecoveryPreference::Survivor {
+        return Some(withdraw(journal, decision, "recovery.from has changed"));
+    }
+    let addition = match addition(view, journal, revision) {
+        Ok(addition) => addition,
+        Err(pending) => return Some(survey::wait(pending)),
+    };
+    let plan = format!("continue with {}{}", recovered.name, addition.text);
+    let loss_bound = super::proposal::loss_bound(view, journal, false, addition.revision);
+    let hash = short_hash(&format!("{}{}", decision.hash, addition.concerns));
+    let is_accepted = addition.concerns == accepted || view.spec.recovery.acknowledged.contains(&hash);
+    if let Some(approval_reason) = addition.objection.filter(|_| !is_accepted) {
+        return Some(Next::Blocked {
+            reason: Reason::RecoveryRequired {
+                hash,
+                plan,
+                loss_bound,
+                approval_reason,
+                occasion: crate::reason::Occasion::QuorumLoss,
+                backup: addition.newer.as_ref().and_then(RestoreData::backup),
+            },
+        });
+    }
+    let Some(newer) = addition.newer else {
+        let what = format!(
+            "no readable store has more than revision {revision} of {}{}",
+            recovered.name, addition.text
+        );
+        return Some(record(journal, decision, StoreCheck::Done, &what));
+    };
+    let new = match stores::replacement(view, newer, &decision.hash) {
+        Ok(new) => new,
+        Err(reason) => return Some(Next::Blocked { reason }),
+    };
+    let what = format!("a store has more than {}: {plan}", recovered.name);
+    let decision = RecoveryDecision {
+        plan,
+        loss_bound,
+        ..decision.clone()
+    };
+    Some(record(journal, &decision, StoreCheck::Newer(new), &what))
+}

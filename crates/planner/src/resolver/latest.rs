@@ -1,0 +1,154 @@
+//! Finds the latest state of a cluster among its survivor and all stores.
+
+use super::graph::{Ancestor, Cut, Node};
+use super::{Cause, Caveat, Choice, Doubt, Offer, Resolution, Resolver, Subject, Survivor};
+use crate::prelude::*;
+use core::time::Duration;
+
+impl<'a> Resolver<'a> {
+    pub(super) fn latest(&self, survivor: Option<Survivor>) -> Result<Resolution, Cause> {
+        let head = self.head()?;
+        let line = self.graph.line(head);
+        let found = line.iter().enumerate().find_map(|(depth, ancestor)| {
+            let offers = self.offers(self.graph.node(ancestor.id)?);
+            let offer = offers
+                .filter(|offer| offer.route.revision <= ancestor.cut.limit())
+                .max_by_key(Offer::merit)?;
+            Some((depth, offer))
+        });
+        // The data of an earlier branch is older than that of any survivor.
+        let stored = found
+            .filter(|(depth, _)| *depth == 0)
+            .map(|(_, offer)| offer.route.revision);
+        match survivor {
+            Some(Survivor::Intact { revision }) if stored <= Some(revision) => {
+                return Ok(self.keep_survivor(head, revision));
+            }
+            Some(Survivor::Salvaged { revision }) if stored < Some(revision) => {
+                return Ok(self.keep_survivor(head, revision));
+            }
+            Some(_) | None => {}
+        }
+        let (depth, offer) = found.ok_or_else(|| self.no_backup(head))?;
+        let reached = offer.route.revision;
+        let mut caveats = self.shortfall(&line[..=depth], reached);
+        caveats.extend(self.doubts(offer, line[depth].cut, head));
+        if let Subject::New { .. } = self.subject {
+            if let Some(caveat) = caveats.iter().find(|caveat| caveat.is_serious()) {
+                let caveat = caveat.clone();
+                return Err(Cause::Incomplete { caveat, reached });
+            }
+            // Among the incarnations in the origin, the choice is already made.
+            let mut relatives = self.graph.lineage(head);
+            relatives.retain(|node| !self.graph.incarnation(node).any(|branch| self.is_in_origin(branch)));
+            caveats.extend(self.descendant(&relatives, Some(head)));
+        }
+        Ok(self.conclude(self.plan(offer), caveats, self.unread(Some(reached))))
+    }
+
+    fn no_backup(&self, head: &Node<'a>) -> Cause {
+        let shares = self.graph.shares(head);
+        let others = self
+            .graph
+            .tips(|node| shares.iter().all(|share| share.id != node.id) && self.offers(node).next().is_some());
+        if others.is_empty() {
+            return Cause::NoUsableBackup;
+        }
+        Cause::OnlyOtherClusters {
+            choices: self.describe(others),
+        }
+    }
+
+    fn keep_survivor(&self, head: &Node<'a>, revision: i64) -> Resolution {
+        let current = Ancestor {
+            id: head.id,
+            cut: Cut::None,
+        };
+        Resolution {
+            choice: Choice::Survivor,
+            caveats: self.shortfall(&[current], revision),
+            unread: self.unread(Some(revision)),
+        }
+    }
+
+    /// What was stored beyond the revision `reached` of the last branch in `line`.
+    fn shortfall(&self, line: &[Ancestor], reached: i64) -> Vec<Caveat> {
+        let unencrypted = self
+            .inventories()
+            .filter_map(|inventory| inventory.unencrypted_revision);
+        let mut untrusted = unencrypted.max().unwrap_or(0);
+        let mut caveats = Vec::new();
+        for (depth, ancestor) in line.iter().enumerate() {
+            let Some(node) = self.graph.node(ancestor.id) else {
+                continue;
+            };
+            let is_reached = depth + 1 == line.len();
+            let floor = if is_reached { reached } else { node.start() };
+            // If a store no longer has what the status remembers, it may be the wrong volume or bucket.
+            let read = self
+                .sources
+                .iter()
+                .filter(|source| source.inventory().is_some_and(|found| found.incomplete.is_none()));
+            let claimed = read.filter_map(|source| source.store.claimed_revision(node.id));
+            let stored = if is_reached {
+                node.verified_revision
+            } else {
+                node.last_revision
+            };
+            let revision = claimed.fold(stored, i64::max).min(ancestor.cut.limit());
+            if revision > floor {
+                let causes = self.remarks();
+                caveats.push(Caveat::Unreachable {
+                    revision,
+                    reached,
+                    causes,
+                });
+                break;
+            }
+            match ancestor.cut {
+                Cut::At(revision) if revision > floor => caveats.push(Caveat::ParentMissing { revision, reached }),
+                Cut::Unknown => caveats.push(Caveat::UnknownCut { cluster_id: node.id }),
+                Cut::None if is_reached => untrusted = untrusted.max(node.last_revision),
+                Cut::None | Cut::At(_) => {}
+            }
+        }
+        if untrusted > reached {
+            caveats.push(Caveat::Untrusted { revision: untrusted });
+        }
+        caveats
+    }
+
+    /// The signs that the end of a branch is not the state that its cluster last had.
+    fn doubts(&self, offer: Offer<'_>, cut: Cut, head: &Node<'a>) -> Vec<Caveat> {
+        let mut caveats = Vec::new();
+        let snapshot = &offer.route.snapshot;
+        // A state that a user has already restored is beyond doubt.
+        let entries = offer.node.entries.iter().filter(|_| !matches!(cut, Cut::At(_)));
+        for doubt in entries.filter_map(|(_, branch)| branch.doubt) {
+            let caveat = match doubt {
+                Doubt::WentBack { revision, since } if snapshot.taken < since => Caveat::WentBack { revision, since },
+                Doubt::Disproved { from, to } if snapshot.revision > from && !snapshot.is_confirmed => {
+                    Caveat::Disproved { from, to }
+                }
+                Doubt::WentBack { .. } | Doubt::Disproved { .. } => continue,
+            };
+            if !caveats.contains(&caveat) {
+                caveats.push(caveat);
+            }
+        }
+        let end = head.end_time();
+        for manifest in self.inventories().flat_map(|inventory| &inventory.damaged) {
+            match manifest.scheduled {
+                Some(time) if time > end => caveats.push(Caveat::NewerManifestDamaged {
+                    cause: manifest.defect.cause.clone(),
+                }),
+                // A name has only the minute.
+                Some(time) if time.plus(Duration::from_secs(60)) <= end => {}
+                Some(_) | None => caveats.push(Caveat::ManifestDamaged {
+                    key: manifest.defect.key.clone(),
+                }),
+            }
+        }
+        caveats
+    }
+}

@@ -1,0 +1,229 @@
+//! Answers a [`Question`] from the contents of one store.
+//!
+//! Invariant: every branch is described in the same way. Which of them is restored is for the resolver to decide.
+
+use super::routes::{BranchObjects, Exact, Lookups};
+use super::{Contents, Place, home};
+use crate::backup::Manifest;
+use crate::planner::cause::abridge;
+use crate::planner::continuous::Target;
+use crate::planner::resolver::{
+    BackupRef, Branch, DamagedManifest, Defect, Inventory, Question, Request, Route, Snapshot, Subject,
+};
+use crate::planner::{ClusterId, Timestamp};
+use archive::{Base, Segment, TimelineId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Of remarks, and of damaged manifests.
+const LISTED_MAX: usize = 3;
+const CAUSE_BYTES_MAX: usize = 400;
+
+#[derive(Debug, Default)]
+pub struct Draft {
+    pub inventory: Inventory,
+    /// The inventory lacks the routes through these segments. They must be read to find the revision of the requested time.
+    pub unread: Vec<(String, TimelineId, Segment)>,
+    /// A recorder is about to upload the target.
+    pub is_upload_due: bool,
+}
+
+/// The time in the name of a policy's backup: `POLICY-YYYYMMDDHHMM`.
+fn scheduled_at(artifact: &str) -> Option<Timestamp> {
+    let name = artifact.rsplit('/').next()?;
+    let is_tick = |word: &&str| [12, 14].contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_digit());
+    let tick = name.split(['-', '.']).find(is_tick)?;
+    let time = jiff::civil::DateTime::strptime("%Y%m%d%H%M", tick.get(..12)?).ok()?;
+    Some(Timestamp(super::milliseconds(
+        time.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp(),
+    )))
+}
+
+fn is_named(manifest: &Manifest, backup: &BackupRef, place: &Place) -> bool {
+    match backup {
+        BackupRef::Name(name) => {
+            manifest.backup == *name && place.key.as_ref().is_none_or(|key| *key == manifest.artifact)
+        }
+        BackupRef::Stored(snapshot) => snapshot.fingerprint == Some(manifest.fingerprint()),
+        BackupRef::Key(key) => manifest.artifact == *key,
+    }
+}
+
+/// `lookups` has the revisions that were found in the segments of an earlier [`Draft::unread`].
+pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookups: &Lookups, now: Timestamp) -> Draft {
+    let (mut contents, mut draft) = (contents.clone(), Draft::default());
+    let defects = question
+        .defects
+        .iter()
+        .map(|defect| (defect.key.clone(), defect.cause.clone()));
+    contents.defects.extend(defects);
+    if contents.narrow(place, question) {
+        let remark = "backups in deeper directories are not considered: name their prefix, or set restore.clusterID";
+        draft.inventory.remarks.push(remark.to_owned());
+    }
+    draft.inventory.has_objects = match place.named_key(question) {
+        Some(key) => contents.keys.contains(key) || contents.manifests.contains_key(key),
+        None => !contents.keys.is_empty(),
+    };
+    contents.drop_other_names(place, question);
+    let mut encrypted_only = BTreeSet::new();
+    if question.request == Request::LATEST && !question.lists_parts {
+        (encrypted_only, draft.inventory.unencrypted_revision) = contents.drop_unencrypted();
+    }
+    let mut branches = contents.branches();
+    let mut cuts: BTreeMap<ClusterId, BTreeSet<i64>> = BTreeMap::new();
+    let recorded = match &question.subject {
+        Subject::Known(identity) => identity.links.as_slice(),
+        Subject::New { .. } => &[],
+    };
+    for parent in branches
+        .iter()
+        .filter_map(|branch| branch.parent.as_ref())
+        .chain(recorded.iter().map(|link| &link.parent))
+    {
+        cuts.entry(ClusterId(parent.cluster_id))
+            .or_default()
+            .insert(parent.revision);
+    }
+    let mut objects = BranchObjects::of_each(&contents);
+    for branch in &mut branches {
+        let Some(objects) = objects.remove(&branch.id) else {
+            continue;
+        };
+        (branch.verified_revision, branch.doubt) = (objects.verified_revision(), objects.doubt());
+        match &question.request {
+            Request::State(Target::Latest) => {
+                branch.routes.extend(objects.end(&objects.bases));
+                let cuts = cuts.get(&branch.id).into_iter().flatten();
+                branch
+                    .routes
+                    .extend(cuts.filter_map(|revision| objects.closest(*revision)));
+                branch.routes.dedup();
+            }
+            Request::State(target) => add_exact(
+                &mut draft,
+                branch,
+                (&objects, &objects.bases),
+                (*target, question),
+                lookups,
+                now,
+            ),
+            Request::Backup { backup, replay } => {
+                let named = contents.bases(|manifest| {
+                    is_named(manifest, backup, place) && super::base(manifest).cluster_id == branch.id.0
+                });
+                match replay {
+                    _ if named.is_empty() => {}
+                    None => branch
+                        .routes
+                        .extend(named.iter().map(|base| Route::to_snapshot(contents.snapshot(base)))),
+                    Some(Target::Latest) => branch.routes.extend(objects.end(&named)),
+                    Some(target) => add_exact(
+                        &mut draft,
+                        branch,
+                        (&objects, &named),
+                        (*target, question),
+                        lookups,
+                        now,
+                    ),
+                }
+            }
+        }
+        if question.lists_parts {
+            branch.parts = objects.parts();
+        }
+        for route in &mut branch.routes {
+            route.is_encrypted_only = encrypted_only.contains(home(&route.snapshot.key));
+        }
+    }
+    draft.inventory.branches = branches;
+    add_findings(&mut draft.inventory, &contents, place, question);
+    draft
+}
+
+fn add_exact(
+    draft: &mut Draft,
+    branch: &mut Branch,
+    (objects, bases): (&BranchObjects<'_>, &[Base]),
+    (target, question): (Target, &Question),
+    lookups: &Lookups,
+    now: Timestamp,
+) {
+    match objects.exact(bases, target, lookups, now) {
+        Exact::Route(route) => branch.routes.push(*route),
+        Exact::Unread(key, timeline, segment) => draft.unread.push((key, timeline, segment)),
+        Exact::Missing => {}
+    }
+    branch.nearest = objects.nearest(bases, target);
+    let may_be_current = match &question.subject {
+        Subject::Known(identity) => identity.cluster_id == branch.id,
+        Subject::New { .. } => true,
+    };
+    draft.is_upload_due |= may_be_current && branch.routes.is_empty() && objects.is_upload_due(target, now);
+}
+
+/// Adds what is known of the objects that belong to no branch, or cannot be used.
+fn add_findings(inventory: &mut Inventory, contents: &Contents, place: &Place, question: &Question) {
+    let file = match &question.request {
+        Request::Backup {
+            backup: BackupRef::Key(key),
+            ..
+        } => Some(Snapshot {
+            key: key.clone(),
+            backup: key.clone(),
+            ..Snapshot::default()
+        }),
+        // Its status has the checksum, so a lost manifest is not needed.
+        Request::Backup {
+            backup: BackupRef::Stored(snapshot),
+            ..
+        } => Some(snapshot.clone()),
+        Request::Backup {
+            backup: BackupRef::Name(_),
+            ..
+        }
+        | Request::State(_) => None,
+    };
+    if let Some(file) =
+        file.filter(|file| contents.keys.contains(&file.key) && !contents.defects.contains_key(&file.key))
+    {
+        match contents.manifests.get(&file.key) {
+            None => inventory.file = Some(Box::new(file)),
+            Some(other)
+                if file
+                    .fingerprint
+                    .as_ref()
+                    .is_some_and(|expected| *expected != other.fingerprint()) =>
+            {
+                inventory.remarks.push(format!(
+                    "{} is not the expected backup: it holds {}",
+                    file.key,
+                    other.fingerprint()
+                ));
+            }
+            Some(_) => {}
+        }
+    }
+    let concerns_request = |key: &String| match (&question.request, contents.manifests.get(key)) {
+        (Request::Backup { backup, .. }, Some(manifest)) => is_named(manifest, backup, place),
+        _ => true,
+    };
+    let missing = contents
+        .manifests
+        .keys()
+        .rev()
+        .filter(|key| !contents.keys.contains(*key) && concerns_request(key));
+    let defects = contents.defects.iter().rev().filter(|(key, _)| concerns_request(key));
+    let causes = defects.map(|(_, cause)| abridge(cause, CAUSE_BYTES_MAX));
+    let causes = causes.chain(missing.map(|key| format!("{key} does not exist")));
+    inventory.remarks.extend(causes.take(LISTED_MAX));
+    let mut damaged = Vec::from_iter(contents.unreadable.iter().map(|(key, cause)| DamagedManifest {
+        defect: Defect {
+            key: key.clone(),
+            cause: abridge(cause, CAUSE_BYTES_MAX),
+        },
+        scheduled: scheduled_at(key),
+    }));
+    damaged.sort_by_key(|manifest| std::cmp::Reverse(manifest.scheduled));
+    damaged.truncate(LISTED_MAX);
+    inventory.damaged = damaged;
+}

@@ -1,0 +1,311 @@
+//! Collects the stores in which a cluster may find its data: the destinations of its `EtcdBackup`s, and the source of its bootstrap.
+//! Both runtimes and the command line use it. Pure.
+//!
+//! Invariant: a store is opened with the newest settings that name it. The spec of a backup is immutable, but its Secret, ServiceAccount
+//! or node pool may be gone.
+
+use crate::api::continuous::ARCHIVING;
+use crate::api::etcd_backup::CHECK;
+use crate::api::etcd_cluster::{EtcdClusterSpec, Restore};
+use crate::api::parts::Store;
+use crate::api::{EtcdBackup, convert};
+use crate::planner::Timestamp;
+use crate::planner::backup::Phase;
+use crate::planner::resolver::{KnownStore, RestorePlan, Scope, Snapshot, StoredBackup};
+use crate::planner::resources::short_hash;
+use crate::planner::survey::Stores;
+use kube::ResourceExt;
+
+/// How a job opens a store.
+#[derive(Clone, Debug)]
+pub struct Access {
+    pub store: Store,
+    /// The object whose pod settings apply. The source of a bootstrap has none.
+    pub object: Option<EtcdBackup>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ClusterStores {
+    /// The planner's input.
+    pub stores: Stores,
+    /// In the order of [`Stores::known`].
+    access: Vec<Access>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the store of the planned backup is no longer the destination of an EtcdBackup, or the source of the bootstrap"
+)]
+pub struct UnknownStore;
+
+impl ClusterStores {
+    /// `objects` are all known `EtcdBackup`s. Those of other clusters count only if the bootstrap refers to one of them.
+    pub fn new(cluster: &str, spec: Option<&EtcdClusterSpec>, objects: &[&EtcdBackup]) -> ClusterStores {
+        let restore = spec.and_then(|spec| spec.bootstrap.as_ref()?.restore.as_ref());
+        let referenced = restore
+            .and_then(|restore| restore.backup_ref.as_ref())
+            .map(|reference| &reference.name);
+        let is_referenced = |object: &EtcdBackup| {
+            referenced.is_some() && [object.metadata.name.as_ref(), policy_name(object)].contains(&referenced)
+        };
+        // A backup without an object is searched by its name in the cluster's own stores.
+        let origin = match objects.iter().find(|object| is_referenced(object)) {
+            Some(object) => Some(directory_name(object)),
+            None => restore
+                .filter(|restore| restore.optional || referenced.is_some())
+                .map(|_| cluster.to_owned()),
+        };
+        let mut all = ClusterStores::default();
+        if let Some(restore) = restore {
+            all.add_location(cluster, restore);
+        }
+        let mut objects: Vec<&EtcdBackup> = objects.to_vec();
+        objects.retain(|object| object.is_of(cluster) || Some(directory_name(object)) == origin);
+        // Policies come first, then the newest backups.
+        objects.sort_by_cached_key(|object| {
+            let spec = &object.spec;
+            let created = std::cmp::Reverse(
+                object
+                    .metadata
+                    .creation_timestamp
+                    .clone()
+                    .filter(|_| spec.schedule.is_none()),
+            );
+            (
+                spec.schedule.is_none(),
+                spec.continuous.is_none(),
+                created,
+                object.name_any(),
+            )
+        });
+        for object in &objects {
+            let is_origin = Some(directory_name(object)) == origin;
+            all.add_object(object, object.is_of(cluster), is_origin);
+        }
+        for store in &mut all.stores.known {
+            store.backups.sort_by_key(|backup| backup.snapshot.taken);
+        }
+        for policy in objects.iter().filter(|object| object.spec.schedule.is_some()) {
+            all.add_windows(policy);
+        }
+        all.add_bounds(&objects);
+        all
+    }
+
+    /// How to open the store with this id.
+    pub fn access(&self, id: &str) -> Result<&Access, UnknownStore> {
+        let index = self.stores.known.iter().position(|store| store.id == id);
+        index.and_then(|index| self.access.get(index)).ok_or(UnknownStore)
+    }
+
+    /// The same for a restore. An unencrypted snapshot does not need the encryption Secret.
+    pub fn access_for(&self, plan: &RestorePlan) -> Result<Access, UnknownStore> {
+        let (mut access, route) = (self.access(&plan.store)?.clone(), &plan.route);
+        if route.timeline.is_none() && route.snapshot.fingerprint.is_some() && !route.snapshot.is_encrypted {
+            access.store.encryption_secret_ref = None;
+        }
+        Ok(access)
+    }
+
+    fn push(&mut self, mut store: KnownStore, access: Access) -> usize {
+        let key = access.store.encryption_secret_ref.as_ref().map(|secret| &secret.name);
+        store.id = short_hash(&format!(
+            "{} {key:?} {} {:?}",
+            access.store.place(),
+            store.cluster,
+            store.scope
+        ));
+        store.key = access.store.object_names().and_then(|names| names.key.clone());
+        let pod = access
+            .object
+            .as_ref()
+            .map(|object| (&object.spec.pod_template, &object.spec.resources));
+        store.version = short_hash(&serde_json::to_string(&(&access.store, pod)).unwrap_or_default());
+        self.stores.known.push(store);
+        self.access.push(access);
+        self.access.len() - 1
+    }
+
+    fn add_location(&mut self, cluster: &str, restore: &Restore) {
+        let Some(source) = &restore.source else { return };
+        let scope = if restore.cluster_id.is_some() {
+            Scope::Everything
+        } else if restore.optional {
+            Scope::ClusterOrLocation
+        } else {
+            Scope::Children
+        };
+        let store = KnownStore {
+            name: "bootstrap.restore.source".to_owned(),
+            cluster: cluster.to_owned(),
+            scope,
+            is_origin: true,
+            ..KnownStore::default()
+        };
+        let access = Access {
+            store: source.clone(),
+            object: None,
+        };
+        self.push(store, access);
+    }
+
+    fn add_object(&mut self, object: &EtcdBackup, is_own: bool, is_origin: bool) {
+        let (name, cluster, is_policy) = (
+            object.name_any(),
+            directory_name(object),
+            object.spec.schedule.is_some(),
+        );
+        let destination = destination(object);
+        let can_open = |(store, access): (&KnownStore, &Access)| {
+            let key = &destination.encryption_secret_ref;
+            // An unencrypted backup can be read whatever the key of its store is.
+            let has_key = *key == access.store.encryption_secret_ref || (key.is_none() && !is_policy);
+            access.object.is_some() && store.cluster == cluster && access.store.is_same_place(&destination) && has_key
+        };
+        let index = self
+            .stores
+            .known
+            .iter()
+            .zip(&self.access)
+            .position(can_open)
+            .unwrap_or_else(|| {
+                let store = KnownStore {
+                    name: format!("the store of EtcdBackup {name}"),
+                    cluster: cluster.clone(),
+                    is_origin,
+                    is_own,
+                    ..KnownStore::default()
+                };
+                let access = Access {
+                    store: destination.clone(),
+                    object: Some(object.clone()),
+                };
+                self.push(store, access)
+            });
+        let store = &mut self.stores.known[index];
+        if is_policy {
+            let is_archiving = object.condition(ARCHIVING).is_some_and(|condition| condition.is_true());
+            store.version = short_hash(&format!(
+                "{} {is_archiving} {:?}",
+                store.version,
+                object.annotation(CHECK)
+            ));
+            store.policies.extend(is_own.then(|| name.clone()));
+            self.stores.policies.push(name);
+        } else {
+            store.backups.extend(stored_backup(object));
+            self.stores.singles.push(name);
+            let policy = policy_name(object).filter(|policy| !self.stores.policies.contains(policy));
+            self.stores.policies.extend(policy.cloned());
+        }
+    }
+
+    /// The status of a policy describes its previous destination until its new recorder has reported.
+    fn add_windows(&mut self, policy: &EtcdBackup) {
+        let (current, cluster) = (destination(policy), directory_name(policy));
+        for window in convert::continuous(policy)
+            .map(|archive| archive.windows)
+            .unwrap_or_default()
+        {
+            let stores = || self.stores.known.iter().zip(&self.access);
+            let has_base = stores()
+                .position(|(store, _)| store.backups.iter().any(|backup| backup.snapshot.backup == window.base));
+            let is_current = |(store, access): (&KnownStore, &Access)| {
+                access.object.is_some() && store.cluster == cluster && access.store == current
+            };
+            if let Some(index) = has_base.or_else(|| stores().position(is_current)) {
+                self.stores.known[index].windows.push(window);
+            }
+        }
+    }
+
+    /// A store that no policy writes to any more cannot have later revisions than the snapshots that followed elsewhere.
+    fn add_bounds(&mut self, objects: &[&EtcdBackup]) {
+        let is_archived = |backup: &StoredBackup| {
+            let object = objects
+                .iter()
+                .find(|object| object.metadata.name.as_ref() == Some(&backup.snapshot.backup));
+            object.is_some_and(|object| policy_name(object).is_some())
+        };
+        let active = self.stores.known.iter().filter(|store| !store.policies.is_empty());
+        let later: Vec<(Timestamp, i64)> = active
+            .flat_map(|store| &store.backups)
+            .map(|backup| (backup.snapshot.taken, backup.snapshot.revision))
+            .collect();
+        let places: Vec<&Store> = self
+            .stores
+            .known
+            .iter()
+            .zip(&self.access)
+            .filter(|(store, _)| !store.policies.is_empty())
+            .map(|(_, access)| &access.store)
+            .collect();
+        let is_written: Vec<bool> = self
+            .access
+            .iter()
+            .map(|access| places.iter().any(|place| place.is_same_place(&access.store)))
+            .collect();
+        for (store, is_written) in self
+            .stores
+            .known
+            .iter_mut()
+            .zip(is_written)
+            .filter(|(store, _)| store.policies.is_empty())
+        {
+            let highest = store
+                .backups
+                .iter()
+                .map(|backup| backup.snapshot.revision)
+                .max()
+                .unwrap_or(0);
+            store.revision_max = match store.backups.iter().rfind(|backup| is_archived(backup)) {
+                Some(last) if !is_written => {
+                    let following = later.iter().filter(|(taken, _)| *taken > last.snapshot.taken).min();
+                    following.map(|(_, revision)| highest.max(*revision))
+                }
+                Some(_) | None => Some(highest),
+            };
+        }
+    }
+}
+
+fn policy_name(object: &EtcdBackup) -> Option<&String> {
+    object.labels().get(convert::SCHEDULED_BY_LABEL)
+}
+
+/// The name under which the backups of an object are stored.
+fn directory_name(object: &EtcdBackup) -> String {
+    match &object.spec.cluster_ref {
+        Some(cluster) => cluster.name.clone(),
+        None => policy_name(object).cloned().unwrap_or_else(|| object.name_any()),
+    }
+}
+
+/// Where an object stores. Earlier releases accepted a policy with a key, and used its directory.
+fn destination(object: &EtcdBackup) -> Store {
+    match object.spec.schedule {
+        Some(_) => convert::child(object, "", Timestamp(0)).spec.destination,
+        None => object.spec.destination.clone(),
+    }
+}
+
+fn stored_backup(object: &EtcdBackup) -> Option<StoredBackup> {
+    let run = convert::run(object).filter(|run| matches!(run.phase, Phase::Completed | Phase::Unusable))?;
+    let entries = &object.artifact()?.store;
+    Some(StoredBackup {
+        cluster_id: run.stored.cluster_id?,
+        is_verified: run.verified,
+        defect: (run.phase == Phase::Unusable).then(|| run.problem.unwrap_or_default()),
+        checked: run.checked,
+        snapshot: Snapshot {
+            key: object.artifact_key()?.to_owned(),
+            backup: run.name,
+            revision: run.stored.revision.max(1),
+            fingerprint: Some(run.stored),
+            taken: run.completed.unwrap_or(run.scheduled),
+            keys: run.keys,
+            is_encrypted: entries.contains_key("encryptionKeyID"),
+            is_confirmed: false,
+        },
+    })
+}

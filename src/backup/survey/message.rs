@@ -1,0 +1,156 @@
+//! Fits an inventory into the termination message of a pod.
+//!
+//! Invariant: what is left out does not change which state the resolver chooses from this store. Only a store with dozens of restores
+//! needs that, and its oldest branches go first.
+
+use crate::planner::ClusterId;
+use crate::planner::resolver::graph::{Graph, Node};
+use crate::planner::resolver::{Branch, Inventory, Question, Request, Subject};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use std::collections::BTreeMap;
+
+/// Kubernetes truncates longer termination messages.
+pub const BYTES_MAX: usize = 4000;
+/// Limits the memory for a message that something else has written.
+const UNPACKED_BYTES_MAX: usize = 1 << 20;
+/// More candidates than this are not listed in a refusal.
+const CANDIDATES_MAX: usize = 8;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(
+        "the store has too many matching branches to describe them: name a longer prefix, or set restore.clusterID"
+    )]
+    TooLarge,
+    #[error("the result of the survey cannot be read: {0}")]
+    Malformed(#[from] std::io::Error),
+}
+
+/// JSON, or if that is too long, its zstd frame in base64.
+fn pack(inventory: &Inventory, bytes_max: usize) -> Option<String> {
+    let json = serde_json::to_string(inventory).ok()?;
+    if json.len() <= bytes_max {
+        return Some(json);
+    }
+    if json.len() > UNPACKED_BYTES_MAX {
+        return None;
+    }
+    let packed = STANDARD.encode(zstd::bulk::compress(json.as_bytes(), 15).ok()?);
+    (packed.len() <= bytes_max).then_some(packed)
+}
+
+pub fn decode(message: &str) -> Result<Inventory, Error> {
+    let message = message.trim();
+    let json = if message.starts_with('{') {
+        message.as_bytes().to_vec()
+    } else {
+        zstd::bulk::decompress(
+            &STANDARD.decode(message).map_err(std::io::Error::other)?,
+            UNPACKED_BYTES_MAX,
+        )?
+    };
+    Ok(serde_json::from_slice(&json).map_err(std::io::Error::other)?)
+}
+
+pub fn encode(mut inventory: Inventory, question: &Question, bytes_max: usize) -> Result<String, Error> {
+    if let Some(message) = pack(&inventory, bytes_max) {
+        return Ok(message);
+    }
+    let roles = roles(&inventory, question);
+    let role = |branch: &Branch| roles.get(&branch.id).copied().unwrap_or(Role::Unrelated);
+    for branch in inventory
+        .branches
+        .iter_mut()
+        .filter(|branch| role(branch) < Role::Needed)
+    {
+        (branch.routes, branch.nearest, branch.newest) = (Vec::new(), Vec::new(), None);
+    }
+    inventory
+        .branches
+        .sort_by_key(|branch| std::cmp::Reverse((role(branch), branch.to)));
+    let needed = inventory
+        .branches
+        .partition_point(|branch| role(branch) == Role::Needed);
+    loop {
+        if let Some(message) = pack(&inventory, bytes_max) {
+            return Ok(message);
+        }
+        let optional = inventory
+            .branches
+            .len()
+            .checked_sub(needed + 1)
+            .ok_or(Error::TooLarge)?;
+        inventory.branches.truncate(needed + optional * 7 / 8);
+    }
+}
+
+/// How much the resolver depends on a branch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Role {
+    Unrelated,
+    Related,
+    /// It connects two incarnations, or ends one.
+    Joint,
+    Needed,
+}
+
+fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role> {
+    let (identity, anchor) = match &question.subject {
+        Subject::Known(identity) => (Some(identity), Some(identity.cluster_id)),
+        Subject::New { anchor } => (None, *anchor),
+    };
+    let graph = Graph::new(inventory.branches.iter().map(|branch| (0, branch)), identity);
+    let anchor = anchor.and_then(|id| graph.node(id));
+    let mut heads = graph.tips(|node| anchor.is_none_or(|anchor| graph.are_related(anchor, node)));
+    heads.sort_by_key(|head| std::cmp::Reverse(head.end_time()));
+    heads.truncate(CANDIDATES_MAX);
+    if let Some(anchor) = anchor {
+        heads.extend([anchor, graph.head(anchor)]);
+        heads.extend(graph.successors(anchor, |_| true));
+    }
+    let mut roles = BTreeMap::new();
+    let mut assign = |id: ClusterId, role: Role| {
+        let known = roles.entry(id).or_insert(role);
+        *known = role.max(*known);
+    };
+    let has_route = |node: &Node<'_>| node.entries.iter().any(|(_, branch)| !branch.routes.is_empty());
+    for head in &heads {
+        let lineage = graph.lineage(head);
+        for node in &lineage {
+            assign(node.id, Role::Related);
+            let origin = graph.origin(node);
+            let parent = origin.parent.map(|parent| ClusterId(parent.cluster_id));
+            for joint in [origin.id, graph.head(node).id].into_iter().chain(parent) {
+                assign(joint, Role::Joint);
+            }
+        }
+        // The last one has the highest revision.
+        for node in [*head, graph.origin(head)].into_iter().chain(lineage.last().copied()) {
+            assign(node.id, Role::Needed);
+        }
+        for ancestor in graph.line(head) {
+            assign(ancestor.id, Role::Needed);
+            let is_restorable = graph.node(ancestor.id).is_some_and(|node| {
+                let mut routes = node.entries.iter().flat_map(|(_, branch)| &branch.routes);
+                routes.any(|route| route.revision <= ancestor.cut.limit())
+            });
+            if is_restorable || question.request != Request::LATEST {
+                break;
+            }
+        }
+    }
+    if let Some(orphan) = graph
+        .nodes()
+        .filter(|node| node.is_orphan())
+        .max_by_key(|node| node.rank())
+    {
+        assign(orphan.id, Role::Needed);
+    }
+    if question.request != Request::LATEST {
+        for node in graph.nodes().filter(|node| has_route(node)) {
+            assign(node.id, Role::Needed);
+        }
+    }
+    roles
+}
