@@ -10,15 +10,17 @@ PACKAGES = --workspace --exclude simulator-operator --exclude tonic-prost-build 
 SEEDS ?= 2000
 SECONDS ?= 60
 COUNT ?= 2000
+# The first seed of the random lives.
+FIRST_SEED = $(or $(SEED),$(shell date +%s))
 
 # The main job: install, create, lose a volume, scale, lose quorum, back up continuously to S3, restore.
 KUBE_SHORT = install quick-start volume-deleted scale acknowledged quorum-lost continuous rbac
 SUITES ?= ci simulate-operator schema-edits mutants fuzz powercuts e2e-local e2e-stores e2e-kube e2e-gitops e2e-kubernetes-store e2e-dockerfile \
-  e2e-install overload chaos bad-days conformance
+  e2e-install life life-kube life-model overload chaos bad-days conformance
 
 .PHONY: ci test-all list-suites schema-edits e2e-dockerfile e2e-install \
   help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-fleet simulate-upgrade mutants fuzz powercuts \
-  e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store overload chaos bad-days bench bench-size large conformance
+  e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model overload chaos bad-days bench bench-size large conformance
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:[^#]*## /\t/' | expand -t 24
@@ -128,6 +130,15 @@ e2e-gitops: kube-tools test-images ## let Argo CD, Flux and cert-manager manage 
 
 e2e-kubernetes-store: release kube-tools ## run a Kubernetes that stores its state in three of our members (needs root; NODES=0: without kubelets)
 	$(KUBE) kubernetes-store $(if $(NODES),--nodes $(NODES))
+
+life: release ## take clusters through random losses, rollbacks and drills, and compare their data with a record (LIVES=40, SEED=)
+	$(E2E) life --seed $(FIRST_SEED) --seeds $(or $(LIVES),40) --parallel 4
+
+life-kube: kube-tools test-images ## the same on a local three-node Kubernetes (needs root; LIVES=5, SEED=)
+	$(KUBE) kube --images target/test-images --seed $(FIRST_SEED) --seeds $(or $(LIVES),5) life
+
+life-model: ## the same with simulated members and stores (SEEDS=2000, SEED=)
+	QUORATE_SEED=$(FIRST_SEED) QUORATE_SEEDS=$(SEEDS) cargo test --profile explore --test life -- --nocapture every_life
 
 overload: release ## offer four times the load that three members can serve, and hold idle connections
 	$(E2E) overload

@@ -7,6 +7,7 @@ pub mod load;
 pub mod local;
 pub mod process;
 pub mod report;
+pub mod s3;
 pub mod servers;
 pub mod tmpfs;
 pub mod usage;

@@ -28,6 +28,7 @@ mod install;
 mod invalid_specs;
 pub mod kubernetes;
 mod large_backup;
+mod life;
 mod maintenance;
 mod many_clusters;
 mod monitoring;
@@ -94,6 +95,8 @@ pub struct Options {
     /// This process runs in the network of a node. Set by the suite itself
     #[arg(long, hide = true)]
     inside: bool,
+    #[command(flatten, next_help_heading = "The case life")]
+    lives: crate::life::Lives,
 }
 
 /// In the order in which they run.
@@ -226,6 +229,8 @@ enum Case {
     Continuous,
     /// The production guide's manifests bring the data back three times, with a rollback and renamed credentials in between
     Rebuild,
+    /// The random lives of the suite `life`
+    Life,
     /// A cluster is deleted under load, and the volume that its successor offers has every acknowledged write
     RetainedVolumes,
     /// A namespace of this Kubernetes is deleted, its history compacted, and one command brings it back
@@ -259,6 +264,7 @@ struct Suite {
     ca_rotation: Option<tokio::task::JoinHandle<anyhow::Result<String>>>,
     times: usize,
     kill_operator: bool,
+    lives: crate::life::Lives,
 }
 
 impl Suite {
@@ -360,6 +366,7 @@ impl Suite {
             Case::Monitoring => monitoring::labels(k8s).await,
             Case::Continuous => continuous::restores(k8s).await,
             Case::Rebuild => rebuild::same_manifests(k8s).await,
+            Case::Life => crate::life::run(k8s, &self.lives).await,
             Case::RetainedVolumes => rebuild::retained_volumes(k8s).await,
             Case::Upgrade => upgrade::default_images(k8s).await,
             Case::Undelete => undelete::namespace(k8s).await,
@@ -457,6 +464,7 @@ pub async fn suite(options: &Options) -> anyhow::Result<bool> {
     if options.kill_operator {
         arguments.push("--kill-operator".to_owned());
     }
+    arguments.extend(options.lives.arguments());
     arguments.extend(options.selected_cases().map(case_name));
     let passed = k8s.run_inside(&arguments).await;
     if !options.running && !options.keep {
@@ -530,6 +538,7 @@ async fn run_inside(k8s: Kubernetes, options: &Options) -> anyhow::Result<bool> 
         ca_rotation: None,
         times: options.times,
         kill_operator: options.kill_operator,
+        lives: options.lives.clone(),
     };
     let cases: Vec<Case> = options.selected_cases().collect();
     let mut rows = Vec::new();

@@ -23,6 +23,7 @@ mod harness;
 mod kube;
 mod kubernetes_store;
 mod large;
+mod life;
 mod mixed;
 mod overload;
 mod power_cuts;
@@ -81,6 +82,8 @@ enum Suite {
     },
     /// Quorum or all data lost: approval of recoveries, and backups found by their manifests
     Recovery,
+    /// Random lives with two stores, drills, stale survivors, outages, rollbacks and total losses: every restore has the recorded data
+    Life(life::Lives),
     /// Backups, retention and restores with S3, Azure and Google servers of others
     Stores,
     /// CAs and certificates rotated under load
@@ -170,6 +173,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
             let parts = if parts.is_empty() { repair::ALL } else { &parts };
             repair::suite(&programs, parts).await
         }
+        Suite::Life(lives) => life::suite(&programs, &lives).await,
         Suite::Recovery => recovery::suite(&programs).await,
         Suite::Stores => stores::suite(&programs).await,
         Suite::Rotation => rotation::suite(&programs).await,

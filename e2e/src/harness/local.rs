@@ -243,6 +243,10 @@ impl LocalCluster {
         }
     }
 
+    pub fn signal_operator(&self, signal: Signal) {
+        self.operator.iter().for_each(|operator| operator.signal(signal));
+    }
+
     /// Stops the operator and all members, as Ctrl-C does.
     pub async fn interrupt(&mut self) -> anyhow::Result<()> {
         match self.operator.take() {
@@ -342,9 +346,13 @@ impl LocalCluster {
     }
 
     pub async fn quorate(&self, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
+        self.quorate_within(arguments, Duration::from_secs(60)).await
+    }
+
+    pub async fn quorate_within(&self, arguments: &[&str], timeout: Duration) -> anyhow::Result<CommandOutput> {
         let mut command = Command::new(&self.programs.quorate);
         command.args(arguments);
-        run(command, Duration::from_secs(60)).await
+        run(command, timeout).await
     }
 
     /// Names of the members with a directory, sorted.
