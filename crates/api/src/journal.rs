@@ -648,6 +648,7 @@ impl From<&RecoveryRecord> for RecoveryDecision {
             basis: t.basis.clone(),
             hung: t.hung.clone(),
             dropped_entries: t.dropped_entries.map(i64::cast_unsigned),
+            doubtful_tail: None,
             request: t.request.clone(),
         }
     }
@@ -683,6 +684,11 @@ mod tests {
             basis: "s".into(),
             hung: vec!["c".into()],
             dropped_entries: Some(2),
+            doubtful_tail: Some(planner::journal::DoubtfulTail {
+                entries: 3,
+                applied_revision: 7,
+                is_superseded: true,
+            }),
             request: Some("b 2".into()),
         };
         let journal = Journal {

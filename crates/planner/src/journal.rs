@@ -174,6 +174,19 @@ pub struct RecoveryDecision {
     pub request: Option<String>,
     /// The number of log entries that upstream etcd drops from the survivor, once `loss_bound` reports it.
     pub dropped_entries: Option<u64>,
+    /// Read from the survivor's log before the recovery commits it.
+    pub doubtful_tail: Option<DoubtfulTail>,
+}
+
+/// The uncommitted end of a survivor's log, if another leader may have given its revisions to other writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DoubtfulTail {
+    pub entries: u64,
+    /// The revision of the survivor's database without them.
+    pub applied_revision: i64,
+    /// Another member was seen to lead in a later term. Otherwise the survivor is the last known leader.
+    pub is_superseded: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]

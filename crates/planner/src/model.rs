@@ -84,6 +84,8 @@ struct SimMember {
     template: Option<String>,
     health: (HealthStatus, Timestamp),
     inspected: bool,
+    /// The entries at the end of its log that it has appended as the leader of an earlier term.
+    uncommitted: u64,
     copied: Option<Timestamp>,
     /// The pod has been waiting for a node or an image since then.
     pending: Option<Timestamp>,

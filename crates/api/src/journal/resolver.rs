@@ -2,7 +2,7 @@
 //!
 //! Invariant: a part that cannot be decoded is dropped. The stores are then read again, and the restore is planned again.
 
-use planner::journal::{BootstrapRestore, Journal, RecoverySource, StoreCheck};
+use planner::journal::{BootstrapRestore, DoubtfulTail, Journal, RecoverySource, StoreCheck};
 use planner::resolver::Link;
 use planner::step::RestoreData;
 use planner::survey::Survey;
@@ -26,6 +26,8 @@ pub struct ResolverRecord {
     /// The comparison of a survivor with the stores.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     store_check: Option<StoreCheck>,
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
+    doubtful_tail: Option<DoubtfulTail>,
 }
 
 fn or_default<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(deserializer: D) -> Result<T, D::Error> {
@@ -50,6 +52,7 @@ impl ResolverRecord {
             bootstrap: journal.bootstrap.as_ref().and_then(|decision| decision.restore.clone()),
             replacement,
             store_check,
+            doubtful_tail: journal.recovery.as_ref().and_then(|decision| decision.doubtful_tail),
         }
     }
 
@@ -60,6 +63,9 @@ impl ResolverRecord {
         journal.surveys.clone_from(&self.surveys);
         if let Some(decision) = &mut journal.bootstrap {
             decision.restore.clone_from(&self.bootstrap);
+        }
+        if let Some(decision) = &mut journal.recovery {
+            decision.doubtful_tail = self.doubtful_tail;
         }
         match journal.recovery.as_mut().map(|decision| &mut decision.from) {
             Some(RecoverySource::Replacement(new)) => new.data = self.replacement.clone().or(new.data.take()),

@@ -79,8 +79,8 @@ impl World {
         };
         let report = self.report(m, lead);
         let log = m.disk.as_ref().filter(|_| m.inspected).map(|d| LogEnd {
-            term: d.config_version + 1,
-            index: d.log_length,
+            term: d.config_version + u64::from(m.uncommitted == 0),
+            index: d.log_length + m.uncommitted,
             commit: d
                 .log_length
                 .saturating_sub(u64::from(self.spec.engine == crate::spec::Engine::Etcd)),

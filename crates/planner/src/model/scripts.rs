@@ -297,6 +297,10 @@ impl Script {
                 let last = rest[0].parse().map_err(|_| "archive REVISION")?;
                 self.world.archive_up_to(last).ok_or("there is no backup")?;
             }
+            "uncommitted" => {
+                let count = number(0)?;
+                self.each(&rest[1..], |w, i| w.members[i].uncommitted = count)?;
+            }
             "store-down" => self.world.is_store_down = on,
             "no-backups" => self.world.no_backups = on,
             "acknowledge" => {

@@ -138,6 +138,7 @@ impl World {
             template: None,
             health: (HealthStatus::Unknown, self.now),
             inspected: false,
+            uncommitted: 0,
             copied: None,
             pending: None,
             partitioned: false,
@@ -333,6 +334,7 @@ impl World {
         }
         member.volume.cluster_id = Some(cluster);
         let disk = member.disk.as_mut().ok_or("no data")?;
+        disk.log_length += core::mem::take(&mut member.uncommitted);
         member.volume.provenance = Some(provenance(Some(disk.cluster), disk.log_length.cast_signed()));
         disk.cluster = cluster;
         disk.config.retain(|l| l.id == disk.id);

@@ -3,18 +3,19 @@
 //!
 //! Invariants:
 //! - The survivor is compared with the stores after its whole log was applied, because only then is its revision known.
-//! - That comparison is recorded before the survivor is started. Once it may have served, nothing replaces its data.
+//! - The uncommitted writes of a deposed leader never outweigh stored ones: its successor may have used the same revisions.
+//! - The comparison is recorded before the survivor is started. Once it may have served, nothing replaces its data.
 
 use super::execution::take;
 use super::{stores, withdraw};
 use crate::Next;
-use crate::journal::{Journal, RecoveryDecision, RecoverySource, StoreCheck};
+use crate::journal::{DoubtfulTail, Journal, RecoveryDecision, RecoverySource, StoreCheck};
 use crate::prelude::*;
 use crate::reason::Reason;
 use crate::resolver::{Choice, Note, Resolution, Survivor};
 use crate::resources::short_hash;
-use crate::spec::RecoveryPreference;
-use crate::state::Member;
+use crate::spec::{Engine, RecoveryPreference};
+use crate::state::{ListedMember, Member};
 use crate::step::{RestoreData, Step};
 use crate::survey::{self, Answer};
 use crate::view::ClusterView;
@@ -34,9 +35,49 @@ pub(super) struct Addition {
     pub revision: i64,
 }
 
+/// The uncommitted entries of a survivor whose log was read, unless they are those of a follower of the last known leader. A leader
+/// knows what it has committed, so a store can have more than that only from a successor, or if a crash has lost its commit index.
+pub(super) fn doubtful_tail(
+    view: &ClusterView<'_>,
+    journal: &Journal,
+    listed: &ListedMember,
+    survivor: &Member,
+) -> Option<DoubtfulTail> {
+    // Upstream etcd drops these entries.
+    if view.spec.engine == Engine::Etcd || view.state.stores.known.is_empty() {
+        return None;
+    }
+    let log = survivor.log.filter(|log| log.index > log.commit)?;
+    let leader = journal.last_leader.as_ref()?.leader;
+    let has_later_term = journal
+        .members
+        .iter()
+        .any(|known| known.id == leader && known.term > log.term);
+    (leader == listed.id || has_later_term).then_some(DoubtfulTail {
+        entries: log.index - log.commit,
+        applied_revision: log.revision,
+        is_superseded: leader != listed.id,
+    })
+}
+
+/// The part of a survivor at `revision` that is known to be the cluster's history. An entry adds at most one revision.
+pub(super) fn confirmed(revision: i64, tail: Option<DoubtfulTail>) -> Survivor {
+    let revision = tail.map_or(revision, |tail| {
+        revision
+            .saturating_sub_unsigned(tail.entries)
+            .max(tail.applied_revision)
+    });
+    Survivor::Intact { revision }
+}
+
 /// Fails with the names of the stores that are still being read.
-pub(super) fn addition(view: &ClusterView<'_>, journal: &Journal, revision: i64) -> Result<Addition, Vec<String>> {
-    let resolution = match stores::resolve(view, journal, Some(Survivor::Intact { revision })) {
+pub(super) fn addition(
+    view: &ClusterView<'_>,
+    journal: &Journal,
+    revision: i64,
+    tail: Option<DoubtfulTail>,
+) -> Result<Addition, Vec<String>> {
+    let resolution = match stores::resolve(view, journal, Some(confirmed(revision, tail))) {
         Some(Answer::Waiting(pending)) => return Err(pending),
         Some(Answer::Resolved(resolution)) => resolution,
         Some(Answer::Refused(_)) | None => {
@@ -59,10 +100,19 @@ pub(super) fn addition(view: &ClusterView<'_>, journal: &Journal, revision: i64)
     } = resolution
     {
         let restore = stores::describe(view, &plan);
-        addition.text = format!(
-            "; it has revision {revision}, so add the later writes: {restore}{}",
-            addition.text
-        );
+        let finding = match tail {
+            Some(tail) => format!(
+                "the last {} entries of its log were not committed, and a store has writes that replace them",
+                tail.entries
+            ),
+            None => format!("it has revision {revision}, so add the later writes"),
+        };
+        addition.text = format!("; {finding}: {restore}{}", addition.text);
+        if tail.is_some_and(|tail| !tail.is_superseded) && revision > plan.route.revision {
+            addition.concerns += "\ntail";
+            let objection = "no later leader was observed, so some of those entries may have been acknowledged";
+            addition.objection = Some(objection.to_owned());
+        }
         addition.revision = plan.route.revision;
         // The archive has no users and roles, so this plan may lack some that the survivor has.
         if plan
@@ -116,7 +166,7 @@ pub(super) fn compare(
     if view.spec.recovery.from != RecoveryPreference::Survivor {
         return Some(withdraw(journal, decision, "recovery.from has changed"));
     }
-    let addition = match addition(view, journal, revision) {
+    let addition = match addition(view, journal, revision, decision.doubtful_tail) {
         Ok(addition) => addition,
         Err(pending) => return Some(survey::wait(pending)),
     };

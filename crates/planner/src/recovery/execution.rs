@@ -6,7 +6,6 @@ use crate::journal::Replacement;
 use crate::journal::{Journal, RecoveryDecision, RecoverySource, StoreCheck};
 use crate::prelude::*;
 use crate::reason::Reason;
-use crate::resolver::Survivor;
 use crate::spec::Engine;
 use crate::state::NodeState;
 use crate::state::{Data, ListedMember, Member, Process};
@@ -96,12 +95,24 @@ fn resume_with_survivor(
         return Some(take(Step::CopyVolume { member }, decision));
     }
     survivors.sort_by_key(|(listed, m)| core::cmp::Reverse((changed(m), completeness(journal, listed, m))));
-    let (_, survivor) = survivors.first()?;
+    let (listed, survivor) = survivors.first()?;
     if let Some(updated) = dropped_tail(view, survivor, decision) {
         // This decision is read back before it is carried out, too.
         journal.recovery = Some(updated.clone());
         let what = format!("the data loss of recovery {}: {}", updated.hash, updated.loss_bound);
         return Some(take(Step::Record { what }, &updated));
+    }
+    let doubtful_tail = archived::doubtful_tail(view, journal, listed, survivor);
+    if doubtful_tail != decision.doubtful_tail {
+        journal.recovery = Some(RecoveryDecision {
+            doubtful_tail,
+            ..decision.clone()
+        });
+        let what = format!(
+            "for recovery {} which writes of {} are confirmed",
+            decision.hash, survivor.name
+        );
+        return Some(take(Step::Record { what }, decision));
     }
     let step = Step::RecoverQuorum {
         survivor: view.member_ref(survivor),
@@ -125,7 +136,8 @@ fn resume_recovered(
         StoreCheck::Due { accepted } => archived::compare(view, journal, decision, recovered, accepted)
             .unwrap_or_else(|| start_alone(view, journal, decision, recovered)),
         StoreCheck::Newer(new) => {
-            let survivor = archived::recovered_revision(view, recovered).map(|revision| Survivor::Intact { revision });
+            let survivor = archived::recovered_revision(view, recovered)
+                .map(|revision| archived::confirmed(revision, decision.doubtful_tail));
             match view.member(&new.member) {
                 None if stores::has_alternative(view, journal, new, survivor) => archived::record(
                     journal,

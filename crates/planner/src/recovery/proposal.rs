@@ -99,6 +99,7 @@ impl Proposal {
             basis: String::new(),
             hung: Vec::new(),
             dropped_entries: None,
+            doubtful_tail: None,
             request: None,
         };
         Proposal {
@@ -138,7 +139,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
     let addition = if complete {
         archived::Addition::default()
     } else {
-        archived::addition(view, journal, revision)?
+        archived::addition(view, journal, revision, None)?
     };
     let plan = format!(
         "{choice}, then replace the others{}; evidence: {}",
