@@ -177,6 +177,7 @@ struct World {
     /// What the archive adds to a backup.
     archive: Option<crate::continuous::Window>,
     is_store_down: bool,
+    has_no_room: bool,
 }
 
 const START: Timestamp = Timestamp::from_seconds(1_800_000_000);
@@ -224,6 +225,7 @@ impl World {
             no_backups: false,
             archive: None,
             is_store_down: false,
+            has_no_room: false,
         }
     }
 

@@ -12,6 +12,7 @@ use crate::operators::OperatorDeployment;
 use crate::run::run_with;
 use crate::script::{self, script_error};
 use crate::world::{self, State, World};
+use quorate::operator::runtime::kubernetes::surveys::SURVEY;
 use quorate::system::clock;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -140,7 +141,10 @@ pub fn share_schedule(clusters: usize) -> Result<usize, Vec<Violation>> {
             clock::sleep(TICK / 4).await;
             let state = world.lock();
             let is_running = |pod: &Value| {
-                pod["metadata"]["labels"]["quorate.dev/role"] != "member" && text(pod, "/status/phase") == "Pending"
+                let labels = &pod["metadata"]["labels"];
+                labels["quorate.dev/role"] != "member"
+                    && labels[SURVEY].is_null()
+                    && text(pod, "/status/phase") == "Pending"
             };
             let running = state
                 .store

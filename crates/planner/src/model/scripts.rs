@@ -303,6 +303,8 @@ impl Script {
             }
             "store-down" => self.world.is_store_down = on,
             "no-backups" => self.world.no_backups = on,
+            "no-room" => self.world.has_no_room = on,
+            "acknowledge" if !rest.is_empty() => self.world.spec.recovery.acknowledged = vec![rest[0].into()],
             "acknowledge" => {
                 let Some(Next::Blocked {
                     reason: Reason::RecoveryRequired { hash, .. },

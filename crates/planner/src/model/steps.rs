@@ -33,6 +33,7 @@ impl World {
                 create: CreateMode::Restored { data, .. },
                 ..
             } if data.backup().is_some_and(|name| self.unusable.contains(&name)) => return Err(UNUSABLE.into()),
+            Step::CreateMember { .. } if self.has_no_room => return Err("the quota is exceeded".into()),
             Step::CreateMember { name, create } => self.create(name, create),
             Step::StartMember { member, start } => self.start(member, start)?,
             Step::StopMember { member } => {

@@ -139,6 +139,11 @@ pub(super) fn recovered_revision(view: &ClusterView<'_>, recovered: &Member) -> 
     (parent.cluster_id == Some(id.to_string())).then_some(parent.revision)
 }
 
+/// The hash whose approval gives up the later writes, in case they cannot be restored, for example for lack of room.
+pub(super) fn waiver(decision: &RecoveryDecision) -> String {
+    short_hash(&format!("{} without later writes", decision.hash))
+}
+
 /// Records a new state of the comparison.
 pub(super) fn record(journal: &mut Journal, decision: &RecoveryDecision, check: StoreCheck, what: &str) -> Next {
     let mut decision = decision.clone();
@@ -199,7 +204,10 @@ pub(super) fn compare(
     };
     let what = format!("a store has more than {}: {plan}", recovered.name);
     let decision = RecoveryDecision {
-        plan,
+        plan: format!(
+            "{plan}. If that restore cannot finish, set spec.recovery.acknowledge to {} to continue without those writes",
+            waiver(decision)
+        ),
         loss_bound,
         ..decision.clone()
     };

@@ -139,6 +139,15 @@ fn resume_recovered(
             let survivor = archived::recovered_revision(view, recovered)
                 .map(|revision| archived::confirmed(revision, decision.doubtful_tail));
             match view.member(&new.member) {
+                None if view.spec.recovery.acknowledged.contains(&archived::waiver(decision)) => {
+                    let what = format!("{} continues without the later writes, as approved", recovered.name);
+                    let decision = RecoveryDecision {
+                        plan: what.clone(),
+                        loss_bound: format!("the writes that only the stores have, and {}", decision.loss_bound),
+                        ..decision.clone()
+                    };
+                    archived::record(journal, &decision, StoreCheck::Done, &what)
+                }
                 None if stores::has_alternative(view, journal, new, survivor) => archived::record(
                     journal,
                     decision,
@@ -146,6 +155,11 @@ fn resume_recovered(
                     "the restore of the newer writes keeps failing",
                 ),
                 None => create(journal, decision, new),
+                // It has not served yet, and the survivor is still there.
+                Some(restored) if is_gone(restored) && restored.volume.recovering.is_some() => {
+                    let what = format!("the data of {} is lost", restored.name);
+                    archived::record(journal, decision, StoreCheck::default(), &what)
+                }
                 Some(restored) => start_alone(view, journal, decision, restored),
             }
         }

@@ -12,7 +12,6 @@ use super::names::{CLUSTER_UID, MEMBER, Names};
 use super::pods::is_member;
 use super::record::state_of;
 use super::{Failure, KubernetesObserver, apply};
-use crate::planner::journal::RecoverySource;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSchedulingGate};
 use kube::ResourceExt;
 use kube::api::{Api, Patch};
@@ -65,8 +64,12 @@ impl KubernetesObserver {
             return;
         };
         let journal = &record.journal;
+        let replacement = journal
+            .recovery
+            .as_ref()
+            .and_then(|decision| decision.from.replacement());
         let is_decided = |name: &String| {
-            matches!(journal.recovery.as_ref().map(|decision| &decision.from), Some(RecoverySource::Replacement(new)) if new.member == *name)
+            replacement.is_some_and(|new| new.member == *name)
                 || journal
                     .bootstrap
                     .as_ref()
