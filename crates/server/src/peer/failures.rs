@@ -39,21 +39,17 @@ impl Failures {
     {
         let mut urls: Vec<&String> = urls.iter().collect();
         urls.sort_by_cached_key(|url| self.0.lock().iter().position(|failed| failed == *url));
-        let mut last_error = None;
-        for url in urls {
-            let mut attempt = Attempt {
-                failures: self,
-                url: Some(url),
-            };
-            match call(url).await {
-                Ok(response) => {
-                    attempt.url = None;
-                    return Ok(response);
-                }
-                Err(error) => last_error = Some(error),
+        let (first, others) = urls.split_first().ok_or_else(|| io::Error::other("the peer has no URLs"))?;
+        let mut attempt = Attempt { failures: self, url: Some(first) };
+        let mut result = call(first).await;
+        attempt.url.take_if(|_| result.is_ok());
+        // Their failures do not count, because the first URL may have left them no time.
+        for url in others {
+            if result.is_err() {
+                result = call(url).await;
             }
         }
-        Err(last_error.unwrap_or_else(|| io::Error::other("the peer has no URLs")))
+        result
     }
 }
 
@@ -77,5 +73,19 @@ mod tests {
         };
         let results = ["a", "a", "a", "b", "b"].map(call_with_dead);
         assert_eq!(results, [None, Some("b"), Some("b"), None, Some("a")]);
+    }
+
+    #[test]
+    fn url_that_was_left_no_time_comes_first_in_the_next_call() {
+        let (failures, urls) = (Failures::default(), ["a".to_owned(), "b".to_owned()]);
+        let times_out = failures.try_each(&urls, |url| async move {
+            match url {
+                "a" => Err(io::ErrorKind::TimedOut.into()),
+                _ => std::future::pending::<io::Result<()>>().await,
+            }
+        });
+        assert!(times_out.now_or_never().is_none());
+        let next = failures.try_each(&urls, |url| async move { Ok(url) });
+        assert_eq!(next.now_or_never().unwrap().unwrap(), "b");
     }
 }
