@@ -39,8 +39,13 @@ impl Failures {
     {
         let mut urls: Vec<&String> = urls.iter().collect();
         urls.sort_by_cached_key(|url| self.0.lock().iter().position(|failed| failed == *url));
-        let (first, others) = urls.split_first().ok_or_else(|| io::Error::other("the peer has no URLs"))?;
-        let mut attempt = Attempt { failures: self, url: Some(first) };
+        let (first, others) = urls
+            .split_first()
+            .ok_or_else(|| io::Error::other("the peer has no URLs"))?;
+        let mut attempt = Attempt {
+            failures: self,
+            url: Some(first),
+        };
         let mut result = call(first).await;
         attempt.url.take_if(|_| result.is_ok());
         // Their failures do not count, because the first URL may have left them no time.
