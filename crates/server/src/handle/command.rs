@@ -123,6 +123,10 @@ impl CommandSignal {
         self.is_set.swap(false, Ordering::AcqRel);
     }
 
+    pub fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::SeqCst)
+    }
+
     /// Wakes the task without a command.
     pub fn wake(&self) {
         self.notify.notify_one();

@@ -1,4 +1,4 @@
-//! Idle connections to other members, so that a lease keep-alive that is forwarded to the leader does not pay for a new
+//! Idle connections to other members, so that forwarded renewals, probes and version checks do not pay for a new
 //! connection and TLS handshake.
 //!
 //! Invariants:
@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 
 use super::protocol::PeerBody;
 
-/// Less than etcd's ConnReadTimeout of 5 s.
-const IDLE_MAX: Duration = Duration::from_secs(3);
+/// Less than etcd's ConnReadTimeout of 5 s, and more than the interval of probes and version checks.
+const IDLE_MAX: Duration = Duration::from_millis(4500);
 const CONNECTIONS_PER_URL_MAX: usize = 128;
 
 #[derive(Debug)]

@@ -58,7 +58,8 @@ impl PeerClient {
     }
 
     pub async fn fetch_versions(&self, urls: &[String]) -> io::Result<Versions> {
-        let response = self.call_any(urls, Method::GET, "/version", &[], Bytes::new()).await?;
+        let call = |url| self.call_pooled(Method::GET, url, "/version", &[], Bytes::new());
+        let response = self.failures.try_each(urls, call).await?;
         let json: Value = serde_json::from_slice(response.body()).map_err(io::Error::other)?;
         let text = |name: &str| json[name].as_str().unwrap_or_default().to_owned();
         Ok(Versions {

@@ -32,18 +32,20 @@ pub(super) fn run(run_loop: RunLoop, signal: &Arc<CommandSignal>, runtime: &Hand
     }));
     runtime.spawn(handle_commands(state.clone(), signal.clone(), thread::current()));
     let ended = loop {
-        let next_tick = {
+        let (has_more, next_tick) = {
             let mut state = state.lock().expect("the task of the run loop has panicked");
-            state.run_round();
+            let has_more = state.run_round();
             if let Some(end) = state.end.take()
                 && let Some(run_loop) = state.run_loop.take()
             {
                 break (run_loop, end);
             }
-            state.next_tick()
+            (has_more, state.next_tick())
         };
-        // There may be more to do, or the task has found the run loop in use.
-        signal.wake();
+        // The signal stays set if the task has found the run loop in use.
+        if has_more || signal.is_set() {
+            signal.wake();
+        }
         thread::park_timeout(next_tick.saturating_duration_since(Instant::now()));
     };
     // The task ends as well.
@@ -58,9 +60,9 @@ async fn handle_commands(state: Arc<Mutex<State>>, signal: Arc<CommandSignal>, o
         while has_more {
             // Connections that have received requests add them to the same round.
             yield_now().await;
-            signal.reset();
             has_more = match state.try_lock() {
                 Ok(mut state) if state.run_loop.is_some() => {
+                    signal.reset();
                     let has_more = state.run_round();
                     if state.end.is_some() {
                         owner.unpark();

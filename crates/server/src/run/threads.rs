@@ -201,6 +201,7 @@ pub(super) fn start_database_writer(
 pub(super) struct WatchThread {
     /// Dropped to stop the thread.
     running: mpsc::Sender<()>,
+    wake: Arc<dyn watch::Notify>,
     thread: JoinHandle<()>,
 }
 
@@ -217,7 +218,8 @@ impl WatchThread {
     pub fn start(hub: WatchHub<RealDisk>, clock: Instant) -> io::Result<WatchThread> {
         let (running, stopped) = mpsc::channel();
         let (wake, woken) = mpsc::sync_channel(1);
-        hub.set_driver(Arc::new(WakeSender(wake)));
+        let wake = Arc::new(WakeSender(wake));
+        hub.set_driver(wake.clone());
         let thread = spawn("watches", move || {
             loop {
                 let status = hub.step(clock.elapsed(), watch::StepBudget::default());
@@ -233,11 +235,12 @@ impl WatchThread {
                 }
             }
         })?;
-        Ok(WatchThread { running, thread })
+        Ok(WatchThread { running, wake, thread })
     }
 
     pub fn stop(self) {
         drop(self.running);
+        self.wake.notify();
         self.thread.join().ok();
     }
 }

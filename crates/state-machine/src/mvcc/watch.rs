@@ -13,7 +13,7 @@
 //!
 //! ```text
 //! notify (each transaction)  -> synced watchers   -> queue of their stream -> WatchStream::pop
-//! step (each 100 ms, sooner) -> the same, for transactions with many events or watchers
+//! step (when notified)       -> the same, for transactions with many events or watchers
 //!                            -> unsynced watchers -> the same, until they have caught up
 //! ```
 
@@ -46,8 +46,8 @@ use crate::error::Error;
 use crate::lease::Uptime;
 use queue::Queue;
 
-/// Interval of [`WatchHub::step`] if there is no other reason to call it; the same as etcd's.
-const STEP_PERIOD: Uptime = Uptime::from_millis(100);
+/// Interval of [`WatchHub::step`] if there is no other reason to call it. All work notifies the driver, so this is only a safeguard.
+const STEP_PERIOD: Uptime = Uptime::from_secs(1);
 /// The progress notifications of many streams share a step.
 const STEP_PERIOD_MIN: Uptime = Uptime::from_millis(10);
 

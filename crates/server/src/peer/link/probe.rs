@@ -20,7 +20,9 @@ pub(super) async fn run(state: Arc<LinkState>) {
         if let Some(url) = state.url() {
             let started = Instant::now();
             let client = &state.shared.client;
-            let response = client.call(Method::GET, &url, "/raft/probing", &[], Bytes::new()).await;
+            let response = client
+                .call_pooled(Method::GET, &url, "/raft/probing", &[], Bytes::new())
+                .await;
             if response.is_ok_and(|response| response.status() == StatusCode::OK) {
                 recent.push_back(started.elapsed());
                 if recent.len() > AVERAGED_PROBES {

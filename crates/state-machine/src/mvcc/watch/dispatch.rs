@@ -66,6 +66,7 @@ impl<D: Disk> Backlog<D> {
 
     pub(super) fn wake_consumers(&self) {
         self.wakes_consumers.store(true, Ordering::Release);
+        self.notify_driver();
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -93,6 +94,10 @@ impl<D: Disk> Backlog<D> {
 
     fn push(&self, changes: Changes) {
         self.queue.lock().open.push(changes);
+        self.notify_driver();
+    }
+
+    fn notify_driver(&self) {
         if let Some(driver) = &*self.driver.lock() {
             driver.notify();
         }

@@ -147,6 +147,9 @@ impl Watchers {
         self.next_stream += 1;
         let due = now + options.progress_interval;
         let queue = Arc::new(Queue::new(options, consumer));
+        if self.next_progress().is_none_or(|next| due < next) {
+            self.driver.notify();
+        }
         self.timers.insert((due, id));
         let stream = Stream {
             queue: queue.clone(),
