@@ -2,6 +2,7 @@
 
 mod world;
 
+use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use proto::raftpb::{ConfChange, ConfChangeType};
 use replica::Input;
 use world::World;
@@ -80,4 +81,40 @@ fn change_waits_for_a_leader_unless_it_is_cancelled() {
             if is_cancelled { 3 } else { 2 }
         );
     }
+}
+
+#[test]
+fn change_does_not_block_a_follower_that_waits_for_its_disk() {
+    let mut world = World::new(3, 1, |_| {});
+    let leader = world.elect();
+    let followers: Vec<u64> = world.ids().into_iter().filter(|id| *id != leader).collect();
+    let (slow, victim) = (followers[0], followers[1]);
+    world.must_put(leader, "k", "kept");
+    world.ticks(3);
+    world.nodes[&slow].disk.set_cold(true);
+    let put = PutRequest {
+        key: "k".into(),
+        ignore_value: true,
+        ..PutRequest::default()
+    };
+    let request = InternalRaftRequest {
+        put: Some(put),
+        ..Default::default()
+    };
+    world.propose(leader, request);
+    let id = remove(&mut world, leader, victim);
+    world.ticks(3);
+    assert!(world.node(leader).configured[&id].is_ok());
+    assert_eq!(world.node(slow).replica.members().len(), 3, "its entries wait for the read");
+
+    // It would count votes in the previous configuration.
+    let term = world.node(slow).replica.term();
+    world.cut.insert(leader);
+    world.ticks(40);
+    assert_eq!(world.node(slow).replica.term(), term);
+    world.cut.clear();
+
+    world.node(slow).prefetch.take().expect("the entry waits").run();
+    world.feed(slow, Input::Prefetched);
+    assert_eq!(world.node(slow).replica.members().len(), 2);
 }

@@ -10,8 +10,8 @@
 //! Invariants:
 //! - A round decides first and applies then. Everything that was decided is carried out before entries are applied here: followers that do not
 //!   hear from their leader elect another. For the same reason, a long entry is applied over several rounds.
-//! - A member that does not lead applies a membership change before it sends anything that was decided after it, so that votes are counted
-//!   in the right configuration.
+//! - A membership change is applied in its turn, like any entry. Votes are still counted in the right configuration, because raft does not
+//!   campaign while a committed change is not applied.
 //! - Within a round, outputs come in this order: jobs for the log, changes of members and leader, messages; then, after applying, reads,
 //!   results and commits of the database.
 
@@ -89,7 +89,7 @@ impl<D: Disk> Replica<D> {
         }
         self.send_confirmation_request(now)?;
         if self.raft.has_ready() {
-            self.handle_ready(now)?;
+            self.handle_ready()?;
         }
         self.update_leader(now);
         self.update_evidence(now);
@@ -109,7 +109,7 @@ impl<D: Disk> Replica<D> {
         self.commit_if_due(now)
     }
 
-    fn handle_ready(&mut self, now: Uptime) -> Result<(), Fatal> {
+    fn handle_ready(&mut self) -> Result<(), Fatal> {
         let ready = self.raft.ready()?;
         for read in &ready.read_states {
             self.reads.confirm(&read.request_ctx, read.index);
@@ -120,15 +120,11 @@ impl<D: Disk> Replica<D> {
         }
         self.lease_entries.append(&ready.entries);
         self.proposals.observe_committed(&ready.committed_entries);
-        let mut changes_members = false;
         let mut vote_requests: Vec<Message> = Vec::new();
         for message in ready.messages {
             match message.to {
                 raft::LOCAL_APPEND_THREAD => self.persist(message)?,
-                raft::LOCAL_APPLY_THREAD => {
-                    changes_members |= message.entries.iter().any(|entry| entry.r#type != 0);
-                    self.apply_queue.push_back(ApplyTask::new(message));
-                }
+                raft::LOCAL_APPLY_THREAD => self.apply_queue.push_back(ApplyTask::new(message)),
                 _ if message.r#type() == MessageType::MsgSnap => self.snapshots.to_send.push(message),
                 _ if message.r#type() == MessageType::MsgVote && !mutant::planted(Bug::RequestVotesBeforeSync) => {
                     vote_requests.push(message)
@@ -144,9 +140,6 @@ impl<D: Disk> Replica<D> {
                 responses: vote_requests,
                 ..PersistJob::default()
             });
-        }
-        if changes_members && !self.is_leader() {
-            self.apply_entries(usize::MAX, now)?;
         }
         Ok(())
     }

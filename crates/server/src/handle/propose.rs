@@ -177,14 +177,11 @@ impl Handle {
             handle: self,
             id: Some(change.id),
         };
-        let Some(members) = self
-            .reply_in_time(|reply| Command::ProposeConfChange { change, reply })
-            .await
-        else {
-            self.shared.status.proposals_failed.fetch_add(1, Ordering::Relaxed);
-            // etcd has no timeout of its own here, and waits until the client's deadline.
-            return Err(Error::DeadlineExceeded);
-        };
+        let (reply, response) = tokio::sync::oneshot::channel();
+        // If the run loop has ended, dropping the command is the response.
+        self.send(Command::ProposeConfChange { change, reply }).ok();
+        // As in etcd, only the client ends the wait. Clients retry after a timeout, and would be told that the member exists.
+        let members = response.await.unwrap_or(Err(Error::Stopped));
         cancel.id = None;
         members.inspect_err(|error| self.count_failed_proposal(error))
     }
