@@ -24,6 +24,7 @@ use crate::listener::Connection;
 use crate::metadata::Metadata;
 pub use password::Passwords;
 pub use tokens::Tokens;
+pub(crate) use tokens::index_of as token_index;
 
 /// On whose behalf a request is made.
 #[derive(Debug, Clone)]

@@ -309,12 +309,18 @@ impl RunLoop {
         let refuses = if is_removed {
             Refusal::Everything
         } else if is_draining || (stalled && !self.replica.is_leader() && self.replica.leader() != 0) {
-            Refusal::AllButRenewals
+            let applied = self.replica.applied();
+            Refusal::AllButRenewals { applied }
         } else {
             Refusal::Nothing
         };
-        let refuses_clients = &self.shared.refuses_clients;
-        refuses_clients.send_if_modified(|current| std::mem::replace(current, refuses) != refuses);
+        self.shared.refuses_clients.send_if_modified(|current| {
+            let is_new = std::mem::discriminant(current) != std::mem::discriminant(&refuses);
+            if is_new {
+                *current = refuses;
+            }
+            is_new
+        });
         self.elect_early(now)?;
         if now.duration_since(self.last_sweep) > SWEEP_INTERVAL {
             self.last_sweep = now;

@@ -83,7 +83,7 @@ impl Tokens {
 }
 
 /// The index of the entry that created a simple token.
-pub(super) fn index_of(token: &str) -> Option<u64> {
+pub fn index_of(token: &str) -> Option<u64> {
     let (_, index) = token.split_once('.')?;
     index.parse().ok()
 }

@@ -80,7 +80,7 @@ where
             .as_mut()
             .map_or(Refusal::Nothing, |refuses| *refuses.borrow_and_update())
     };
-    if current_refusal() == Refusal::AllButRenewals {
+    if matches!(current_refusal(), Refusal::AllButRenewals { .. }) {
         tokio::time::sleep(refusal::ACCEPT_DELAY).await;
     }
     let refusal = current_refusal();
@@ -123,7 +123,7 @@ where
         };
         match connection.refusal {
             Refusal::Nothing => continue,
-            Refusal::AllButRenewals => connection.http.shut_down(),
+            Refusal::AllButRenewals { .. } => connection.http.shut_down(),
             Refusal::Everything => connection.shut_down(),
         }
         if let Ok(result) = tokio::time::timeout(options.grace_period, poll_fn(|cx| connection.poll(cx))).await {
@@ -179,7 +179,8 @@ struct OpenRequest {
     /// `None` without a body.
     body: Option<Arc<BodyQueue>>,
     credit: Arc<Credit>,
-    needs_disk: bool,
+    /// See [`refusal::needed_index`].
+    needed_index: u64,
     /// The head of the response was sent.
     has_head: bool,
 }
@@ -209,7 +210,10 @@ where
     /// Ends the calls with a task that need the disk, with the status `Unavailable`. Returns whether other streams are open.
     fn end_all_but_renewals(&mut self) -> bool {
         let open_streams = self.http.open_streams();
-        let ended: Vec<_> = self.requests.extract_if(|_, request| request.needs_disk).collect();
+        let ended: Vec<_> = self
+            .requests
+            .extract_if(|_, request| self.refusal.covers(request.needed_index))
+            .collect();
         let headers = tonic::Status::unavailable(Error::Timeout.to_string()).into_http::<()>();
         let headers = headers.headers();
         for &(stream, ref request) in &ended {
@@ -332,7 +336,8 @@ where
         match event {
             // Clients retry a refused stream on another connection.
             Event::Request { stream, .. }
-                if self.refusal == Refusal::AllButRenewals && refusal::needs_disk(self.http.request()) =>
+                if matches!(self.refusal, Refusal::AllButRenewals { .. })
+                    && self.refusal.covers(refusal::needed_index(self.http.request())) =>
             {
                 self.http.shut_down();
                 self.http.reset(stream, ErrorCode::RefusedStream);
@@ -388,7 +393,7 @@ where
             _task: AbortOnDropHandle::new(tokio::spawn(response)),
             body,
             credit,
-            needs_disk: refusal::needs_disk(self.http.request()),
+            needed_index: refusal::needed_index(self.http.request()),
             has_head: false,
         };
         self.requests.insert(stream, request);

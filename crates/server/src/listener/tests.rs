@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::Empty;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -95,4 +96,36 @@ async fn refuses_and_accepts_clients() {
     assert!(!connect(port).await.1.is_empty());
     stop.send_replace(true);
     serving.await.unwrap();
+}
+
+#[tokio::test]
+async fn stalled_member_refuses_renewals_with_a_token_that_it_has_not_applied() {
+    let listener = bind("http://127.0.0.1:0").unwrap();
+    let port = listener.port().unwrap();
+    let refuses = watch::Sender::new(Refusal::AllButRenewals { applied: 7 });
+    let stop = watch::Sender::new(false);
+    let options = HttpOptions {
+        refuses: Some(refuses.subscribe()),
+        ..HttpOptions::default()
+    };
+    tokio::spawn(serve(listener, None, options, Arc::default(), stop.subscribe(), |_| {
+        Services {
+            requests: hyper::service::service_fn(async |_| {
+                Ok::<_, Infallible>(http::Response::new(Empty::<Bytes>::new()))
+            }),
+            calls: None,
+        }
+    }));
+    for (token, is_served) in [("simple.7", true), ("signed.e30.c2ln", true), ("simple.8", false)] {
+        let stream = TokioIo::new(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
+        let (mut client, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
+            .await
+            .unwrap();
+        tokio::spawn(connection);
+        let request = http::Request::post("http://member/etcdserverpb.Lease/LeaseKeepAlive")
+            .header("content-type", "application/grpc")
+            .header("token", token);
+        let response = client.send_request(request.body(Empty::<Bytes>::new()).unwrap()).await;
+        assert_eq!(response.is_ok(), is_served, "{token}: {response:?}");
+    }
 }

@@ -17,15 +17,38 @@ pub enum Refusal {
     #[default]
     Nothing,
     /// Its disk hangs while another member leads, or it may be about to be removed. Lease renewals need no disk, and their clients may know no other endpoint.
-    AllButRenewals,
+    AllButRenewals {
+        /// The index that it had applied when it started to refuse calls.
+        applied: u64,
+    },
     /// It was removed.
     Everything,
 }
 
-/// Whether a request is a call that [`Refusal::AllButRenewals`] refuses.
-pub(super) fn needs_disk(head: &RequestHead) -> bool {
+impl Refusal {
+    /// Whether a request with this [`needed_index`] is refused.
+    pub(super) fn covers(self, needed_index: u64) -> bool {
+        match self {
+            Refusal::Nothing => false,
+            Refusal::AllButRenewals { applied } => needed_index > applied,
+            Refusal::Everything => true,
+        }
+    }
+}
+
+/// The log index that a member must have applied to serve a request. Only gRPC calls need the log, and a renewal needs only the entry
+/// that created its simple token.
+pub(super) fn needed_index(head: &RequestHead) -> u64 {
     let kind = head.get("content-type");
-    kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) && head.path != KEEP_ALIVE_PATH
+    if !kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
+        return 0;
+    }
+    if head.path != KEEP_ALIVE_PATH {
+        return u64::MAX;
+    }
+    let token = head.get("token").or_else(|| head.get("authorization"));
+    let token = token.and_then(|token| std::str::from_utf8(token).ok());
+    token.and_then(crate::auth::token_index).unwrap_or(0)
 }
 
 /// Waits for the next change.
