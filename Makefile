@@ -15,11 +15,11 @@ FIRST_SEED = $(or $(SEED),$(shell date +%s))
 
 # The main job: install, create, lose a volume, scale, lose quorum, back up continuously to S3, restore.
 KUBE_SHORT = install quick-start volume-deleted scale acknowledged quorum-lost continuous rbac
-SUITES ?= ci simulate-operator schema-edits mutants fuzz powercuts e2e-local e2e-stores e2e-kube e2e-gitops e2e-kubernetes-store e2e-dockerfile \
+SUITES ?= ci simulate-operator simulate-accidents schema-edits mutants fuzz powercuts e2e-local e2e-stores e2e-kube e2e-gitops e2e-kubernetes-store e2e-dockerfile \
   e2e-install life life-kube life-model overload chaos bad-days conformance
 
 .PHONY: ci test-all list-suites schema-edits e2e-dockerfile e2e-install \
-  help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-fleet simulate-upgrade mutants fuzz powercuts \
+  help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model overload chaos bad-days bench bench-size large conformance
 
 help: ## list the targets
@@ -65,6 +65,9 @@ simulate: ## run the server simulator (SEEDS=2000, or MINUTES=480)
 
 simulate-operator: ## run the operator simulator: every fault in every scenario (EVERY=10 for a tenth, LIMIT=1200 seconds)
 	cargo run --profile explore -p simulator-operator -- explore $(or $(EVERY),1) $(or $(LIMIT),86400)
+
+simulate-accidents: ## run the operator simulator with combined accidents and little room (SEEDS=2000, SEED=)
+	cargo run --profile explore -p simulator-operator -- --accidents --from $(FIRST_SEED) --seeds $(SEEDS)
 
 simulate-fleet: ## run the operator simulator with 100 and 1,000 clusters that lose a tenth of their nodes
 	cargo run --profile explore -p simulator-operator -- fleet

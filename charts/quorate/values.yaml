@@ -23,8 +23,9 @@ etcdRepository: registry.k8s.io/etcd
 # Pull secrets for the operator's image, for example [{name: registry}].
 imagePullSecrets: []
 
-# Number of operator pods. One is the leader, the others are standbys. More than one needs leaderElection.
-replicas: 1
+# Number of operator pods. One is the leader, the others are standbys, on other nodes if possible. More than one needs leaderElection.
+# Default: 2, or 1 without leaderElection.
+replicas: null
 
 # Use a Lease for leader election. Without it, an update stops the old operator before it starts the new one.
 leaderElection: true
@@ -91,7 +92,7 @@ podSecurityContext:
 podLabels: {}
 podAnnotations: {}
 
-# Scheduling of the operator's pods.
+# Scheduling of the operator's pods. Without podAntiAffinity, they prefer different nodes.
 nodeSelector: {}
 tolerations: []
 affinity: {}

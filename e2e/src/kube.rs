@@ -34,6 +34,7 @@ mod many_clusters;
 mod monitoring;
 mod names;
 mod node_loss;
+mod node_upgrade;
 mod noisy_tenant;
 mod operator;
 mod platforms;
@@ -198,6 +199,8 @@ enum Case {
     NodeOutOfService,
     /// Two nodes are drained one after the other
     Drain,
+    /// With a spare node, every node is drained and restarted in turn. Runs only if it is named
+    NodeUpgrade,
     /// Every acknowledged write of the writer exists
     Acknowledged,
     /// Two of three nodes are lost for good
@@ -420,6 +423,7 @@ async fn run_on_main(case: Case, cluster: &Cluster, load: &Load) -> anyhow::Resu
         Case::AllPodsDeleted => repair::all_pods_deleted(cluster, load).await,
         Case::Resources => rollout::resources(cluster, load).await,
         Case::BadImage => rollout::bad_image(cluster, load).await,
+        Case::NodeUpgrade => node_upgrade::drain_all(cluster, load).await,
         Case::Drain => rollout::drain(cluster, load).await,
         Case::Hibernate => scale::hibernate(cluster, load).await,
         Case::OptionalObjects => rollout::optional_objects(cluster).await,
@@ -447,7 +451,8 @@ pub async fn suite(options: &Options) -> anyhow::Result<bool> {
     if !options.running {
         let start = Instant::now();
         k8s.script(&["down"], Duration::from_secs(120)).await?;
-        k8s.script(&["up", "3"], Duration::from_secs(400)).await?;
+        let nodes = if options.cases.contains(&Case::NodeUpgrade) { "4" } else { "3" };
+        k8s.script(&["up", nodes], Duration::from_secs(400)).await?;
         println!("    Kubernetes: {:.0} s", start.elapsed().as_secs_f64());
         for image in ["quorate.tar", "quorate-server.tar"] {
             let archive = options.images.join(image);
@@ -488,7 +493,7 @@ impl Options {
         };
         let cases = Case::value_variants().iter().copied();
         cases.filter(move |case| {
-            let is_default = self.cases.is_empty() && !matches!(case, Case::Gitops | Case::ManyAtRest);
+            let is_default = self.cases.is_empty() && !matches!(case, Case::Gitops | Case::NodeUpgrade | Case::ManyAtRest);
             (is_default || self.cases.contains(case) || is_required(case)) && !self.without.contains(case)
         })
     }

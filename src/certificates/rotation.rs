@@ -1,7 +1,7 @@
 //! Rotation of CAs and renewal of the certificates that they signed.
 //!
 //! Invariant: a new CA is trusted everywhere before it signs anything, and an old one stays trusted until nothing that
-//! it signed is in use.
+//! it signed is in use. An expired CA protects no connection, so nothing waits for it.
 
 use std::time::{Duration, SystemTime};
 
@@ -44,12 +44,15 @@ impl CertificateAuthority {
     /// while the next CA is distributed, or uses a certificate signed by `current` afterwards. Returns whether the CA
     /// has changed and must be stored.
     pub fn advance(&mut self, name: &str, policy: &Policy, now: SystemTime, ready: bool) -> Result<bool, Error> {
+        if self.replace_expired(name, policy, now)? {
+            return Ok(true);
+        }
         match self.stage() {
             RotationStage::Stable => {
                 let end = expiry(&self.current.certificate, name)?;
                 let is_due = match policy.first_ca {
                     FirstCa::Replaced if self.generation == 1 => true,
-                    FirstCa::Kept if self.generation == 1 => now >= end,
+                    FirstCa::Kept if self.generation == 1 => false,
                     FirstCa::Own | FirstCa::Kept | FirstCa::Replaced => now + policy.ca_renew_before >= end,
                 };
                 if !is_due {
@@ -71,6 +74,30 @@ impl CertificateAuthority {
                 self.previous = None;
                 self.generation += 1;
             }
+        }
+        Ok(true)
+    }
+
+    /// Replaces a current or next CA that has expired, because no handshake with it can succeed. Returns whether there was one.
+    fn replace_expired(&mut self, name: &str, policy: &Policy, now: SystemTime) -> Result<bool, Error> {
+        let has_expired = |ca: &Identity| expiry(&ca.certificate, name).map(|end| end <= now);
+        let is_next_expired = self.next.as_ref().map(has_expired).transpose()? == Some(true);
+        let is_current_expired = has_expired(&self.current)?;
+        if !is_next_expired && !is_current_expired {
+            return Ok(false);
+        }
+        let next = match self.next.take() {
+            Some(next) if !is_next_expired => next,
+            _ => {
+                self.generation += 1;
+                create_ca(name, policy.ca_validity, now)?
+            }
+        };
+        if is_current_expired {
+            // It stays trusted for members whose clocks are behind.
+            self.previous = Some(std::mem::replace(&mut self.current, next).certificate);
+        } else {
+            self.next = Some(next);
         }
         Ok(true)
     }
@@ -229,6 +256,32 @@ mod tests {
         assert!(trust.advance("ca", &policy, late, true).expect("advance the rotation"));
         assert_eq!((trust.stage(), trust.generation), (RotationStage::Stable, 3));
         assert!(!trust.bundle().contains(&old));
+    }
+
+    #[test]
+    fn expired_cas_are_replaced_without_waiting_for_members() {
+        let short = Policy {
+            ca_validity: Duration::from_secs(120),
+            ..Policy::default()
+        };
+        let (policy, start) = (Policy::default(), SystemTime::now());
+        for stages in 0..3 {
+            let mut trust = CertificateAuthority::create("ca", &short, start).expect("create a CA");
+            for _ in 0..stages {
+                assert!(trust.advance("ca", &short, start, true).expect("advance"));
+            }
+            let leaf = trust
+                .issue("a", &local(), Usage::Member, &short, start)
+                .expect("issue a certificate");
+            let now = start + DAY;
+            assert!(trust.advance("ca", &policy, now, false).expect("advance"));
+            assert!(trust.reason_to_renew(&leaf, &local(), &policy, now).is_some());
+            let renewed = trust
+                .issue("a", &local(), Usage::Member, &policy, now)
+                .expect("issue a certificate");
+            assert!(expiry(&renewed.certificate, "leaf").expect("read the expiry") > now + DAY);
+            assert!(!trust.advance("ca", &policy, now, false).expect("advance"));
+        }
     }
 
     #[test]

@@ -231,7 +231,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
         }
         // Without its certificates or its token key the process would not start. They are retried first.
         Next::Take {
-            step: Step::StartMember { .. },
+            step: Step::StartMember { .. } | Step::RestartMember { .. },
             ..
         } if !has_certificates => Ok(waiting(false, REQUEUE_SETTLED)),
         Next::Take { step, reason: why } => {
@@ -265,6 +265,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
                 ) => {
                     journal.note_unusable(data, defect, now);
                 }
+                (Err(Error::QuotaExceeded(error)), _) => journal.note_exceeded_quota(step, error, now),
                 (Err(error), _) => journal.note_failed(step, &error.to_string(), now),
             }
             memory.step(runtime, step, why, &result).await;

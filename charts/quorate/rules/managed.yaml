@@ -20,6 +20,10 @@
 - apiGroups: [""]
   resources: [pods/resize]
   verbs: [patch]
+# Whether the next pod of a member fits a full quota, before the current one is stopped.
+- apiGroups: [""]
+  resources: [resourcequotas]
+  verbs: [list]
 # Volumes. They have no owner: only the operator deletes them, and only as spec.storage and spec.deletionPolicy say.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]

@@ -6,7 +6,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.replicas }}
+  replicas: {{ kindIs "invalid" .Values.replicas | ternary (.Values.leaderElection | ternary 2 1) .Values.replicas }}
   {{- if not .Values.leaderElection }}
   # Nothing else keeps two operators from working at once.
   strategy: { type: Recreate }
@@ -123,6 +123,16 @@ spec:
       {{- with .Values.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- with .Values.affinity }}
-      affinity: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- $affinity := .Values.affinity | default dict }}
+      affinity:
+        {{- with $affinity }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- if not (hasKey $affinity "podAntiAffinity") }}
+        # A standby takes over when the node of the leader fails. On a single node, both pods run there.
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - weight: 100
+            podAffinityTerm:
+              topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "quorate.selector" . | nindent 18 }}
+        {{- end }}

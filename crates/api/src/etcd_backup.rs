@@ -34,6 +34,8 @@ use super::status::Condition;
     printcolumn(json_path = ".status.artifact.sizeBytes", name = "Size", type_ = "integer"),
     printcolumn(json_path = ".status.verified.time", name = "Verified", type_ = "date"),
     printcolumn(json_path = ".metadata.creationTimestamp", name = "Age", type_ = "date"),
+    printcolumn(json_path = ".status.conditions[?(@.status==\"False\")].reason", name = "Problem", type_ = "string"),
+    printcolumn(json_path = ".status.conditions[?(@.status==\"False\")].message", name = "Message", type_ = "string", priority = 1),
     validation = Rule::new("!has(self.spec.schedule) || self.metadata.name.size() <= 40")
         .message("metadata.name of a backup with a schedule may have at most 40 characters: the time is appended to the names of its backups")
 )]

@@ -42,9 +42,11 @@ use super::status::EtcdClusterStatus;
     printcolumn(json_path = ".status.quotaPercent", name = "DB%", type_ = "integer"),
     printcolumn(json_path = ".status.revision", name = "Revision", type_ = "integer"),
     printcolumn(json_path = ".status.phase", name = "Status", type_ = "string"),
+    printcolumn(json_path = ".status.conditions[?(@.type==\"BackupReady\")].reason", name = "Backups", type_ = "string"),
     printcolumn(json_path = ".status.plan.nextAction", name = "Next", type_ = "string", priority = 1),
     printcolumn(json_path = ".status.plan.blockedBy", name = "Blocked by", type_ = "string", priority = 1),
     printcolumn(json_path = ".metadata.creationTimestamp", name = "Age", type_ = "date"),
+    printcolumn(json_path = ".status.problem", name = "Problem", type_ = "string"),
     // Volumes that could not grow are still as large as before.
     validation = Rule::new("quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(self.status) && has(self.status.volumeSize) && quantity(string(self.spec.storage.size)).asApproximateFloat() >= double(self.status.volumeSize))")
         .message("storage.size cannot shrink: use the current size or a larger one (if the volumes could not grow, status.volumeSize is their size)"),
@@ -184,7 +186,7 @@ pub struct EtcdClusterSpec {
     /// What happens to the data when this object is deleted.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
-    /// Seconds after which a step is reported as stuck.
+    /// Seconds without progress after which the cluster is reported as stalled.
     #[serde(default = "defaults::progress_deadline")]
     #[schemars(range(min = 60))]
     pub progress_deadline_seconds: i32,
@@ -232,7 +234,8 @@ pub struct Storage {
     /// What happens to the volume of a member that was replaced or scaled in.
     #[serde(default)]
     pub reclaim_policy: ReclaimPolicy,
-    /// With `Retain`, how long the volume is kept. It is deleted afterwards, once the cluster is healthy.
+    /// With `Retain`, how long the volume is kept. It is deleted afterwards, once the cluster is healthy. Only the newest
+    /// `replicas` volumes are kept, but at least 3. Those from before a recovery or a restore do not count.
     #[serde(default = "defaults::retain_for")]
     pub retain_for: Duration,
 }
@@ -647,6 +650,18 @@ pub struct Repair {
     /// Time after which a member with lost or corrupt data is replaced.
     #[serde(default = "defaults::zero")]
     pub corrupt: Duration,
+    /// What happens to a member whose volume is bound to a node that is cordoned. `Replace` replaces it with one on another node before
+    /// it may be evicted, if a node has room. `Keep` is for nodes that only reboot: the member is evicted, and waits for its node.
+    #[serde(default)]
+    pub on_cordon: OnCordon,
+}
+
+/// What happens to a member on a cordoned node that its volume cannot leave.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum OnCordon {
+    #[default]
+    Replace,
+    Keep,
 }
 
 /// Whether members are replaced automatically.

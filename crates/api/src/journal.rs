@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::etcd_cluster as spec;
 use planner::journal::{
     BootstrapDecision, Defragmentation, Downgrade, Failure, Journal, KnownMember, LastLeader, LearnerProgress,
-    RecoveryDecision, RecoverySource, Setbacks, StoreCheck,
+    Progress, RecoveryDecision, RecoverySource, Setbacks, StoreCheck,
 };
 use planner::spec::{MinorVersion, Program};
 use planner::verification::Verification;
@@ -115,6 +115,9 @@ pub struct JournalRecord {
     /// The current step or wait and its start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_since: Option<NextActionRecord>,
+    /// The last progress toward the spec, while the cluster does not match it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress: Option<ProgressRecord>,
     /// Conditions with the time of their last change.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<ConditionRecord>,
@@ -289,6 +292,13 @@ pub struct NextActionRecord {
     pub at: i64,
 }
 
+/// The last progress toward a generation of the spec.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ProgressRecord {
+    pub generation: i64,
+    pub at: i64,
+}
+
 /// The last progress of a learner.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LearnerProgressRecord {
@@ -304,6 +314,9 @@ pub struct FailureRecord {
     pub count: i32,
     pub at: i64,
     pub error: String,
+    /// The quota that has rejected the step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shortage: Option<String>,
 }
 
 /// The last change of a condition.
@@ -422,9 +435,14 @@ impl From<&Journal> for JournalRecord {
                     step: f.step.clone(),
                     count: i32::try_from(f.count).unwrap_or(i32::MAX),
                     at: millis(f.at),
+                    shortage: f.shortage.map(|shortage| shortage.to_string()),
                     error: f.error.clone(),
                 })
                 .collect(),
+            progress: j.progress.map(|progress| ProgressRecord {
+                generation: progress.generation,
+                at: millis(progress.at),
+            }),
             next_since: j.next_since.as_ref().map(|(what, at)| NextActionRecord {
                 what: what.clone(),
                 at: millis(*at),
@@ -526,9 +544,14 @@ impl From<&JournalRecord> for Journal {
                     step: f.step.clone(),
                     count: u32::try_from(f.count).unwrap_or(0),
                     at: moment(f.at),
+                    shortage: f.shortage.as_ref().and_then(|shortage| shortage.parse().ok()),
                     error: f.error.clone(),
                 })
                 .collect(),
+            progress: t.progress.as_ref().map(|progress| Progress {
+                generation: progress.generation,
+                at: moment(progress.at),
+            }),
             next_since: t.next_since.as_ref().map(|s| (s.what.clone(), moment(s.at))),
             conditions: t
                 .conditions
@@ -806,7 +829,9 @@ mod tests {
                 count: 2,
                 at,
                 error: "busy".into(),
+                shortage: Some(planner::journal::Shortage::PodQuota),
             }],
+            progress: Some(Progress { generation: 2, at }),
             next_since: Some(("Settled".into(), at)),
             conditions: vec![("Available".into(), "True".into(), at)],
         };

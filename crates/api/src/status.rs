@@ -27,6 +27,9 @@ pub struct EtcdClusterStatus {
     /// `Connecting` until an external cluster responds, or `Refused` if the spec is invalid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
+    /// The most urgent problem that a condition reports, shortened to one line. For people.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
     /// Number of voting members.
     #[serde(default)]
     pub replicas: i32,
@@ -329,6 +332,7 @@ impl From<&Plan> for EtcdClusterStatus {
         EtcdClusterStatus {
             observed_generation: generation,
             phase: Some(status.phase.to_string()),
+            problem: status.problem.clone(),
             replicas: i32::try_from(status.replicas).unwrap_or(i32::MAX),
             ready_replicas: i32::try_from(status.ready_replicas).unwrap_or(i32::MAX),
             selector: None,

@@ -139,7 +139,11 @@ bugs! {
         ReportAvailableWithoutQuorum
         ListAllSecrets
         TreatLostVolumeAsPresent
-        TreatSilentMembersAsGone;
+        TreatSilentMembersAsGone
+        KeepDeadPodInTheWay
+        CountRoutineWorkAsProgress
+        ReportReadyWithDeletedVolumes
+        TakeDryRunErrorAsPermission;
 }
 
 impl Bug {

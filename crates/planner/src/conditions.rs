@@ -12,7 +12,7 @@ use super::status::{
 };
 use super::verification::{self, Summary};
 use super::view::ClusterView;
-use super::{Journal, Next, backup, migration, placement, resources, rollout};
+use super::{Journal, Next, backup, membership, migration, placement, progress, resources, rollout};
 use crate::prelude::*;
 use mutant::Bug;
 
@@ -68,11 +68,8 @@ pub(super) fn conditions(
     next: &Next,
     quota_percent: u32,
 ) -> Vec<Condition> {
-    let planned = match next {
-        Next::Settled => None,
-        Next::Take { reason, .. } | Next::Wait { reason, .. } | Next::Blocked { reason } => Some(reason),
-    };
-    let stuck = stuck(view, journal, next);
+    let planned = planned_reason(journal, next);
+    let planned = planned.as_ref();
     let upgrading = upgrading(view, planned);
     let is_rolling =
         view.update.allows(&resources::template(view.spec)) && rollout::outdated_members(view).next().is_some();
@@ -85,22 +82,12 @@ pub(super) fn conditions(
         && (!changes_class || view.spec.paused || view.spec.replicas == 0)
         && (upgrading.on == Some(false) || is_deferred)
         && journal.recovery.is_none();
+    let matches_spec = ready && !membership::needs_replacement(view, journal);
+    let stuck = progress::is_overdue(view, journal, next, matches_spec);
     let mut drafts = vec![
         readiness(view, ready, planned),
-        progress(
-            "Reconciling",
-            !ready && in_progress(next) && !stuck,
-            planned,
-            stuck,
-            "Settled",
-        ),
-        progress(
-            "Stalled",
-            needs_action(next) || (stuck && !ready),
-            planned,
-            stuck,
-            "Settled",
-        ),
+        progress("Reconciling", !ready && in_progress(next) && !stuck, planned, stuck),
+        stalled(view, needs_action(next) || (stuck && !matches_spec), planned, stuck),
         available(view, planned),
         quorum_healthy(view),
         progressing(next, planned, stuck),
@@ -167,10 +154,16 @@ pub(super) fn conditions(
         .collect()
 }
 
-/// The same step or wait has taken longer than the progress deadline.
-fn stuck(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> bool {
-    let started = journal.next_since.as_ref().map_or(view.now, |(_, since)| *since);
-    in_progress(next) && !next.is_idle() && view.now.since(started) >= view.spec.progress_deadline
+/// Why the plan does what it does. While a step is retried, that is still its last failure.
+fn planned_reason(journal: &Journal, next: &Next) -> Option<Reason> {
+    match next {
+        Next::Settled => None,
+        Next::Take { step, reason } => match journal.failure(step) {
+            Some(failure) => Some(failure.reason(step, reason)),
+            None => Some(reason.clone()),
+        },
+        Next::Wait { reason, .. } | Next::Blocked { reason } => Some(reason.clone()),
+    }
 }
 
 fn in_progress(next: &Next) -> bool {
@@ -182,14 +175,16 @@ fn needs_action(next: &Next) -> bool {
     matches!(next, Next::Blocked { reason } if !matches!(reason, Reason::Paused | Reason::Hibernating))
 }
 
-/// All desired members serve. Maintenance of a healthy cluster does not change that.
+/// All desired members serve, on volumes that will last. Maintenance of a healthy cluster does not change that.
 fn is_ready(view: &ClusterView<'_>) -> bool {
     let desired = view.desired_voters();
     let serving =
         view.quorate && view.verification.difference.is_none() && view.state.members.iter().any(|m| m.in_service);
+    let is_losing_volume = view.state.members.iter().any(|member| member.volume.deleted)
+        && !mutant::planted(Bug::ReportReadyWithDeletedVolumes);
     match desired {
         0 => view.state.members.iter().all(|m| !m.may_run()),
-        _ => serving && view.healthy_voters() == desired && view.voters().count() == desired,
+        _ => serving && !is_losing_volume && view.healthy_voters() == desired && view.voters().count() == desired,
     }
 }
 
@@ -229,18 +224,33 @@ fn quorum_healthy(view: &ClusterView<'_>) -> Draft {
     Draft::new("QuorumHealthy", on, reason, healthy_count(view))
 }
 
-/// Like [`Draft::planned`], but a stuck plan has the reason `DeadlineExceeded`, with its own reason in the message.
-fn progress(kind: &'static str, on: bool, planned: Option<&Reason>, stuck: bool, default: &str) -> Draft {
-    let draft = Draft::planned(kind, on, planned, default);
-    if !stuck {
-        return draft;
+/// Like [`Draft::planned`], but a stuck plan has the reason `DeadlineExceeded`, with its own reason in the message. A condition that is
+/// not true does not repeat the message.
+fn progress(kind: &'static str, on: bool, planned: Option<&Reason>, stuck: bool) -> Draft {
+    let mut draft = Draft::planned(kind, on, planned, "Settled");
+    if stuck {
+        let message = format!("{}: {}", draft.reason, draft.message);
+        draft = Draft::new(kind, on, "DeadlineExceeded", message);
     }
-    let message = format!("{}: {}", draft.reason, draft.message);
-    Draft::new(kind, on, "DeadlineExceeded", message)
+    if !on {
+        draft.message.clear();
+    }
+    draft
+}
+
+/// A step may wait for something that the platform refuses, such as the Secret of a member.
+fn stalled(view: &ClusterView<'_>, on: bool, planned: Option<&Reason>, stuck: bool) -> Draft {
+    let mut draft = progress("Stalled", on, planned, stuck);
+    for problem in view.state.problems.iter().filter(|_| on && stuck) {
+        if !draft.message.contains(problem) {
+            draft.message = format!("{}; {problem}", draft.message);
+        }
+    }
+    draft
 }
 
 fn progressing(next: &Next, planned: Option<&Reason>, stuck: bool) -> Draft {
-    progress("Progressing", in_progress(next) && !stuck, planned, stuck, "Settled")
+    progress("Progressing", in_progress(next) && !stuck, planned, stuck)
 }
 
 fn degraded(view: &ClusterView<'_>, next: &Next, planned: Option<&Reason>, stuck: bool) -> Draft {
@@ -252,7 +262,7 @@ fn degraded(view: &ClusterView<'_>, next: &Next, planned: Option<&Reason>, stuck
             || view.healthy_voters() < view.voters().count()
             || (view.cluster_id().is_some() && !view.quorate));
     match (on, planned) {
-        (true, Some(_)) => progress(kind, on, planned, stuck, ""),
+        (true, Some(_)) => progress(kind, on, planned, stuck),
         (true, None) => Draft::new(kind, on, "MembersUnhealthy", healthy_count(view)),
         (false, _) => Draft::new(kind, on, "AsWanted", healthy_count(view)),
     }

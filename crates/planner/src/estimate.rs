@@ -72,7 +72,9 @@ pub fn effects<'a>(steps: impl Iterator<Item = &'a ExpectedStep>) -> Vec<String>
     for ExpectedStep { step, .. } in steps {
         match step {
             Step::MoveLeader { .. } => moves = true,
-            Step::RestartMember { .. } | Step::RemoveMember { learner: false, .. } => disconnects = true,
+            Step::RestartMember { in_place: false, .. } | Step::RemoveMember { learner: false, .. } => {
+                disconnects = true
+            }
             // Then there is no service, which the steps themselves say.
             Step::StopMember { .. } | Step::RecoverQuorum { .. } | Step::Release { .. } => return Vec::new(),
             _ => {}

@@ -219,7 +219,7 @@ impl Expected<'_> {
                 stopped.report = None;
                 stopped.health = Health::unhealthy("stopped".into(), now);
             }),
-            Step::RestartMember { member, template } => {
+            Step::RestartMember { member, template, .. } => {
                 let version = version(&self.program);
                 self.change(member, |restarted| {
                     run(restarted, now);
@@ -416,6 +416,8 @@ impl Expected<'_> {
             name: member.name.clone(),
             volume: member.volume.clone(),
             member_id: member.id,
+            cluster_id: self.state.journal.cluster_id,
+            is_empty: false,
             at: self.now,
         });
     }

@@ -74,6 +74,8 @@ pub struct Journal {
     pub failures: Vec<Failure>,
     /// The current step or wait and its start.
     pub next_since: Option<(String, Timestamp)>,
+    /// `None` while the cluster matches its spec, or is blocked.
+    pub progress: Option<Progress>,
     /// Conditions with the time of their last change: type, status, since.
     pub conditions: Vec<(String, String, Timestamp)>,
 }
@@ -300,6 +302,35 @@ pub struct Failure {
     pub count: u32,
     pub at: Timestamp,
     pub error: String,
+    /// Set if a quota has rejected the step.
+    pub shortage: Option<Shortage>,
+}
+
+impl Failure {
+    /// Why `step`, which is taken for `goal`, is not done yet.
+    pub(super) fn reason(&self, step: &Step, goal: &Reason) -> Reason {
+        Reason::StepFailed {
+            step: step.to_string(),
+            goal: Box::new(goal.clone()),
+            error: self.error.clone(),
+            count: self.count,
+        }
+    }
+}
+
+/// What a new member lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
+pub enum Shortage {
+    Nodes,
+    PodQuota,
+    VolumeQuota,
+}
+
+/// The last progress toward a spec.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    pub generation: i64,
+    pub at: Timestamp,
 }
 
 impl Journal {
@@ -309,6 +340,9 @@ impl Journal {
         let is_recovering = self.recovery.is_some();
         self.failures
             .retain(|failure| is_recovering && failure.step.starts_with("StopMember ") && failure.step != step.key());
+        if super::progress::is_progress(step) {
+            self.note_progress(now);
+        }
         match step {
             Step::Compact { revision } => self.compacted = Some((*revision, now)),
             Step::Defragment { member, token } => {
@@ -349,7 +383,36 @@ impl Journal {
             count: before.saturating_add(1),
             at: now,
             error: error.to_string(),
+            shortage: None,
         });
+    }
+
+    /// As [`Journal::note_failed`], if a quota has rejected the step.
+    pub fn note_exceeded_quota(&mut self, step: &Step, error: &str, now: Timestamp) {
+        self.note_failed(step, error, now);
+        if let Some(failure) = self.failures.last_mut() {
+            failure.shortage = match step {
+                Step::CreateMember { .. } => Some(Shortage::VolumeQuota),
+                Step::StartMember { .. } => Some(Shortage::PodQuota),
+                _ => None,
+            };
+        }
+    }
+
+    /// The quota that has rejected the last step that failed, if nothing has succeeded since.
+    pub(super) fn shortage(&self) -> Option<Shortage> {
+        self.failures.last()?.shortage
+    }
+
+    pub(super) fn note_progress(&mut self, now: Timestamp) {
+        if let Some(progress) = &mut self.progress {
+            progress.at = now;
+        }
+    }
+
+    /// The last failure of a step, if nothing has succeeded since.
+    pub(super) fn failure(&self, step: &Step) -> Option<&Failure> {
+        self.failures.iter().find(|failure| failure.step == step.key())
     }
 
     /// Call after the data of a restore turned out to be unusable. Nothing was changed yet, so the resolver is asked again. The key of
@@ -388,10 +451,7 @@ impl Journal {
 
     /// How often in a row a step has failed.
     pub(super) fn failure_count(&self, step: &Step) -> u32 {
-        self.failures
-            .iter()
-            .find(|failure| failure.step == step.key())
-            .map_or(0, |failure| failure.count)
+        self.failure(step).map_or(0, |failure| failure.count)
     }
 
     /// The last failure to start this member, if nothing has succeeded since.

@@ -50,11 +50,13 @@ pub mod migration;
 mod placement;
 mod processes;
 mod program;
+mod progress;
 pub mod reason;
 mod recovery;
 pub mod resolver;
 pub mod resources;
 mod restorable;
+mod retention;
 mod rollout;
 mod safety;
 pub mod spec;
@@ -262,7 +264,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
         },
         (next, _) => next,
     };
-    let mut ensure = resources::ensure(spec, state, &journal);
+    let mut ensure = resources::ensure(&view, &journal);
     ensure.extend(
         state
             .operator
@@ -365,7 +367,7 @@ fn background(
         .chain(recovery::in_place::backup(view, journal))
         .map(BackgroundTask::Backup);
     backups
-        .chain(membership::volumes_to_purge(view))
+        .chain(retention::volumes_to_purge(view))
         .chain(verification::task(view, next))
         .collect()
 }
@@ -379,21 +381,15 @@ fn back_off(next: Next, journal: &Journal, now: Timestamp) -> Next {
     let Some((failure, left)) = failure_backoff(step, journal, now) else {
         return next;
     };
-    let reason = Reason::StepFailed {
-        step: step.to_string(),
-        goal: Box::new(reason.clone()),
-        error: failure.error.clone(),
-        count: failure.count,
-    };
     Next::Wait {
-        reason,
+        reason: failure.reason(step, reason),
         requeue_after: left,
     }
 }
 
 /// The last failure of this step and the remaining delay; `None` if the step may be tried.
 fn failure_backoff<'a>(step: &Step, journal: &'a Journal, now: Timestamp) -> Option<(&'a Failure, Duration)> {
-    let failure = journal.failures.iter().find(|f| f.step == step.key())?;
+    let failure = journal.failure(step)?;
     let pause = Duration::from_millis(500 << failure.count.min(6));
     let left = pause
         .checked_sub(now.since(failure.at))

@@ -4,7 +4,8 @@
 //! A dead voter is replaced by adding the new member first: it joins as a learner while the dead voter is still listed
 //! and may return, which cancels the replacement. Once the learner has caught up, the dead voter is removed and the
 //! learner is promoted immediately after. Learners do not count towards quorum, so this is never less safe than
-//! removing the dead voter first.
+//! removing the dead voter first. Only if the learner has no room does the dead voter leave first ([`room`]). A healthy
+//! voter that has to leave its node or its volume is removed after the promotion.
 //!
 //! Invariants:
 //! - Membership changes only if a quorum confirmed the member list in this observation.
@@ -15,6 +16,9 @@
 //! - A voter is moved to another node or to another volume only if none has to be replaced for another reason.
 //! - A learner without progress is removed, with a longer timeout each time.
 
+mod causes;
+mod room;
+
 use crate::prelude::*;
 use core::time::Duration;
 
@@ -22,11 +26,12 @@ use mutant::Bug;
 
 use super::journal::Journal;
 use super::reason::{Cause, Reason, rounded};
-use super::spec::Reclaim;
-use super::state::{AlarmKind, Data, ListedMember, Member, NodeState, Origin, Process};
+use super::state::{Data, ListedMember, Member, Origin, Process, Scheduling};
 use super::step::{CreateMode, Placement, StartMode, Step};
 use super::view::ClusterView;
-use super::{BackgroundTask, Next, bootstrap, migration, placement, processes, rollout, safety, verification};
+use super::{Next, bootstrap, migration, placement, processes, resources, rollout, safety, verification};
+pub(super) use causes::cause;
+use causes::unreachable_for;
 
 /// Maximum requeue interval while waiting for members.
 const REQUEUE: Duration = Duration::from_secs(5);
@@ -46,6 +51,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     }
     None.or_else(|| depose_damaged_leader(view))
         .or_else(|| verification::disarm_wrong_alarm(view))
+        .or_else(|| room::decide(view, journal, &voter_set))
         .or_else(|| start_listed(view, &voter_set))
         .or_else(|| learner(view, journal, &voter_set))
         .or_else(|| migration::external_learner(view))
@@ -56,6 +62,12 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
                 .map(wait_for)
         })
         .or_else(|| start_next_change(view, journal, &voter_set))
+}
+
+/// Whether a voter has to be replaced. A move to another node may be given up, so it does not count.
+pub(super) fn needs_replacement(view: &ClusterView<'_>, journal: &Journal) -> bool {
+    let voter_set = VoterSet::new(view, journal);
+    voter_set.to_replace.iter().any(|(_, cause)| !cause.is_move())
 }
 
 /// New and lagging members copy the leader's database. While no intact voter can take over, only an intact learner may be promoted.
@@ -73,6 +85,7 @@ fn depose_damaged_leader(view: &ClusterView<'_>) -> Option<Next> {
 /// The voters to replace and those that remain.
 struct VoterSet<'a> {
     /// With the cause. Unhealthy voters come first, because the quorum may need the others; then damaged ones, then requests.
+    /// Of equal ones, the leader comes last.
     to_replace: Vec<(&'a ListedMember, Cause)>,
     remaining: usize,
     desired: usize,
@@ -95,6 +108,7 @@ impl<'a> VoterSet<'a> {
                 is_healthy,
                 !view.verification.is_damaged(listed.id),
                 *cause != Cause::Requested,
+                view.leader == Some(listed.id),
             )
         });
         let migrates = migration::active(view).is_some();
@@ -102,8 +116,7 @@ impl<'a> VoterSet<'a> {
         if to_replace.is_empty() && view.voters().count() >= view.spec.replicas as usize && !migrates {
             to_replace.extend(rollout::voter_with_outdated_volume(view));
         }
-        let is_complete = view.voters().count() == view.spec.replicas as usize && !migrates;
-        if to_replace.is_empty() && is_complete && view.spec.repair.automatic {
+        if to_replace.is_empty() {
             to_replace.extend(placement::voter_to_move(view));
         }
         let remaining = view.voters().count() - to_replace.len();
@@ -153,7 +166,7 @@ fn start_listed(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next
     let replaced = voter_set.to_replace.first();
     let placement = Placement {
         replaces: replaced.map(|(listed, _)| view.name_of(listed.id)),
-        required: matches!(replaced, Some((_, Cause::SharesNode(_)))),
+        required: replaced.is_some_and(|(_, cause)| cause.is_move()),
     };
     let step = Step::StartMember {
         member: view.member_ref(member),
@@ -193,6 +206,20 @@ fn learner(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'
     let waits = matches!(member.process, Process::Pending { .. });
     if let Some(cause) = cause(view, listed).filter(|cause| !(waits && matches!(cause, Cause::Unreachable(_)))) {
         return remove(&cause.to_string());
+    }
+    // The rollout restarts only members with data, and the current settings may let a new learner start.
+    let cannot_start = matches!(member.process, Process::Pending { .. } | Process::Exited { .. });
+    let template = resources::template(view.spec);
+    if cannot_start
+        && member
+            .template
+            .as_ref()
+            .is_some_and(|started_with| *started_with != template)
+    {
+        return remove("it does not start, and its settings are outdated");
+    }
+    if waits && member.volume.bound_to_node && member.node.scheduling == Scheduling::Cordoned {
+        return remove(&Cause::NodeCordoned(member.node.name.clone()).to_string());
     }
     if !view.spec.storage.accepts(&member.volume.classes) {
         return remove(&Cause::OtherStorageClass.to_string());
@@ -237,6 +264,7 @@ fn learner(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'
     // removed first: the cluster has two voters for a moment, and then scales in.
     if view.voters().count() >= voter_set.desired.max(2)
         && let Some((to_replace, cause)) = voter_set.to_replace.first()
+        && !stays_until_promotion(view, voter_set, to_replace, cause)
     {
         return remove_voter(view, to_replace, replace(view, to_replace, cause));
     }
@@ -247,6 +275,20 @@ fn learner(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'
         },
         reason: Reason::LearnerReady { member: name },
     })
+}
+
+/// A healthy voter that only has to leave its node or its volume keeps voting until its successor does.
+fn stays_until_promotion(
+    view: &ClusterView<'_>,
+    voter_set: &VoterSet<'_>,
+    voter: &ListedMember,
+    cause: &Cause,
+) -> bool {
+    let is_relocated = matches!(
+        cause,
+        Cause::NodeCordoned(_) | Cause::NodeExcluded(_) | Cause::VolumeGone
+    );
+    is_relocated && view.voters().count() == voter_set.desired && view.member_for(voter).is_some_and(Member::healthy)
 }
 
 /// How long the learner has made no progress, if that is too long. Its successor may fare no better and each leaves a
@@ -321,11 +363,14 @@ fn start_next_change(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &
         };
     }
     if voters > voter_set.desired {
+        if let Some((replaced, cause)) = voter_set.to_replace.first() {
+            return remove_voter(view, replaced, replace(view, replaced, cause));
+        }
         let reason = Reason::ScaleIn {
             from: voters,
             to: view.spec.replicas,
         };
-        return remove_voter(view, scale_in_candidate(view, voter_set)?, reason);
+        return remove_voter(view, scale_in_candidate(view)?, reason);
     }
     if voter_set.needs_member() {
         let reason = voter_set.addition_reason(view);
@@ -346,14 +391,12 @@ fn start_next_change(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &
     None
 }
 
-/// The voter to remove at scale-in: one that needs replacement, else an unhealthy or damaged one, else the newest.
-fn scale_in_candidate<'a>(view: &'a ClusterView<'_>, voter_set: &VoterSet<'a>) -> Option<&'a ListedMember> {
+/// The voter to remove at scale-in: an unhealthy or damaged one, else the newest.
+fn scale_in_candidate<'a>(view: &'a ClusterView<'_>) -> Option<&'a ListedMember> {
     let rank = |l: &&ListedMember| {
-        let to_replace = voter_set.to_replace.iter().any(|(d, _)| d.id == l.id);
         let member = view.member_for(l);
         let healthy = member.is_some_and(Member::healthy);
         (
-            to_replace,
             !healthy,
             view.verification.is_damaged(l.id),
             member.map(|m| m.volume.created),
@@ -385,22 +428,22 @@ fn remove_voter(view: &ClusterView<'_>, gone: &ListedMember, reason: Reason) -> 
 
 /// Transfers leadership from `from` to the best other voter; waits if there is none.
 pub(super) fn move_leader(view: &ClusterView<'_>, from: &ListedMember, goal: Reason) -> Next {
-    let template = super::resources::template(view.spec);
+    let template = resources::template(view.spec);
     let best = view
         .voters()
         .filter(|l| l.id != from.id)
         .filter_map(|l| view.member_for(l).map(|m| (l, m)))
         .filter(|(l, m)| m.healthy() && !view.verification.is_damaged(l.id))
         // A voter that is about to leave is still a better leader than a damaged one.
-        .filter(|(l, _)| {
-            view.verification.is_damaged(from.id) || (cause(view, l).is_none() && !migration::leaves(view, l))
-        })
-        // Prefer an up-to-date member, so that leadership moves only once during a rolling restart; then the one with
-        // the highest applied index, then the oldest.
-        .max_by_key(|(_, m)| {
+        .filter(|(l, _)| view.verification.is_damaged(from.id) || !migration::leaves(view, l))
+        // Prefer a member that stays and is up to date, so that leadership moves only once; then the one with the highest applied
+        // index, then the oldest.
+        .max_by_key(|(l, m)| {
+            let stays = cause(view, l).is_none() && !placement::must_leave_node(view, m);
             let current = m.template.as_deref() == Some(&template);
             let applied = m.report.as_ref().map(|a| a.applied);
             (
+                stays,
                 current,
                 applied,
                 core::cmp::Reverse(m.volume.created),
@@ -433,107 +476,6 @@ pub(super) fn move_leader(view: &ClusterView<'_>, from: &ListedMember, goal: Rea
             }
         }
     }
-}
-
-/// Why a listed member must be replaced.
-pub(super) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cause> {
-    if view.is_external(listed) {
-        return None;
-    }
-    let Some(member) = view.member_for(listed) else {
-        return Some(Cause::NoVolume);
-    };
-    if view.spec.replace_member.as_deref() == Some(&member.name) {
-        return Some(Cause::Requested);
-    }
-    if member.volume.deleted {
-        return Some(Cause::VolumeGone);
-    }
-    if member.volume.bound_to_node && matches!(member.node.state, NodeState::Deleted | NodeState::OutOfService) {
-        return Some(Cause::NodeGone);
-    }
-    let patience_over = member.health_for(view.now) >= view.spec.repair.corrupt;
-    match &member.data {
-        Data::Lost if patience_over => return Some(Cause::DataLost),
-        Data::Corrupt { reason } if patience_over && may_replace_corrupt(view) => {
-            return Some(Cause::Corrupt(reason.clone()));
-        }
-        // Foreign data is never touched without a request.
-        Data::Foreign { .. } | Data::Lost | Data::Corrupt { .. } => return None,
-        Data::Unknown | Data::Fresh | Data::Present => {}
-    }
-    if view.verification.is_damaged(listed.id) && (listed.learner || view.spec.maintenance.corrupt_replace) {
-        return Some(Cause::Outvoted);
-    }
-    // The operator's comparison takes precedence over that of the members.
-    if view.verification.difference.is_none()
-        && view
-            .alarms()
-            .any(|a| a.member == listed.id && a.kind == AlarmKind::Corrupt)
-        && may_replace_corrupt(view)
-    {
-        return Some(Cause::Corrupt("alarm CORRUPT".into()));
-    }
-    // It continues with its data once there is space. A new volume of the same size would be as full.
-    if member.disk_full && member.report.is_some() && !listed.learner {
-        return None;
-    }
-    let unreachable = unreachable_for(view, member)?;
-    (unreachable >= view.spec.repair.after && !fails_with_new_settings(view, member))
-        .then_some(Cause::Unreachable(unreachable))
-}
-
-/// How long the member has been down, not counting the time before its last start. `None` if it is healthy.
-fn unreachable_for(view: &ClusterView<'_>, member: &Member) -> Option<Duration> {
-    if member.healthy() {
-        return None;
-    }
-    let sick = member.health_for(view.now);
-    // A process cannot be started while its data is unavailable.
-    if member.data == Data::Unknown && !member.may_run() {
-        return Some(sick);
-    }
-    Some(match &member.process {
-        // The start resets the clock: members of a cluster that hibernated for a week have been down for a week.
-        Process::Pending { since, .. } | Process::Running { since } => sick.min(view.now.since(*since)),
-        Process::Exited { restarts, .. } if *restarts < 5 => Duration::ZERO,
-        Process::Absent => Duration::ZERO,
-        Process::Exited { .. } | Process::Unknown { .. } => sick,
-    })
-}
-
-/// The member keeps exiting or cannot start (missing image, no node with enough resources), with settings that no
-/// healthy member uses. A replacement would fail as well; the fix is another edit of the spec, which the rollout
-/// applies to this member first.
-fn fails_with_new_settings(view: &ClusterView<'_>, member: &Member) -> bool {
-    let mut others = view
-        .state
-        .members
-        .iter()
-        .filter(|m| m.name != member.name && m.healthy())
-        .peekable();
-    matches!(member.process, Process::Exited { .. } | Process::Pending { .. })
-        && others.peek().is_some()
-        && others.all(|other| other.template != member.template)
-}
-
-/// Corrupt members are replaced only while they are a minority, and only if the policy allows it.
-fn may_replace_corrupt(view: &ClusterView<'_>) -> bool {
-    let alarmed: Vec<_> = view
-        .alarms()
-        .filter(|a| a.kind == AlarmKind::Corrupt)
-        .map(|a| a.member)
-        .collect();
-    let corrupt = view
-        .voters()
-        .filter(|l| {
-            alarmed.contains(&l.id)
-                || view
-                    .member_for(l)
-                    .is_some_and(|m| matches!(m.data, Data::Corrupt { .. }))
-        })
-        .count();
-    view.spec.maintenance.corrupt_replace && corrupt <= view.voters().count().saturating_sub(1) / 2
 }
 
 /// What the cluster is still waiting for when no other decider has anything to do.
@@ -606,37 +548,4 @@ pub(super) fn wait(view: &ClusterView<'_>) -> Option<Next> {
         });
     }
     None
-}
-
-/// Retired volumes whose retention has expired. They are kept until the cluster is healthy, because any of them may
-/// still be needed.
-pub(super) fn volumes_to_purge(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
-    let voters = view.voters().count();
-    let well = view.quorate
-        && view.state.journal.recovery.is_none()
-        && voters == view.spec.replicas as usize
-        && view.healthy_voters() == voters
-        && view.alarms().next().is_none()
-        && view.verification.difference.is_none()
-        && !view.spec.paused;
-    if !well {
-        return Vec::new();
-    }
-    let storage = &view.spec.storage;
-    // Only a scrub reads past the system's cache, and a single voter has the last copy.
-    let scrubbed = view
-        .confirmed
-        .and_then(|report| report.scrubbed)
-        .filter(|_| voters == 1);
-    view.state
-        .retired
-        .iter()
-        .filter(|r| !view.list.iter().any(|l| Some(l.id) == r.member_id))
-        .filter(|r| scrubbed.is_none_or(|at| at > r.at))
-        .filter(|r| storage.reclaim == Reclaim::Delete || view.now.since(r.at) >= storage.retain_for)
-        .map(|r| BackgroundTask::PurgeVolume {
-            name: r.name.clone(),
-            volume: r.volume.clone(),
-        })
-        .collect()
 }

@@ -1,22 +1,26 @@
 //! Placement of voters on nodes. A replacement takes the node of the member that it replaces. If that is impossible and it has to share
-//! one, a voter of that node is moved, by replacement too, as soon as there is room elsewhere.
+//! one, a voter of that node is moved, by replacement too, as soon as there is room elsewhere. So is a voter whose volume is bound to a
+//! cordoned node.
 //!
 //! Invariants:
-//! - A move starts only while all members are healthy and caught up, and it is carried out like any replacement.
+//! - A move is carried out like any replacement. One that only spreads the voters starts only while all are healthy and caught up.
 //! - A move that finds no node is abandoned. While a node seems to have room, it is retried after [`RETRY_INTERVAL`] at the earliest.
+//! - A drain evicts pods at once, so evictions of members with such volumes are held in advance. They are allowed once it is known that
+//!   a member cannot be moved.
 
 use crate::prelude::*;
 use alloc::collections::BTreeMap;
+use core::cmp::Reverse;
 use core::time::Duration;
 
 use super::reason::Cause;
-use super::state::ListedMember;
+use super::state::{ListedMember, Member, Process, Scheduling};
 use super::view::ClusterView;
-use super::{journal::Journal, safety};
+use super::{journal::Journal, migration, safety};
 
 /// Pause after a move that found no node.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
-/// A new member that has no node after this time will not get one.
+/// A new member that does not run after this time is given up.
 const SCHEDULING_MAX: Duration = Duration::from_secs(300);
 /// How long all members must have been healthy before one is moved.
 const SETTLED_FOR: Duration = Duration::from_secs(60);
@@ -46,15 +50,91 @@ pub(super) fn critical_nodes(view: &ClusterView<'_>) -> Vec<String> {
         .collect()
 }
 
-/// Whether the nodes would be more evenly used if a voter of the fullest one moved to this one.
-fn improves(nodes: &BTreeMap<&str, Vec<&ListedMember>>, target: &str) -> bool {
-    let most = nodes.values().map(Vec::len).max().unwrap_or(0);
-    nodes.get(target).map_or(0, Vec::len) + 1 < most
+/// Whether the volume of a member keeps it on a node that is being drained.
+pub(super) fn must_leave_node(view: &ClusterView<'_>, member: &Member) -> bool {
+    view.spec.repair.leaves_cordoned_nodes
+        && member.volume.bound_to_node
+        && member.node.scheduling == Scheduling::Cordoned
 }
 
-fn has_room(view: &ClusterView<'_>) -> bool {
-    let nodes = voters_by_node(view);
-    view.state.usable_nodes.iter().any(|target| improves(&nodes, target))
+/// A voter that would be better placed on another node.
+struct Move<'a> {
+    listed: &'a ListedMember,
+    member: &'a Member,
+    /// Otherwise it shares its node.
+    is_cordoned: bool,
+}
+
+impl<'a> Move<'a> {
+    /// A voter on a cordoned node, else one on the fullest node. The leader comes last.
+    fn next(view: &'a ClusterView<'_>) -> Option<Move<'a>> {
+        let nodes = voters_by_node(view);
+        let (listed, member) = view
+            .voters()
+            .filter_map(|listed| Some((listed, view.member_for(listed)?)))
+            .filter(|(_, member)| !member.node.name.is_empty())
+            .min_by_key(|(listed, member)| {
+                let leads = view.leader == Some(listed.id);
+                let neighbours = nodes.get(member.node.name.as_str()).map_or(0, Vec::len);
+                let newest = Reverse(member.volume.created);
+                (
+                    !must_leave_node(view, member),
+                    Reverse(neighbours),
+                    leads,
+                    newest,
+                    &member.name,
+                )
+            })?;
+        let is_cordoned = must_leave_node(view, member);
+        Some(Move {
+            listed,
+            member,
+            is_cordoned,
+        })
+    }
+
+    /// Whether the voters would be spread more evenly with it on this node, or as evenly if it has to leave.
+    fn suits(&self, view: &ClusterView<'_>, target: &str) -> bool {
+        let nodes = voters_by_node(view);
+        let voters_on = |node: &str| nodes.get(node).map_or(0, Vec::len);
+        voters_on(target) + usize::from(!self.is_cordoned) < voters_on(&self.member.node.name)
+    }
+
+    fn has_room(&self, view: &ClusterView<'_>) -> bool {
+        view.state.usable_nodes.iter().any(|target| self.suits(view, target))
+    }
+
+    /// Whether it is under way, or may start.
+    fn is_on(&self, view: &ClusterView<'_>) -> bool {
+        // Its successor is promoted first.
+        if view.voters().count() > view.spec.replicas as usize {
+            return self.is_cordoned;
+        }
+        let since_start = view.state.journal.move_started.map(|started| view.now.since(started));
+        let is_recent = since_start.is_some_and(|time| time < SCHEDULING_MAX);
+        let is_joining = |member: &&Member| match view.listed_for(member) {
+            Some(listed) => listed.learner,
+            None => member.id().is_none(),
+        };
+        match view.state.members.iter().find(is_joining) {
+            Some(new) if !new.node.name.is_empty() => {
+                self.suits(view, &new.node.name) && (is_recent || matches!(new.process, Process::Running { .. }))
+            }
+            Some(_) => is_recent && self.has_room(view),
+            None => {
+                let is_calm = || safety::reason_unsafe_to_disrupt(view, self.member, SETTLED_FOR).is_none();
+                (since_start.is_none_or(|time| time >= RETRY_INTERVAL) || was_interrupted(view))
+                    && self.has_room(view)
+                    && (self.is_cordoned || is_calm())
+            }
+        }
+    }
+}
+
+fn may_move_voters(view: &ClusterView<'_>) -> bool {
+    view.spec.repair.automatic
+        && view.voters().count() >= view.spec.replicas as usize
+        && migration::active(view).is_none()
 }
 
 /// Whether a recent move never created its member, as after a crash of the operator. One that failed has left a retired volume.
@@ -64,47 +144,44 @@ fn was_interrupted(view: &ClusterView<'_>) -> bool {
     })
 }
 
-/// A voter that shares its node although another node has room, or a new member has taken it.
+/// The voter to move to another node now.
 pub(super) fn voter_to_move<'a>(view: &'a ClusterView<'_>) -> Option<(&'a ListedMember, Cause)> {
-    let nodes = voters_by_node(view);
-    let (node, here) = nodes
-        .iter()
-        .max_by_key(|(node, here)| (here.len(), core::cmp::Reverse(*node)))?;
-    let (listed, member) = here
-        .iter()
-        .filter_map(|listed| Some((*listed, view.member_for(listed)?)))
-        .min_by_key(|(listed, member)| {
-            let leads = view.leader == Some(listed.id);
-            (leads, core::cmp::Reverse(member.volume.created), &member.name)
-        })?;
-    let since_start = view.state.journal.move_started.map(|started| view.now.since(started));
-    let joining = view
-        .state
-        .members
-        .iter()
-        .find(|m| view.listed_for(m).is_none_or(|l| l.learner));
-    let moves = match joining {
-        Some(new) if !new.node.name.is_empty() => improves(&nodes, &new.node.name),
-        Some(_) => since_start.is_some_and(|time| time < SCHEDULING_MAX) && has_room(view),
-        None => {
-            (since_start.is_none_or(|time| time >= RETRY_INTERVAL) || was_interrupted(view))
-                && has_room(view)
-                && safety::reason_unsafe_to_disrupt(view, member, SETTLED_FOR).is_none()
-        }
+    let next = Move::next(view).filter(|next| may_move_voters(view) && next.is_on(view))?;
+    let node = next.member.node.name.clone();
+    let cause = if next.is_cordoned {
+        Cause::NodeCordoned(node)
+    } else {
+        Cause::SharesNode(node)
     };
-    moves.then(|| (listed, Cause::SharesNode((*node).to_owned())))
+    Some((next.listed, cause))
+}
+
+/// Whether no member may be evicted, because it would be replaced first.
+pub(super) fn holds_evictions(view: &ClusterView<'_>) -> bool {
+    let mut voters = view.voters().filter_map(|listed| view.member_for(listed));
+    let would_move = view.spec.repair.leaves_cordoned_nodes
+        && may_move_voters(view)
+        && !view.spec.paused
+        && voters.any(|member| member.volume.bound_to_node);
+    if !would_move {
+        return false;
+    }
+    match Move::next(view).filter(|next| next.is_cordoned) {
+        Some(next) => view.denying_members().next().is_none() && !view.verification.is_undecided() && next.is_on(view),
+        None => true,
+    }
 }
 
 /// Records the start of a move, so that it is not repeated at once if it fails.
 pub(super) fn note_start(view: &ClusterView<'_>, journal: &mut Journal, cause: Option<&Cause>) {
-    if matches!(cause, Some(Cause::SharesNode(_))) && !was_interrupted(view) {
+    if cause.is_some_and(Cause::is_move) && !was_interrupted(view) {
         journal.move_started = Some(view.now);
     }
 }
 
 /// Ends the pause after a failed move once no node has room: the next one that has is worth an attempt.
 pub(super) fn end_pause_without_room(view: &ClusterView<'_>, journal: &mut Journal) {
-    if journal.move_started.is_some() && !has_room(view) {
+    if !Move::next(view).is_some_and(|next| next.has_room(view)) {
         journal.move_started = None;
     }
 }

@@ -56,7 +56,17 @@ pub(super) fn delete(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
 
 /// `replicas: 0`: no process runs, all data stays.
 pub(super) fn hibernate(view: &ClusterView<'_>) -> Option<Next> {
-    (view.spec.replicas == 0).then(|| stop_next(view, Reason::Hibernating).unwrap_or(Next::Settled))
+    if view.spec.replicas > 0 {
+        return None;
+    }
+    let voters = view.voters().filter_map(|listed| view.member_for(listed));
+    let last_users = voters.filter(|member| member.volume.deleted && member.may_run());
+    let members: Vec<String> = last_users.map(|member| member.name.clone()).collect();
+    if !members.is_empty() && view.voters().count() - members.len() < view.quorum() {
+        let reason = Reason::VolumeDeleted { members };
+        return Some(Next::Blocked { reason });
+    }
+    Some(stop_next(view, Reason::Hibernating).unwrap_or(Next::Settled))
 }
 
 /// Stops one process. The leader comes last, so that no election is needed in between; without a leader, the member with the newest

@@ -39,6 +39,10 @@ pub enum Reason {
     // --- cluster lifecycle
     Paused,
     Hibernating,
+    /// The cluster is to hibernate, but stopping these members would complete the deletion of their volumes.
+    VolumeDeleted {
+        members: Vec<String>,
+    },
     Deleting,
     /// `SnapshotThenDelete` waits for a verified backup.
     FinalBackup {
@@ -119,6 +123,10 @@ pub enum Reason {
     ForeignData {
         member: String,
         found: String,
+    },
+    /// A member that is down leaves before its successor has joined, because it holds the room that the successor needs.
+    MakingRoom {
+        member: String,
     },
     LearnerCatchingUp {
         member: String,
@@ -410,9 +418,20 @@ pub enum Cause {
     Requested,
     /// It shares this node with another voter, and there is room elsewhere.
     SharesNode(String),
+    /// Its volume is bound to this cordoned node, and there is room elsewhere.
+    NodeCordoned(String),
+    /// Its volume is bound to this node, on which a pod with the current spec cannot run.
+    NodeExcluded(String),
     /// Its volume is smaller than the spec says, and is not expanded in place.
     VolumeTooSmall,
     OtherStorageClass,
+}
+
+impl Cause {
+    /// Whether the replacement is given up if its new member finds no node.
+    pub(super) fn is_move(&self) -> bool {
+        matches!(self, Cause::SharesNode(_) | Cause::NodeCordoned(_))
+    }
 }
 
 impl fmt::Display for Cause {
@@ -430,6 +449,10 @@ impl fmt::Display for Cause {
                 f.write_str("its volume does not have the class in spec.storage.storageClassName")
             }
             Cause::Requested => f.write_str("replacement requested"),
+            Cause::NodeCordoned(node) => write!(f, "its volume is bound to node {node}, which is cordoned"),
+            Cause::NodeExcluded(node) => {
+                write!(f, "its volume is bound to node {node}, which spec.podTemplate excludes")
+            }
             Cause::SharesNode(node) => write!(
                 f,
                 "it shares node {node} with another member, and another node has room"
@@ -488,6 +511,7 @@ impl Reason {
         match self {
             Reason::Paused => "Paused",
             Reason::Hibernating => "Hibernating",
+            Reason::VolumeDeleted { .. } => "VolumeDeleted",
             Reason::Deleting => "Deleting",
             Reason::FinalBackup { .. } => "FinalBackup",
             Reason::Bootstrap => "Bootstrap",
@@ -505,6 +529,7 @@ impl Reason {
             Reason::RepairIsManual { .. } => "RepairIsManual",
             Reason::MemberUnreachable { .. } => "MemberUnreachable",
             Reason::ForeignData { .. } => "ForeignData",
+            Reason::MakingRoom { .. } => "MakingRoom",
             Reason::LearnerCatchingUp { .. } => "LearnerCatchingUp",
             Reason::LearnerReady { .. } => "LearnerReady",
             Reason::LearnerUseless { .. } => "LearnerUseless",
@@ -571,6 +596,12 @@ impl fmt::Display for Reason {
             Reason::Hibernating => {
                 f.write_str("spec.replicas is 0: the cluster hibernates and keeps its data; set an odd number to wake it")
             }
+            Reason::VolumeDeleted { members } => write!(
+                f,
+                "the volumes of {} are being deleted, and would be lost if their members stopped: set spec.replicas to its \
+                 previous value until the operator has replaced them",
+                members.join(", ")
+            ),
             Reason::Deleting => f.write_str("the cluster is being deleted"),
             Reason::FinalBackup { no_destination: false } => f.write_str(
                 "deletionPolicy SnapshotThenDelete: waiting for a final verified backup; to skip it, set deletionPolicy to \
@@ -611,6 +642,7 @@ impl fmt::Display for Reason {
                 "the process of {member} exited {restarts} times in a row ({}); it is restarted after a delay",
                 short(message)
             ),
+            Reason::MakingRoom { member } => write!(f, "{member} does not serve, and a new member needs its room"),
             Reason::NotRunning { member } => write!(f, "{member} is not running"),
             Reason::NoFreshName => f.write_str("could not generate a name for a new member"),
             Reason::StepFailed {

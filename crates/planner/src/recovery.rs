@@ -145,6 +145,12 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
 fn stuck(view: &ClusterView<'_>, cause: Reason) -> Next {
     let describe = |listed: &ListedMember| match (view.proof_of_loss(listed), view.member_for(listed)) {
         (Some(proof), _) => proof,
+        (None, Some(member)) if member.certificate.as_ref().is_some_and(|own| own.not_after <= view.now) => {
+            format!(
+                "{}: its certificate has expired, so renew it before anything else",
+                member.name
+            )
+        }
         (None, Some(member)) if member.report.is_some() => format!("{}: responds, but has no leader", member.name),
         (None, _) => describe_unreachable(view, listed),
     };
@@ -210,7 +216,16 @@ impl<'a> QuorumLoss<'a> {
                 .is_some_and(|m| matches!(m.data, Data::Corrupt { .. } | Data::Foreign { .. }))
         };
         view.spec.recovery.from != RecoveryPreference::Survivor
-            || (self.alive.is_empty() && self.unreachable.iter().all(is_refused))
+            || (self.survivors().is_empty() && self.unreachable.iter().all(is_refused))
+    }
+
+    /// The voters that keep their data when they are stopped.
+    fn survivors(&self) -> Vec<(&'a ListedMember, &'a Member)> {
+        self.alive
+            .iter()
+            .copied()
+            .filter(|(_, member)| !member.volume.deleted)
+            .collect()
     }
 
     /// Whether waiting may bring a missing voter back. One that has stopped because of damage refuses to start.

@@ -5,11 +5,12 @@ use crate::prelude::*;
 use core::time::Duration;
 use mutant::Bug;
 
-use super::ClusterId;
 use super::access::{Client, Passwords};
 use super::journal::Journal;
 use super::spec::{AutoCompaction, ClientService, ClusterSpec, DeletionPolicy, Engine, Program, Tls};
 use super::state::ClusterState;
+use super::view::ClusterView;
+use super::{ClusterId, placement};
 
 /// A resource to keep in place. A runtime ignores what it does not support, such as Services on the local runtime.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,9 +41,10 @@ pub enum Ensure {
     OrdinalNames,
     NoOrdinalNames,
     DisruptionBudget {
-        max_unavailable: u32,
-        /// The same limit as a number of voters that must stay, based on the larger of current and desired voters.
+        /// The members that must stay, based on the larger of current and desired voters.
         min_available: u32,
+        /// Members that are not ready may be evicted at any time.
+        evicts_unready: bool,
     },
     NoDisruptionBudget,
     /// Clients of the namespace and the operator reach port 2379, members 2380 and monitoring 2381.
@@ -76,7 +78,8 @@ impl Ensure {
 
 /// The resources of a cluster. None if it is external, and while it is being deleted, unless its members are needed for a
 /// final backup.
-pub fn ensure(spec: &ClusterSpec, state: &ClusterState, journal: &Journal) -> Vec<Ensure> {
+pub(super) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
+    let (spec, state) = (view.spec, view.state);
     if spec.is_external() {
         return Vec::new();
     }
@@ -118,23 +121,7 @@ pub fn ensure(spec: &ClusterSpec, state: &ClusterState, journal: &Journal) -> Ve
     }
     all.push(Ensure::ClientSecrets(spec.clients.clone()));
     if spec.disruption_budget {
-        // Those of this observation: the recorded ones may lack a member that was promoted right before a crash.
-        let voters = journal.members.iter().filter(|m| !m.learner).count();
-        let voters = voters.max(spec.replicas as usize);
-        // As many as etcd tolerates. A single voter may be evicted, or its node could never be drained; with two
-        // voters, a transient state while scaling in to one, neither may.
-        let tolerated = if voters > 1 { (voters - 1) / 2 } else { 1 };
-        let tolerated = tolerated + usize::from(mutant::planted(Bug::AllowOneDisruptionTooMany));
-        let max_unavailable = u32::try_from(tolerated).unwrap_or(u32::MAX);
-        // External members are no pods of this budget.
-        let external = state.members.len() - own_members().count();
-        let min_available = u32::try_from(voters.saturating_sub(external))
-            .unwrap_or(u32::MAX)
-            .saturating_sub(max_unavailable);
-        all.push(Ensure::DisruptionBudget {
-            max_unavailable,
-            min_available,
-        });
+        all.push(disruption_budget(view, journal));
     } else {
         all.push(Ensure::NoDisruptionBudget);
     }
@@ -145,6 +132,28 @@ pub fn ensure(spec: &ClusterSpec, state: &ClusterState, journal: &Journal) -> Ve
         false => Ensure::NoNetworkPolicy,
     });
     all
+}
+
+fn disruption_budget(view: &ClusterView<'_>, journal: &Journal) -> Ensure {
+    // Those of this observation: the recorded ones may lack a member that was promoted right before a crash.
+    let voters = journal.members.iter().filter(|m| !m.learner).count();
+    let voters = voters.max(view.spec.replicas as usize);
+    // An eviction would complete the deletion of such a volume before its member is replaced.
+    let is_losing_volume = view.state.members.iter().any(|m| m.volume.deleted && m.may_run());
+    let needed = if is_losing_volume || placement::holds_evictions(view) {
+        voters.max(journal.members.len())
+    } else {
+        // As many may leave as etcd tolerates. A single voter may be evicted, or its node could never be drained; with two
+        // voters, a transient state while scaling in to one, neither may.
+        let tolerated = if voters > 1 { (voters - 1) / 2 } else { 1 };
+        voters.saturating_sub(tolerated + usize::from(mutant::planted(Bug::AllowOneDisruptionTooMany)))
+    };
+    // External members are no pods of this budget.
+    let external = view.state.members.iter().filter(|m| m.external_url.is_some()).count();
+    Ensure::DisruptionBudget {
+        min_available: u32::try_from(needed.saturating_sub(external)).unwrap_or(u32::MAX),
+        evicts_unready: !is_losing_volume,
+    }
 }
 
 /// External members know the current CA only, so it is not replaced during a migration.

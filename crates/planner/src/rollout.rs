@@ -46,7 +46,7 @@ pub(super) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
             Process::Exited { restarts, .. } => *restarts > 1,
             Process::Absent | Process::Running { .. } | Process::Unknown { .. } => false,
         };
-        idle && m.report.is_none() && m.template.as_ref().is_some_and(|t| *t != template)
+        idle && !m.volume.deleted && m.report.is_none() && m.template.as_ref().is_some_and(|t| *t != template)
     })?;
     Some(Next::Take {
         step: Step::StopMember {
@@ -147,6 +147,8 @@ pub(super) fn outdated_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<I
                 .as_ref()
                 .is_some_and(|t| *t != template && !view.update.has_failed_with(t))
             && m.data == Data::Present
+            // Its volume would vanish with its pod.
+            && !m.volume.deleted
             && matches!(
                 m.process,
                 Process::Running { .. } | Process::Pending { .. } | Process::Exited { .. }
@@ -196,6 +198,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
         step: Step::RestartMember {
             member: view.member_ref(member),
             template,
+            in_place: member.is_resizable,
         },
         reason,
     })

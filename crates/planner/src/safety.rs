@@ -13,6 +13,8 @@ use super::view::ClusterView;
 /// A member with at most this lag counts as caught up. etcd requires 90% of the leader's index; an absolute limit is
 /// stricter for long logs.
 const LAG_MAX: u64 = 1000;
+/// A member stays healthy during a resize, and a memory limit that is too low ends it only later.
+const RESIZE_EFFECT: Duration = Duration::from_secs(30);
 
 pub(super) fn quorum_of(voters: usize) -> usize {
     voters / 2 + 1
@@ -106,7 +108,10 @@ pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, se
                 detail: member.health.message.clone(),
             });
         }
-        if member.health_for(view.now) < settled_for {
+        let is_just_resized = member
+            .resized
+            .is_some_and(|at| view.now.since(at) < settled_for.max(RESIZE_EFFECT));
+        if member.health_for(view.now) < settled_for || is_just_resized {
             return Some(Reason::SettlingDown { member: name });
         }
         let lag = view.lag(member).unwrap_or(u64::MAX);

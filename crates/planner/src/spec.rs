@@ -418,6 +418,8 @@ pub struct Repair {
     pub after: Duration,
     /// A member with lost or corrupt data is replaced after this long.
     pub corrupt: Duration,
+    /// A member whose volume cannot leave a cordoned node is replaced before the node is drained.
+    pub leaves_cordoned_nodes: bool,
 }
 
 /// Recovery from quorum loss.
@@ -644,6 +646,7 @@ impl ClusterSpec {
             network_policy: true,
             bootstrap: Bootstrap::New,
             repair: Repair {
+                leaves_cordoned_nodes: true,
                 automatic: true,
                 after: Duration::from_secs(300),
                 corrupt: Duration::ZERO,

@@ -32,7 +32,7 @@ pub struct ClusterState {
     pub operator: Option<super::update::Operator>,
     /// Problems of the runtime to report, such as an exceeded quota or a missing storage class.
     pub problems: Vec<String>,
-    /// Names of the nodes that could run another member. Determined only while two members share a node.
+    /// Names of the nodes that could run another member. Determined only while two members share a node, or one has to leave its node.
     pub usable_nodes: Vec<String>,
     /// What is left of an earlier cluster with the same name.
     pub predecessor: Predecessor,
@@ -125,6 +125,10 @@ pub struct Member {
     pub last_crash: Option<Crash>,
     /// Hash of the [`resources::template`](super::resources::template) that the process was started with.
     pub template: Option<String>,
+    /// The current spec differs from its settings only in resources, which can change without a restart.
+    pub is_resizable: bool,
+    /// When its resources last changed without a restart.
+    pub resized: Option<Timestamp>,
     pub certificate: Option<Certificate>,
     /// Client URL of an external member. It has no volume and no process here.
     pub external_url: Option<String>,
@@ -226,6 +230,18 @@ pub struct Node {
     /// Empty on the local runtime.
     pub name: String,
     pub state: NodeState,
+    pub scheduling: Scheduling,
+}
+
+/// Whether a node would take a new pod of its member, apart from resources.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Scheduling {
+    #[default]
+    Allowed,
+    /// It is being drained, or is about to be.
+    Cordoned,
+    /// The selector, the affinity or the tolerations in the spec exclude it.
+    Excluded,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -386,6 +402,8 @@ pub struct Crash {
     /// All crashes of this process so far.
     pub count: u32,
     pub message: String,
+    /// A signal from outside has ended it, which says nothing about the binary.
+    pub was_killed: bool,
 }
 
 /// The last entry of a member's log, read offline.
@@ -413,6 +431,10 @@ pub struct RetiredVolume {
     /// UID of the volume.
     pub volume: String,
     pub member_id: Option<MemberId>,
+    /// The cluster that its member belonged to, if that is known.
+    pub cluster_id: Option<ClusterId>,
+    /// It has lost its data, or no member has ever responded on it.
+    pub is_empty: bool,
     /// When the volume was retired.
     pub at: Timestamp,
 }
@@ -476,6 +498,8 @@ impl Member {
             salvage: None,
             last_crash: None,
             template: None,
+            is_resizable: false,
+            resized: None,
             certificate: None,
             external_url: None,
             peer_problem: None,

@@ -2,6 +2,7 @@
 //!
 //! Invariant: it is derived from one observation, so no field is older than another.
 
+mod problem;
 pub mod values;
 
 use super::reason::Occasion;
@@ -38,6 +39,8 @@ pub struct Status {
     /// Generation of the spec that was planned for.
     pub observed_generation: i64,
     pub phase: ClusterPhase,
+    /// The most urgent problem, in one line.
+    pub problem: Option<String>,
     /// Voters in the member list.
     pub replicas: u32,
     /// Healthy voters.
@@ -199,6 +202,15 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
     }
     status.phase = phase(view, next);
     status.conditions = conditions(view, journal, next, percent);
+    let failure = match next {
+        Next::Take { step, .. } => journal.failure(step).map(|failure| failure.error.as_str()),
+        Next::Wait {
+            reason: Reason::StepFailed { error, .. },
+            ..
+        } => Some(error.as_str()),
+        Next::Settled | Next::Wait { .. } | Next::Blocked { .. } => None,
+    };
+    status.problem = problem::summarize(&status.conditions, failure);
     status
 }
 

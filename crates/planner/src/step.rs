@@ -172,6 +172,8 @@ pub enum Step {
         member: MemberRef,
         /// Hash of the new template.
         template: String,
+        /// Only its resources change, so it keeps running if the platform can resize it.
+        in_place: bool,
     },
     /// `MemberAddAsLearner`; records the new id on the volume. Done if a member with this URL is already listed.
     AddLearner {
@@ -353,6 +355,9 @@ impl fmt::Display for Step {
                 start: StartMode::Resume,
             } => write!(f, "start {member} with its existing data"),
             Step::StopMember { member } => write!(f, "stop {member}"),
+            Step::RestartMember {
+                member, in_place: true, ..
+            } => write!(f, "resize {member}, without a restart if possible"),
             Step::RestartMember { member, .. } => write!(f, "restart {member} with the current spec"),
             Step::AddLearner { member, .. } => write!(f, "add {member} to the cluster as a learner"),
             Step::Promote { member } => write!(f, "promote {member} to a voter"),

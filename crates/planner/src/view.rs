@@ -280,7 +280,7 @@ impl<'a> ClusterView<'a> {
                 gone,
             });
         }
-        self.note_learner_progress(&mut journal.learner_progress);
+        self.note_learner_progress(&mut journal);
         let members = &self.state.members;
         journal
             .defragmented
@@ -289,19 +289,23 @@ impl<'a> ClusterView<'a> {
     }
 
     /// Records progress only when the lag has halved, to limit writes.
-    fn note_learner_progress(&self, learner_progress: &mut Vec<LearnerProgress>) {
+    fn note_learner_progress(&self, journal: &mut Journal) {
         let learners: Vec<(String, Option<u64>)> = self
             .learners()
             .map(|l| (self.name_of(l.id), self.member_for(l).and_then(|m| self.lag(m))))
             .collect();
-        learner_progress.retain(|known| learners.iter().any(|(name, _)| *name == known.member));
+        let is_learner = |known: &LearnerProgress| learners.iter().any(|(name, _)| *name == known.member);
+        journal.learner_progress.retain(is_learner);
         for (member, lag) in learners {
             let Some(lag) = lag else { continue };
-            let known = learner_progress.iter().find(|known| known.member == member);
-            if known.is_none_or(|known| known.lag > 0 && lag <= known.lag / 2) {
-                learner_progress.retain(|known| known.member != member);
-                let at = self.now;
-                learner_progress.push(LearnerProgress { member, lag, at });
+            let at = self.now;
+            match journal.learner_progress.iter_mut().find(|known| known.member == member) {
+                None => journal.learner_progress.push(LearnerProgress { member, lag, at }),
+                Some(known) if known.lag > 0 && lag <= known.lag / 2 => {
+                    *known = LearnerProgress { member, lag, at };
+                    journal.note_progress(at);
+                }
+                Some(_) => {}
             }
         }
     }

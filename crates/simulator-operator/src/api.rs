@@ -11,6 +11,7 @@
 pub mod admission;
 pub mod managed_fields;
 pub mod object;
+pub mod quota;
 pub mod rbac;
 pub mod request;
 pub mod resources;

@@ -2,6 +2,8 @@
 //!
 //! `Converges` and `IdleWithoutWrites` are checked by [`crate::run`], and the operator's log by [`crate::logs`].
 
+mod repair;
+
 use crate::api::object::{Key, field, is_deleting, resource_version, text, uid};
 use crate::api::request::ApiRequest;
 use crate::api::store::ApiError;
@@ -55,6 +57,14 @@ pub enum Invariant {
     QuorumLossReported,
     /// Every cluster reaches its spec in the end.
     Converges,
+    /// A cluster that makes no progress toward its spec is `Stalled` after the deadline.
+    StallReported,
+    /// A cluster is not `Ready` while the volume of a voter is being deleted.
+    ReadyIsTrue,
+    /// The operator stops a healthy member only if its next pod can be created, and can reach its volume.
+    SuccessorStarts,
+    /// As many voters as the script has demanded stay healthy.
+    VotersKept,
     /// Nothing is written while nothing changes, except for routine surveys of stores.
     IdleWithoutWrites,
     /// The operator does not hot-loop: it sends the same write at most 200 times per minute.
@@ -103,6 +113,7 @@ impl std::fmt::Display for Violation {
 #[derive(Debug, Default)]
 pub struct Checks {
     pub violations: Vec<Violation>,
+    pub repair: repair::RepairChecks,
     /// Uid and version of each object as each caller last read them from the API server, not from a cache.
     live_reads: BTreeMap<(Caller, Key), (String, String)>,
     /// The object of the current request before it is executed.
@@ -330,6 +341,9 @@ fn check_pod_delete(state: &mut State, key: &Key) {
         let operation = format!("pod {} is deleted", key.name);
         check_quorum(state, &data, &owner, member, &voters, &operation);
         check_one_disruption(state, &data, &owner, member, &operation);
+        if state.etcd.healthy_members(data.cluster_id).contains(&member) {
+            state.checks.repair.note_stopped(key, &owner);
+        }
     }
 }
 
@@ -582,12 +596,12 @@ fn check_available_write(state: &mut State, cluster: &Value) {
 
 /// Whether the condition Available is True.
 fn is_available(cluster: &Value) -> bool {
-    let conditions = cluster["status"]["conditions"].as_array();
-    conditions.is_some_and(|conditions| {
-        conditions
-            .iter()
-            .any(|condition| text(condition, "/type") == "Available" && text(condition, "/status") == "True")
-    })
+    true_condition(cluster, "Available").is_some()
+}
+
+fn true_condition<'a>(cluster: &'a Value, kind: &str) -> Option<&'a Value> {
+    let mut conditions = cluster["status"]["conditions"].as_array()?.iter();
+    conditions.find(|condition| condition["type"] == kind && condition["status"] == "True")
 }
 
 /// Checks what must hold at all times, and collects the violations that the members reported.
@@ -606,6 +620,7 @@ pub fn check_all(state: &mut State) {
         check_available(state, &key, &cluster, has_leader);
         check_budget(state, &key, &cluster, needed);
         check_quorum_loss_reported(state, &key, &cluster);
+        repair::check(state, &key, &cluster);
         let disrupted = state.checks.disrupted.get(&owner).copied();
         if disrupted.is_some_and(|member| has_recovered(state, &owner, member)) {
             state.checks.disrupted.remove(&owner);

@@ -7,6 +7,7 @@
 
 pub mod backup_jobs;
 mod controllers;
+pub mod drain;
 mod jobs;
 mod kubelet;
 pub mod recorder;
@@ -14,7 +15,7 @@ mod scheduler;
 mod surveys;
 
 pub use controllers::delete_dependents;
-pub use kubelet::container_exited;
+pub use kubelet::{container_exited, reboot};
 
 use crate::api::admission::own_container;
 use crate::api::object::{field, uid};
@@ -37,6 +38,8 @@ pub struct Kubernetes {
     /// Since when the node of a pod is missing.
     orphaned_pods: BTreeMap<String, Instant>,
     last_client_write: Option<Instant>,
+    /// The nodes that are being drained, with the time of the next evictions.
+    draining: BTreeMap<String, Instant>,
     /// The store's revision when the controllers last ran.
     controllers_revision: u64,
     /// The store's revision when the scheduler last ran.
@@ -88,6 +91,8 @@ pub fn tick(state: &mut State) {
         controllers::update_nodes(state);
         controllers::delete_orphaned_pods(state);
     }
+    drain::evict(state);
+    crate::api::quota::update(&mut state.store);
     if state.store.revision != state.kubernetes.scheduler_revision {
         state.kubernetes.scheduler_revision = state.store.revision;
         scheduler::schedule(state);

@@ -13,6 +13,7 @@
 //! world        the shared state, behind one lock
 //! ```
 
+pub mod accidents;
 pub mod api;
 pub mod campaign;
 pub mod checks;

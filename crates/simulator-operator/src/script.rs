@@ -24,6 +24,11 @@
 //! external isolate             it and members with pods cannot reach each other, until heal
 //! namespace delete|create                                    operator restart
 //! cordon NODE ...              no new pods               uncordon NODE ...
+//! drain N ...                  evicts from their nodes   until-drained        end-drains   uncordons those nodes
+//! node-size [CPU]              of all nodes; without it, unlimited            reboot N ...   their nodes
+//! quota [{hard}]               of the namespace; without it, none             webhook down|up   for pods
+//! delete-volume N ...          claims, while their pods run                   unlabel N KEY   removes a label of a pod
+//! keep-voters COUNT            from now on, that many must be healthy         never NAME TEXT ...   in its status so far
 //! delete-foreground NAME       with all objects that it owns operator other       another release, which must do nothing
 //! inject-sidecars              into every new pod          assign-users FIRST/COUNT   the namespace admits only these
 //! until-members TEXT           until the container of every member contains the text
@@ -49,6 +54,7 @@ use crate::etcd::data::DatabaseSize;
 use crate::etcd::{Etcd, Process};
 use crate::kubernetes;
 use crate::kubernetes::backup_jobs::Defect;
+use crate::kubernetes::drain;
 use crate::operators::OperatorDeployment;
 use crate::previews;
 use crate::world::{State, World};
@@ -172,6 +178,18 @@ pub async fn execute(line: &str, world: &World, operators: &OperatorDeployment) 
             })
             .await;
         }
+        ["until-drained"] => return wait_for(world, "the nodes are drained", drain::is_done).await,
+        ["never", name, text @ ..] => {
+            let (state, text) = (world.lock(), text.join(" "));
+            let mut versions = state
+                .store
+                .history
+                .iter()
+                .filter(|change| change.key == cluster_key(name));
+            if let Some(change) = versions.find(|change| change.object["status"].to_string().contains(&text)) {
+                return Err(script_error(format!("{line}: it was {}", change.object["status"])));
+            }
+        }
         ["until-members", text] => {
             let contains_text = |(_, pod): &(Key, Arc<Value>)| kubernetes::container(pod).to_string().contains(text);
             let holds = |state: &State| select_pods(state, &["all"]).iter().all(contains_text);
@@ -272,6 +290,7 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
         let text = line.splitn(3, ' ').nth(2).unwrap_or("{}");
         serde_json::from_str::<Value>(text).map_err(|error| error.to_string())
     };
+    state.checks.repair.last_accident = Some(clock::now());
     match words {
         ["create", name, ..] => {
             if state.store.get(&Key::new("namespaces", "", NAMESPACE)).is_none() {
@@ -414,8 +433,44 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
                 }
             }
         }
-        ["cordon", nodes @ ..] => set_unschedulable(state, nodes, true),
-        ["uncordon", nodes @ ..] => set_unschedulable(state, nodes, false),
+        [command @ ("cordon" | "uncordon"), nodes @ ..] => {
+            for node in nodes {
+                drain::set_unschedulable(state, node, *command == "cordon");
+            }
+        }
+        ["drain", members @ ..] => for_each_node(state, members, drain::start),
+        ["end-drains"] => drain::end_all(state),
+        ["reboot", members @ ..] => for_each_node(state, members, kubernetes::reboot),
+        ["node-size", cpu @ ..] => {
+            let allocatable = cpu.first().map(|cpu| json!({"cpu": cpu, "memory": "64Gi"}));
+            for (key, _) in state.store.list("nodes", None) {
+                state
+                    .store
+                    .edit(&key, |node| node["status"]["allocatable"] = json!(allocatable));
+            }
+        }
+        ["quota", hard @ ..] => {
+            state.store.remove(&Key::new("resourcequotas", NAMESPACE, "room"));
+            if !hard.is_empty() {
+                let hard: Value = parse(&hard.join(" "))?;
+                create(
+                    state,
+                    "resourcequotas",
+                    NAMESPACE,
+                    json!({"metadata": {"name": "room"}, "spec": {"hard": hard}}),
+                )?;
+            }
+        }
+        ["webhook", how] => state.store.admission.is_webhook_down = *how == "down",
+        ["keep-voters", count] => state.checks.repair.voters_min = parse(count)?,
+        ["unlabel", member, label] => for_each_member(state, &[member], |state, key, _| {
+            state.store.edit(key, |pod| {
+                if let Some(labels) = pod["metadata"]["labels"].as_object_mut() {
+                    labels.remove(*label);
+                }
+            });
+        }),
+        ["delete-volume", members @ ..] => for_each_member(state, members, delete_volume),
         ["heal"] => {
             state.etcd.partitioned_nodes.clear();
             state.etcd.external_isolated = false;
@@ -434,9 +489,7 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
                 .edit(&key, |claim| claim["metadata"]["labels"][*label] = json!(value));
         }),
         ["partition", members @ ..] => for_each_member(state, members, partition),
-        ["remove-node", members @ ..] => for_each_member(state, members, |state, _, pod| {
-            remove_node(state, text(pod, "/spec/nodeName"))
-        }),
+        ["remove-node", members @ ..] => for_each_node(state, members, remove_node),
         ["alarm", member, kind] => {
             let alarm = match *kind {
                 "corrupt" => "corrupt",
@@ -458,13 +511,12 @@ fn parse<T: std::str::FromStr<Err: std::fmt::Display>>(word: &str) -> Result<T, 
     word.parse().map_err(|error| format!("{word}: {error}"))
 }
 
-fn set_unschedulable(state: &mut State, nodes: &[&str], unschedulable: bool) {
-    for node in nodes {
-        let key = Key::new("nodes", "", node);
-        state
-            .store
-            .edit(&key, |node| node["spec"]["unschedulable"] = json!(unschedulable));
-    }
+/// Applies a failure to the node of each selected member that has one.
+fn for_each_node(state: &mut State, selectors: &[&str], fail: fn(&mut State, &str)) {
+    for_each_member(state, selectors, |state, _, pod| match text(pod, "/spec/nodeName") {
+        "" => {}
+        node => fail(state, node),
+    });
 }
 
 /// Applies a failure to each selected member's pod.
@@ -493,10 +545,14 @@ fn wipe_volume(etcd: &mut Etcd, process: &Process) {
     }
 }
 
-fn delete_claim(state: &mut State, key: &Key, pod: &Value) {
+fn delete_volume(state: &mut State, _: &Key, pod: &Value) {
     if let Some(claim) = kubernetes::claim_of(pod) {
         let _ = delete(state, &Key::new("persistentvolumeclaims", NAMESPACE, claim));
     }
+}
+
+fn delete_claim(state: &mut State, key: &Key, pod: &Value) {
+    delete_volume(state, key, pod);
     let _ = delete(state, key);
 }
 

@@ -28,6 +28,10 @@ const MUTANTS: &[(Bug, &str, &str)] = &[
     (Bug::ListAllSecrets, "create-tls", ""),
     (Bug::TreatLostVolumeAsPresent, "volume-lost", ""),
     (Bug::TreatSilentMembersAsGone, "quorum-partition", ""),
+    (Bug::KeepDeadPodInTheWay, "no-room", ""),
+    (Bug::CountRoutineWorkAsProgress, "volumes-deleted", ""),
+    (Bug::ReportReadyWithDeletedVolumes, "volumes-deleted", ""),
+    (Bug::TakeDryRunErrorAsPermission, "edit-refused", ""),
 ];
 
 fn env_number<T: std::str::FromStr>(name: &str) -> Option<T> {

@@ -283,7 +283,7 @@ impl Cluster {
             .kubectl(&["-n", &self.namespace, "get", "etcd", &self.name])
             .await?;
         for column in [
-            "REPLICAS", "READY", "VERSION", "LEADER", "DB%", "REVISION", "STATUS", "AGE",
+            "REPLICAS", "READY", "VERSION", "LEADER", "DB%", "REVISION", "STATUS", "BACKUPS", "AGE", "PROBLEM",
         ] {
             if !table.contains(column) {
                 bail!("kubectl get does not show {column}: {table}");

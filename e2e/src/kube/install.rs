@@ -9,8 +9,11 @@ use std::time::{Duration, Instant};
 
 /// Namespace of the operator.
 pub const NAMESPACE: &str = "quorate-system";
-/// Values for images that are loaded into the nodes. The operator runs on the only node that no case removes.
-const VALUES: [&str; 12] = [
+/// Values for images that are loaded into the nodes. The operator runs on the only node that no case removes, and without
+/// a standby, so that cases can find its process.
+const VALUES: [&str; 14] = [
+    "--set",
+    "replicas=1",
     "--set",
     "etcdRepository=localhost/etcd",
     "--set",

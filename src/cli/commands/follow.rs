@@ -11,6 +11,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(700);
+/// The operator has seen a request after this long.
+const STALE_MAX: Duration = Duration::from_secs(10);
 
 /// The options of every command that requests a change.
 #[derive(Debug, Clone, Args)]
@@ -54,15 +56,23 @@ pub(super) async fn follow(
     mut progress: impl FnMut(&KnownCluster) -> Option<Progress>,
     done: impl Fn(&KnownCluster) -> bool,
 ) -> anyhow::Result<KnownCluster> {
-    let end = Instant::now() + Duration::from_secs(wait.timeout);
+    let start = Instant::now();
+    let mut first = None;
+    let end = start + Duration::from_secs(wait.timeout);
     let mut printed = (String::new(), None);
     loop {
         let known = backend.one(Some(cluster)).await?;
         if done(&known) {
             return Ok(known);
         }
+        let blocked_by = known.status.plan.as_ref().and_then(|plan| plan.blocked_by.clone());
+        let first: &Option<String> = first.get_or_insert(blocked_by);
         let line = match &known.status.plan {
             Some(plan) => match &plan.blocked_by {
+                // The status is from before the request, which may be an approval.
+                Some(why) if Some(why) == first.as_ref() && start.elapsed() < STALE_MAX => {
+                    "waiting for the operator".to_owned()
+                }
                 Some(why) => format!("blocked: {why}"),
                 None if plan.activity() == Activity::Settled => "waiting for the operator".to_owned(),
                 None => plan.next_action.clone(),

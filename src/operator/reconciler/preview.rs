@@ -66,7 +66,12 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
     let mut restarts = Vec::new();
     let mut losses: Vec<String> = Vec::new();
     for ExpectedStep { step, reason, .. } in &forecast.steps {
-        if let Step::RestartMember { member, .. } = step {
+        if let Step::RestartMember {
+            member,
+            in_place: false,
+            ..
+        } = step
+        {
             restarts.push(member.name.clone());
         }
         let loss = match (step, reason) {

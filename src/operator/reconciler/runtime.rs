@@ -32,6 +32,9 @@ pub enum Error {
     /// The work continues in the background. The step is repeated to get its result.
     #[error("{0}")]
     InProgress(String),
+    /// A quota has no room for the pod or the volume of a member.
+    #[error("{0}")]
+    QuotaExceeded(String),
     /// The data to restore is damaged, missing, another one than planned, or encrypted with a missing key.
     #[error("{}", .0.cause)]
     Unusable(Defect),
@@ -188,7 +191,8 @@ pub trait MemberRuntime: Runtime {
     /// Stops a member's process and returns when it is gone.
     fn stop_member(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Gives a running member its new resources. False: it must be restarted.
+    /// Gives a running member its new resources. False: it must be restarted, and may be. Fails unless there is evidence that
+    /// the member could start again.
     fn resize_in_place(&mut self, member: &str) -> impl Future<Output = Result<bool, Error>> + Send;
 
     /// Gives clients time to leave a member that is about to be removed.

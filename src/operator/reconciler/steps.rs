@@ -39,8 +39,10 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
         Step::RestartMember {
             member,
             template: planned,
+            ..
         } => {
             volume(runtime, member)?;
+            runtime.check_volume(&member.name).await?;
             if *planned != template(&runtime.observer().desired()) {
                 return Err(Error::refused("the spec changed after planning"));
             }

@@ -22,7 +22,9 @@
 //! watched   the caches that all clusters share     source         cached or live reads, and their confirmation
 //! jobs      builds and supervises every job pod    cluster_jobs   the job pods of a cluster (pure)
 //! digest    detects changed values (pure)          fleet          the turns of all clusters for updates
-//! image_trial  tries an image before a member runs it
+//! image_trial  tries an image before a member runs it   labels   restores the labels of members' pods
+//! successor evidence that a member can start again   quota          what ResourceQuotas admit (pure)
+//! scheduling  which nodes can run a member (pure)
 //! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
 //! ```
 //! Invariants:
@@ -55,6 +57,7 @@ mod external_addresses;
 pub mod fleet;
 mod image_trial;
 pub mod jobs;
+mod labels;
 mod members;
 pub mod names;
 mod network_policy;
@@ -66,15 +69,18 @@ mod passwords;
 mod pod_security;
 mod pods;
 mod predecessor;
+mod quota;
 pub(crate) mod reader;
 mod record;
 mod releases;
 pub mod render;
 mod resources;
+mod scheduling;
 mod settings;
 mod source;
 mod stale_pods;
 mod status;
+mod successor;
 pub mod surveys;
 mod volumes;
 pub mod watched;
@@ -316,9 +322,12 @@ impl KubernetesRuntime {
             Ensure::ImageTrial(program) => self.ensure_trial(program.as_ref()).await,
             Ensure::PeerService => self.apply(&render.peer_service()).await,
             Ensure::ClientService(settings) => self.apply(&render.client_service(settings)).await,
-            Ensure::DisruptionBudget { min_available, .. } => {
+            Ensure::DisruptionBudget {
+                min_available,
+                evicts_unready,
+            } => {
                 // A budget that is too low even for a moment lets a drain evict the quorum.
-                let (api, budget) = (self.api(), render.disruption_budget(*min_available));
+                let (api, budget) = (self.api(), render.disruption_budget(*min_available, *evicts_unready));
                 self.applied
                     .apply(&api, &budget, &render.desired.uid, Creation::Exclusive)
                     .await

@@ -435,6 +435,7 @@ fn repair(check: &mut Checker, repair: &spec::Repair) -> plan::Repair {
         automatic: repair.mode == spec::RepairMode::Auto,
         after,
         corrupt: check.duration("spec.repair.corrupt", &repair.corrupt),
+        leaves_cordoned_nodes: repair.on_cordon == spec::OnCordon::Replace,
     }
 }
 

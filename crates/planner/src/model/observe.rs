@@ -107,6 +107,8 @@ impl World {
             salvage: m.salvage.clone(),
             last_crash: None,
             template: m.template.clone(),
+            is_resizable: false,
+            resized: None,
             certificate: None,
             external_url: None,
             peer_problem: None,

@@ -40,7 +40,7 @@ impl World {
                 let stopped = self.find(member)?;
                 (stopped.running, stopped.exited, stopped.pending) = (None, None, None);
             }
-            Step::RestartMember { member, template } => {
+            Step::RestartMember { member, template, .. } => {
                 let (now, unschedulable) = (self.now, self.unschedulable);
                 let found = self.find(member)?.clone();
                 let server_version = self.started_version(&found);
@@ -315,6 +315,8 @@ impl World {
             name: member.name.clone(),
             volume: member.volume.uid.clone(),
             member_id: member.volume.member_id,
+            cluster_id: member.volume.cluster_id,
+            is_empty: member.disk.is_none(),
             at: self.now,
         };
         self.retired.push((retired, member));

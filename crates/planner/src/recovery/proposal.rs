@@ -20,7 +20,7 @@ pub(super) const UNCONFIRMED: &str = "the member list is not confirmed: the oper
 pub(super) fn propose(view: &ClusterView<'_>, journal: &mut Journal, loss: &QuorumLoss<'_>) -> Next {
     let proposal = if loss.needs_replacement(view) {
         replacement::propose(view, journal, loss).map_err(|next| *next)
-    } else if loss.alive.is_empty() {
+    } else if loss.survivors().is_empty() {
         Err(stuck(view, loss.lost(view)))
     } else {
         from_survivor(view, journal, loss).map_err(survey::wait)
@@ -52,7 +52,19 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
     let has_external = view.list.iter().any(|listed| view.is_external(listed));
     let external =
         has_external.then(|| "external members may still serve clients: make sure that they stay stopped".to_owned());
-    match external.or(approval_reason) {
+    let last_user = view
+        .state
+        .members
+        .iter()
+        .find(|member| member.volume.deleted && member.report.is_some());
+    let deletion = last_user.map(|member| {
+        format!(
+            "the volume of {0} is being deleted, and its data is lost when the recovery stops it: run etcdctl snapshot save \
+             against {0} first",
+            member.name
+        )
+    });
+    match external.or(deletion).or(approval_reason) {
         Some(approval_reason) if !acknowledged => Next::Blocked {
             reason: Reason::RecoveryRequired {
                 hash,
@@ -111,7 +123,7 @@ impl Proposal {
 
 /// Fails with the names of the stores that are still being read.
 fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Result<Proposal, Vec<String>> {
-    let mut candidates: Vec<(&ListedMember, &Member)> = loss.alive.clone();
+    let mut candidates: Vec<(&ListedMember, &Member)> = loss.survivors();
     let is_suspect =
         |listed: &ListedMember| view.verification.is_undecided() || view.verification.is_damaged(listed.id);
     let has_intact = candidates.iter().any(|(listed, _)| !is_suspect(listed));

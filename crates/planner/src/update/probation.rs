@@ -1,7 +1,7 @@
 //! Watches a cluster after a change of the operator, to learn whether the change is safe for other clusters.
 //!
 //! Invariants:
-//! - Only a member with the new settings can fail the change. A lost node only delays the result.
+//! - Only a member with the new settings can fail the change. A node that is lost or reboots only delays the result.
 //! - A failure ends when the operator no longer has that change, or when the cluster has been healthy with it for twice the soak time.
 
 use crate::prelude::*;
@@ -9,12 +9,14 @@ use core::time::Duration;
 
 use super::{Operator, Updates, is_complete, voters};
 use crate::fleet::Part;
-use crate::state::{Member, Process};
+use crate::state::{Crash, Member, Process};
 use crate::view::ClusterView;
 use crate::{Timestamp, cause};
 
 /// A crash is attributed to the change for this long.
 const ATTRIBUTION_TIME: Duration = Duration::from_secs(24 * 3600);
+/// A member that is killed this often is taken to hang, because its liveness probe kills it too.
+const KILLS_MAX: u32 = 3;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Probation {
@@ -62,12 +64,15 @@ impl Probation {
         let is_late = !self.is_proven
             && !member.healthy()
             && member.health_for(view.now) >= view.spec.progress_deadline.min(view.spec.repair.after);
-        let crash = member.last_crash.as_ref().filter(|crash| crash.at > self.since);
+        let is_evidence = |crash: &&Crash| crash.at > self.since && (!crash.was_killed || crash.count >= KILLS_MAX);
+        let crash = member.last_crash.as_ref().filter(is_evidence);
         let (what, message) = match (&member.process, crash) {
             (_, Some(crash)) => ("has crashed", &crash.message),
+            // A single exit is judged as a crash once the member runs again.
             (
                 Process::Exited {
                     message,
+                    restarts: 2..,
                     restarts_automatically: true,
                     ..
                 },

@@ -11,6 +11,8 @@ pub const SIDECAR: &str = "proxy";
 pub struct Admission {
     /// Every new pod gets a sidecar as its first container.
     pub injects_sidecars: bool,
+    /// A validating webhook for pods does not respond.
+    pub is_webhook_down: bool,
     /// A quota rejects the pods whose names contain this text.
     pub rejected: Option<String>,
 }
@@ -18,6 +20,10 @@ pub struct Admission {
 impl Admission {
     /// Changes a new pod. Rejects it if its namespace assigns a range of users and the pod has another user.
     pub fn admit(&self, pod: &mut Value, namespace: &Value) -> Result<(), ApiError> {
+        if self.is_webhook_down {
+            let message = "Internal error occurred: failed calling webhook \"policy.example.org\": connection refused";
+            return Err(ApiError::new(500, "InternalError", message));
+        }
         if self
             .rejected
             .as_ref()

@@ -88,6 +88,7 @@ impl ApiRequest {
                     let of_pod = store.get(&Key::new("namespaces", "", namespace)).unwrap_or_default();
                     store.admission.admit(&mut object, &of_pod)?;
                 }
+                super::quota::admit(store, &key, &object)?;
                 if self.query.contains_key("dryRun") {
                     store.check_namespace(kind, namespace, &key.name)?;
                     return Ok(object);

@@ -7,7 +7,7 @@ use simulator_operator::checks::Violation;
 use simulator_operator::faults::Fault;
 use simulator_operator::run::{IdleCheck, run};
 use simulator_operator::script::Script;
-use simulator_operator::{fleet, report};
+use simulator_operator::{accidents, fleet, report};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -27,6 +27,9 @@ struct Arguments {
     /// Let seeds select only faults that start with one of these, such as: crash,stale
     #[arg(long, default_value = "")]
     faults: String,
+    /// Let seeds generate combined accidents, instead of selecting a scenario and a fault
+    #[arg(long, conflicts_with = "faults")]
+    accidents: bool,
     /// First seed
     #[arg(long, default_value_t = 1)]
     from: u64,
@@ -156,8 +159,15 @@ fn run_named(name: &str, fault: Fault) -> bool {
     results.into_iter().all(|passed| passed)
 }
 
+fn select(runs: &RandomRuns, seed: u64, arguments: &Arguments) -> Option<(Script, Fault)> {
+    if arguments.accidents {
+        return Some((accidents::script(seed), Fault::None));
+    }
+    runs.select(seed, &arguments.faults)
+}
+
 fn run_seed(seed: u64, arguments: &Arguments) -> bool {
-    let Some((script, fault)) = RandomRuns::new(scenarios()).select(seed, &arguments.faults) else {
+    let Some((script, fault)) = select(&RandomRuns::new(scenarios()), seed, arguments) else {
         return usage_error("no scenarios in testdata/scenarios");
     };
     println!("# seed {seed}: {}\n{}", script.name, script.text());
@@ -192,7 +202,7 @@ fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
                         return;
                     }
                     let seed = arguments.from + index;
-                    let Some((script, fault)) = runs.select(seed, &arguments.faults) else {
+                    let Some((script, fault)) = select(&runs, seed, arguments) else {
                         return;
                     };
                     let outcome = run(&script, seed, fault, IdleCheck::Short);
@@ -225,14 +235,14 @@ fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
         stats.failed_seeds
     );
     // A sample in which no fault occurred has tested nothing.
-    stats.failed_seeds.is_empty() && stats.triggered > 0
+    stats.failed_seeds.is_empty() && (stats.triggered > 0 || arguments.accidents)
 }
 
 fn run_script(script: &Script, fault: Fault, verbose: bool) -> bool {
     let start = Instant::now();
     // Use the same idle check as `explore`, so that its failures can be reproduced.
     let idle_check = match fault {
-        Fault::None => IdleCheck::Long,
+        Fault::None if script.name != accidents::NAME => IdleCheck::Long,
         _ => IdleCheck::Short,
     };
     let outcome = run(script, script.seed, fault, idle_check);

@@ -19,6 +19,7 @@ const POD_START_DELAY: Duration = Duration::from_millis(400);
 const POD_STOP_DELAY: Duration = Duration::from_millis(600);
 /// How often changed Secrets are updated in running pods.
 const SECRET_SYNC_INTERVAL: Duration = Duration::from_secs(30);
+const BOOT_TIME: Duration = Duration::from_secs(30);
 const DEFAULT_ETCD_VERSION: &str = "3.7.3";
 
 #[derive(Debug, Clone)]
@@ -223,10 +224,12 @@ fn report_running(state: &mut State, key: &Key, pod: &Value, record: &PodRecord,
     }
     let started = timestamp(state.store.now() - clock::since(started));
     let condition = if ready { "True" } else { "False" };
+    let has_room = super::scheduler::has_room(state, text(pod, "/spec/nodeName"), pod);
     state.store.edit(key, |pod| {
         let image = container(pod)["image"].clone();
-        let resources = container(pod)["resources"].clone();
         let before = container_status(pod);
+        let is_resize_pending = !has_room && before["resources"].is_object() && before["resources"] != container(pod)["resources"];
+        let resources = if is_resize_pending { before } else { container(pod) }["resources"].clone();
         // The start time is kept, because rounding might change it.
         let started = match before["state"]["running"]["startedAt"].as_str() {
             Some(before) if pod["status"]["restarts"] == json!(restarts) => before.to_owned(),
@@ -239,8 +242,9 @@ fn report_running(state: &mut State, key: &Key, pod: &Value, record: &PodRecord,
         pod["status"]["phase"] = json!("Running");
         pod["status"]["podIP"] = json!(record.address);
         pod["status"]["restarts"] = json!(restarts);
-        pod["status"]["conditions"] =
-            json!([{"type": "Ready", "status": condition}, {"type": "PodScheduled", "status": "True"}]);
+        let resize = json!({"type": "PodResizePending", "status": "True", "message": "Node didn't have enough resource: cpu"});
+        let conditions = [json!({"type": "Ready", "status": condition}), json!({"type": "PodScheduled", "status": "True"})];
+        pod["status"]["conditions"] = conditions.into_iter().chain(is_resize_pending.then_some(resize)).collect();
         set_container_status(pod, json!({"name": "etcd", "restartCount": restarts, "ready": ready, "image": image,
             "imageID": "", "state": {"running": {"startedAt": started}}, "lastState": last_state, "resources": resources}));
     });
@@ -276,6 +280,25 @@ pub fn container_exited(state: &mut State, key: &Key, id: &str, error: &str) {
                 "finishedAt": now}}}),
         );
     });
+}
+
+/// Ends the members on a node. They start again after its boot, with the status that containerd reports then.
+pub fn reboot(state: &mut State, node: &str) {
+    for (key, pod) in state.store.list("pods", None) {
+        if text(&pod, "/spec/nodeName") != node || state.etcd.processes.remove(uid(&pod)).is_none() {
+            continue;
+        }
+        container_exited(state, &key, uid(&pod), "");
+        if let Some(record) = state.kubernetes.pods.get_mut(uid(&pod)) {
+            record.next_start = clock::now() + BOOT_TIME;
+        }
+        state.store.edit(&key, |pod| {
+            let mut status = container_status(pod).clone();
+            let ended = &mut status["lastState"]["terminated"];
+            (ended["exitCode"], ended["reason"], ended["message"]) = (json!(255), json!("Unknown"), Value::Null);
+            set_container_status(pod, status);
+        });
+    }
 }
 
 /// Reports the termination message of a pod that ran to completion.

@@ -2,6 +2,7 @@
 
 use super::claim_of;
 use crate::api::object::{Key, field, is_deleting, text, uid};
+use crate::api::quota::{cpu_requests, millicores};
 use crate::api::resources::Kind;
 use crate::world::State;
 use serde_json::{Value, json};
@@ -51,7 +52,7 @@ pub fn schedule(state: &mut State) {
 }
 
 /// Whether a label selector with `matchLabels` and `NotIn` selects an object.
-fn selects(selector: &Value, object: &Value) -> bool {
+pub(super) fn selects(selector: &Value, object: &Value) -> bool {
     let labels = &object["metadata"]["labels"];
     let equal = selector["matchLabels"].as_object();
     let mut except = selector["matchExpressions"].as_array().into_iter().flatten();
@@ -70,7 +71,20 @@ fn allows_node(pod: &Value, node: &str) -> bool {
     pool.is_none_or(|pool| pool.contains(&json!(node))) && selected.is_none_or(|selected| selected == node)
 }
 
-/// Of the ready nodes that can mount the claim, the one with the fewest pods that the new one avoids, and then with the fewest pods. A
+/// Whether a node has the CPU for a pod beside its other ones. A node without a size has no limit.
+pub(super) fn has_room(state: &State, node: &str, pod: &Value) -> bool {
+    let found = state.store.get(&Key::new("nodes", "", node)).unwrap_or_default();
+    let Some(size) = field(&found, "/status/allocatable/cpu") else {
+        return true;
+    };
+    let pods = state.store.list("pods", None);
+    let others = pods
+        .iter()
+        .filter(|(_, other)| text(other, "/spec/nodeName") == node && uid(other) != uid(pod));
+    others.map(|(_, other)| cpu_requests(other)).sum::<u64>() + cpu_requests(pod) <= millicores(size)
+}
+
+/// Of the ready nodes that have room and can mount the claim, the one with the fewest pods that the new one avoids, and then with the fewest pods. A
 /// spread that is required excludes the others.
 fn find_node(state: &State, pod: &Value, claim: Option<&Key>, load: &Load) -> Result<String, &'static str> {
     let required = match claim {
@@ -87,10 +101,16 @@ fn find_node(state: &State, pod: &Value, claim: Option<&Key>, load: &Load) -> Re
     };
     let constraints = pod["spec"]["topologySpreadConstraints"].as_array();
     let strict = constraints.is_some_and(|all| all.iter().any(|one| one["whenUnsatisfiable"] == "DoNotSchedule"));
-    let fewest = load.keys().map(|node| avoids(node)).min().unwrap_or(0);
+    let fewest = load
+        .keys()
+        .filter(|node| allows_node(pod, node))
+        .map(|node| avoids(node))
+        .min()
+        .unwrap_or(0);
     load.keys()
         .filter(|node| required.as_ref().is_none_or(|required| required == *node))
         .filter(|node| allows_node(pod, node))
+        .filter(|node| has_room(state, node, pod))
         .filter(|node| !strict || avoids(node) == fewest)
         .min_by_key(|node| (avoids(node), load[*node]))
         .cloned()

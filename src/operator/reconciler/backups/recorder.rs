@@ -7,7 +7,7 @@
 
 use super::lifecycle::set_condition;
 use super::{Admission, Attempt, BackupRuntime, JobState, Purpose};
-use crate::api::continuous::{ARCHIVING, ArchiveStatus};
+use crate::api::continuous::{ARCHIVING, ArchiveGap, ArchiveStatus};
 use crate::api::etcd_backup::{CHECK, EtcdBackupStatus, POD_BLOCKED};
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::ConditionStatus;
@@ -126,11 +126,24 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     Ok((Some(interval), event))
 }
 
+/// All gaps but short times in which the recorder was behind. Their revisions can be restored.
+fn notable_gaps(archive: &ArchiveStatus) -> Vec<&ArchiveGap> {
+    const LAG_MAX: Duration = Duration::from_secs(60);
+    let is_short_lag = |gap: &ArchiveGap| {
+        let is_recorded = archive
+            .windows
+            .iter()
+            .any(|window| window.from == gap.from && window.to == gap.to);
+        let times = parse_rfc3339(&gap.from).zip(parse_rfc3339(&gap.to));
+        is_recorded && times.is_some_and(|(from, to)| to.since(from) < LAG_MAX)
+    };
+    archive.gaps.iter().filter(|gap| !is_short_lag(gap)).collect()
+}
+
 fn new_gap(before: Option<&ArchiveStatus>, now: &ArchiveStatus) -> Option<Event> {
-    let known = &before?.gaps;
-    let gap = now
-        .gaps
-        .iter()
+    let known = notable_gaps(before?);
+    let gap = notable_gaps(now)
+        .into_iter()
         .rfind(|gap| known.iter().all(|old| old.from != gap.from && old.to != gap.to))?;
     let message = format!(
         "times from {} to {} cannot be restored: {}",

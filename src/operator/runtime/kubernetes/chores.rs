@@ -7,12 +7,14 @@ use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use kube::api::{Patch, PostParams};
 use serde_json::json;
+use std::collections::BTreeMap;
 
 pub(super) enum Chore {
     DeletePod(Box<Pod>),
     DeleteClaim(Box<PersistentVolumeClaim>),
     /// Applies a merge patch to the annotations of a pod.
     Annotate(Box<Pod>, serde_json::Value),
+    Label(Box<Pod>, BTreeMap<String, String>),
     /// From its next start on, the container of this pod resumes from its data or exits.
     ResumeOnly(Box<Pod>),
     SaveVolume {
@@ -44,7 +46,12 @@ impl KubernetesRuntime {
                     report("delete the unfinished volume", claim.name_any(), deleted);
                 }
                 Chore::Annotate(pod, annotations) => {
-                    report("annotate pod", pod.name_any(), self.annotate(&pod, annotations).await);
+                    let annotated = self.patch_metadata(&pod, "annotations", annotations).await;
+                    report("annotate pod", pod.name_any(), annotated);
+                }
+                Chore::Label(pod, labels) => {
+                    let labelled = self.patch_metadata(&pod, "labels", json!(labels)).await;
+                    report("restore the labels of pod", pod.name_any(), labelled);
                 }
                 Chore::ResumeOnly(pod) => self.resume_only(&pod).await?,
                 Chore::SaveVolume { member, uid, state } => self.write_state(&member, &uid, *state).await?,
@@ -70,11 +77,11 @@ impl KubernetesRuntime {
 
     async fn resume_only(&self, pod: &Pod) -> Result<(), Failure> {
         let annotations = self.observer.render.initial(&pod.name_any(), &StartMode::Resume);
-        self.annotate(pod, json!(annotations)).await
+        self.patch_metadata(pod, "annotations", json!(annotations)).await
     }
 
-    async fn annotate(&self, pod: &Pod, annotations: serde_json::Value) -> Result<(), Failure> {
-        let body = json!({ "metadata": { "uid": pod.uid(), "annotations": annotations } });
+    pub(super) async fn patch_metadata(&self, pod: &Pod, field: &str, patch: serde_json::Value) -> Result<(), Failure> {
+        let body = json!({ "metadata": { "uid": pod.uid(), field: patch } });
         self.api::<Pod>()
             .patch(&pod.name_any(), &apply::merge(), &Patch::Merge(&body))
             .await?;

@@ -5,10 +5,10 @@
 //! 2. A member is started only when no other pod uses its volume.
 //! 3. A member on a silent node is not waited for: its name and its volume are never used again.
 
-use super::names::{CLUSTER_UID, Names, SHAPE, TEMPLATE};
+use super::names::{CLUSTER_UID, Names, RESIZED, SHAPE, TEMPLATE};
 use super::record::VolumeRecord;
 use super::{Failure, KubernetesRuntime, apply, pods, resources};
-use super::{containers, pod_security};
+use super::{containers, pod_security, quota, successor};
 use crate::operator::reconciler::runtime::{Error, MemberRuntime, Observer};
 use crate::operator::reconciler::volume::VolumeState;
 use crate::planner::resources::template;
@@ -25,6 +25,13 @@ use std::time::Duration;
 const REPORT_DELAY: Duration = Duration::from_secs(30);
 /// A pod that is not resized within this time is restarted.
 const RESIZE_TIMEOUT: Duration = Duration::from_secs(20);
+
+fn creation_error(error: kube::Error) -> Error {
+    if quota::is_exceeded(&error) {
+        return Error::QuotaExceeded(Failure::Api(error).to_string());
+    }
+    error.into()
+}
 
 impl KubernetesRuntime {
     pub(super) async fn create(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {
@@ -43,7 +50,7 @@ impl KubernetesRuntime {
                 }
                 live
             }
-            Err(error) => return Err(Failure::from(error).into()),
+            Err(error) => return Err(creation_error(error)),
         };
         let mut volume = VolumeRecord {
             uid: created.uid().unwrap_or_default(),
@@ -85,7 +92,7 @@ impl KubernetesRuntime {
                 self.observer.must_be_ours(&live)?;
                 Err(Error::refused("its previous pod still exists"))
             }
-            Err(error) => Err(Failure::from(error).into()),
+            Err(error) => Err(creation_error(error)),
         }
     }
 
@@ -163,48 +170,72 @@ impl KubernetesRuntime {
     }
 
     /// Updates a running pod if it needs no restart: nothing changes, or only its resources and the API server supports that.
+    /// Otherwise checks that it can be replaced.
     pub(super) async fn resize(&mut self, member: &str) -> Result<bool, Failure> {
-        let pods: Api<Pod> = self.api();
         let Some(live) = self.observer.find::<Pod>(member).await? else {
             return Ok(false);
         };
         let next = self.observer.render.pod(member, &StartMode::Resume);
-        let running = pods::address(&live).is_some() && live.metadata.deletion_timestamp.is_none();
-        let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
-        let desired = self.admitted_resources(&next).await?;
-        if !running || !same_shape {
+        let desired = self.admit_successor(&live, &next).await?;
+        if pods::address(&live).is_none() || live.metadata.deletion_timestamp.is_some() {
             return Ok(false);
         }
         let current = resources::of_pod(&live).unwrap_or_default();
-        if !resources::equal(&current, &desired) && !self.resize_pod(member, &desired).await? {
+        let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
+        // An earlier attempt may have changed the spec of the pod, and not its container.
+        let is_unchanged = resources::equal(&current, &desired) && pods::resize_rejection(&live).is_none();
+        if !same_shape || !(is_unchanged || self.resize_pod(member, &current, &desired).await?) {
+            self.check_nodes(member, &desired).await?;
             return Ok(false);
         }
-        let template = template(&self.observer.render.desired);
-        let body = json!({ "metadata": { "uid": live.uid(), "annotations": { TEMPLATE: template } } });
-        pods.patch(member, &apply::merge(), &Patch::Merge(&body)).await?;
+        let mut annotations = json!({ TEMPLATE: template(&self.observer.render.desired) });
+        if !is_unchanged {
+            annotations[RESIZED] = json!(self.observer.now().0.to_string());
+        }
+        self.patch_metadata(&live, "annotations", annotations).await?;
         Ok(true)
     }
 
-    /// False if the API server or the kubelet does not change the resources of a running pod.
-    async fn resize_pod(&self, member: &str, resources: &ResourceRequirements) -> Result<bool, Failure> {
+    /// False if the API server or the kubelet does not change the resources of a running pod. It then has its `current` ones. Fails if
+    /// the only node that the member can use has no room.
+    async fn resize_pod(
+        &mut self,
+        member: &str,
+        current: &ResourceRequirements,
+        desired: &ResourceRequirements,
+    ) -> Result<bool, Failure> {
         let pods: Api<Pod> = self.api();
-        let body = json!({ "spec": { "containers": [{ "name": containers::MEMBER, "resources": resources }] } });
+        let request = async |resources: &ResourceRequirements| {
+            let body = json!({ "spec": { "containers": [{ "name": containers::MEMBER, "resources": resources }] } });
+            pods.patch_resize(member, &apply::merge(), &Patch::Strategic(&body))
+                .await
+        };
         // Older API servers lack this subresource, and all refuse some changes (of the QoS class).
-        if let Err(error) = pods
-            .patch_resize(member, &apply::merge(), &Patch::Strategic(&body))
-            .await
-        {
+        if let Err(error) = request(desired).await {
             tracing::info!(pod = member, %error, "cannot resize in place, restarting");
             return Ok(false);
         }
         let end = clock::now() + RESIZE_TIMEOUT;
-        while !pods::is_resized(&pods.get(member).await?, resources) {
+        let rejection = loop {
+            let pod = pods.get(member).await?;
+            if pods::is_resized(&pod, desired) {
+                return Ok(true);
+            }
             if clock::now() > end {
-                return Ok(false);
+                break pods::resize_rejection(&pod);
             }
             clock::sleep(Duration::from_millis(500)).await;
+        };
+        if let Err(error) = request(current).await {
+            tracing::info!(pod = member, %error, "cannot withdraw a resize");
         }
-        Ok(true)
+        match (rejection, self.only_node(member).await?) {
+            (Some(why), Some(node)) => Err(successor::keeps_running(format!(
+                "its volume is bound to node {node}, which has no room for the new resources ({why}): lower spec.resources, or \
+                 replace the member with kubectl quorate replace"
+            ))),
+            _ => Ok(false),
+        }
     }
 
     pub(super) async fn retire(&mut self, member: &str) -> Result<(), Failure> {

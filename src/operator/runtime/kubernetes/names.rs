@@ -49,6 +49,8 @@ pub const RELEASE: &str = "quorate.dev/operator";
 pub const TEMPLATE: &str = "quorate.dev/template";
 /// Annotation: hash of a pod's manifest without its resources.
 pub const SHAPE: &str = "quorate.dev/shape";
+/// Annotation of a pod: when it was last resized, in milliseconds since the epoch.
+pub const RESIZED: &str = "quorate.dev/resized";
 /// Annotation for `--initial-cluster`, read through the member's environment.
 pub const INITIAL_CLUSTER: &str = "quorate.dev/initial-cluster";
 /// Annotation for `--initial-cluster-state`, read through the member's environment.

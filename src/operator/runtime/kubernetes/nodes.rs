@@ -2,17 +2,15 @@
 //!
 //! Invariant: without permission to read them nothing is assumed lost, and the status says what is missing.
 
-use super::KubernetesObserver;
 use super::cache::Key;
 use super::pods::{creation_time, timestamp};
 use super::watched::trim_node;
+use super::{KubernetesObserver, scheduling};
 use crate::operator::reconciler::runtime::Observer;
 use crate::planner::Timestamp;
-use crate::planner::state::{Member, NodeState};
+use crate::planner::state::{self, Member, NodeState, Scheduling};
 use crate::system::clock::{self, Instant};
-use k8s_openapi::api::core::v1::{
-    Node, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim, Taint, Toleration,
-};
+use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use kube::api::ListParams;
@@ -25,7 +23,6 @@ use std::time::Duration;
 const NODE_INTERVAL: Duration = Duration::from_secs(3);
 /// Which nodes could run another member is determined again after this long, and when a member changes its node.
 const USABLE_INTERVAL: Duration = Duration::from_secs(60);
-/// The start of the error for a node that cannot be read.
 /// Label with the host name of a node.
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// An administrator's statement that all pods of a node are stopped.
@@ -33,9 +30,9 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 #[derive(Debug, Default)]
 pub struct NodeCache {
-    nodes: BTreeMap<String, (NodeState, Instant)>,
+    nodes: BTreeMap<String, (state::Node, Instant)>,
     /// States that the current observation took from the watch cache.
-    pub(super) unconfirmed: BTreeMap<String, NodeState>,
+    pub(super) unconfirmed: BTreeMap<String, state::Node>,
     /// The only host of a volume, by the volume's name.
     hosts: BTreeMap<String, Option<String>>,
     usable: Option<UsableNodes>,
@@ -51,7 +48,7 @@ struct UsableNodes {
     names: Vec<String>,
     listed: Instant,
     /// The nodes of the members at that time. A member that has left one may have done so because it failed.
-    occupied: Vec<String>,
+    occupied: Vec<state::Node>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -136,22 +133,28 @@ impl KubernetesObserver {
     /// Whether no kubelet on this node would confirm the end of a pod.
     pub(super) async fn is_silent(&mut self, node: &str) -> bool {
         let at = self.now();
-        !node.is_empty() && self.node_state(node, at).await != NodeState::Ready
+        !node.is_empty() && self.observe_node(node, at).await.state != NodeState::Ready
     }
 
-    /// The nodes that could run another member, if two members share one. Whether there are enough resources is up to the scheduler.
+    /// The nodes that could run another member, if two members share one or one has to leave its own. Whether there are enough resources is up to the scheduler.
     pub(super) async fn usable_nodes(&mut self, members: &[Member]) -> Vec<String> {
-        let occupied: Vec<String> = members.iter().map(|member| member.node.name.clone()).collect();
-        let is_shared = |name: &String| !name.is_empty() && occupied.iter().filter(|other| *other == name).count() > 1;
-        let template = self.render.object.spec.pod_template.clone().unwrap_or_default();
-        let template = template.spec.unwrap_or_default();
-        // With an affinity of their own, users decide on the placement.
-        if !occupied.iter().any(is_shared) || template.affinity.is_some() {
+        let occupied: Vec<state::Node> = members.iter().map(|member| member.node.clone()).collect();
+        let is_shared = |node: &state::Node| {
+            !node.name.is_empty() && occupied.iter().filter(|other| other.name == node.name).count() > 1
+        };
+        let template = self.render.pod_template().spec.unwrap_or_default();
+        // With an affinity of their own, users decide which members share a node.
+        let should_spread = occupied.iter().any(is_shared) && template.affinity.is_none();
+        let is_cordoned =
+            |member: &Member| member.volume.bound_to_node && member.node.scheduling == Scheduling::Cordoned;
+        let should_leave = self.render.desired.repair.leaves_cordoned_nodes && members.iter().any(is_cordoned);
+        if !should_spread && !should_leave {
             return Vec::new();
         }
         let at = self.now();
-        let is_usable = |node: &Node| can_run(node, &template.node_selector, &template.tolerations, at);
+        let is_usable = |node: &Node| is_ready(node, at) && scheduling::admits(node, &template);
         if self.uses_cached_nodes() {
+            self.nodes.usable = None;
             let usable = self.watched.nodes.filter(None, is_usable);
             return usable.iter().map(|node| node.name_any()).collect();
         }
@@ -188,51 +191,59 @@ impl KubernetesObserver {
     pub(super) async fn confirm_nodes(&mut self) -> bool {
         let at = self.now();
         for (name, cached) in std::mem::take(&mut self.nodes.unconfirmed) {
-            if self.node_state(&name, at).await != cached {
+            if self.observe_node(&name, at).await != cached {
                 return false;
             }
         }
         true
     }
 
-    pub(super) async fn node_state(&mut self, name: &str, at: Timestamp) -> NodeState {
+    /// What is known of the node with this name. One that cannot be read counts as ready.
+    pub(super) async fn observe_node(&mut self, name: &str, at: Timestamp) -> state::Node {
         if name.is_empty() {
-            return NodeState::Ready;
+            return state::Node::default();
         }
+        let template = self.render.pod_template().spec.unwrap_or_default();
+        let describe = |node: Option<&Node>| state::Node {
+            name: name.to_owned(),
+            state: node.map_or(NodeState::Deleted, |node| state_of(node, at)),
+            scheduling: node.map_or(Scheduling::Allowed, |node| scheduling::of_node(node, &template)),
+        };
         if self.uses_cached_nodes() {
-            let state = self
-                .cached_node(name)
-                .map_or(NodeState::Deleted, |node| state_of(&node, at));
-            self.nodes.unconfirmed.insert(name.to_owned(), state);
+            let node = describe(self.cached_node(name).as_deref());
+            self.nodes.unconfirmed.insert(name.to_owned(), node.clone());
             self.nodes
                 .error
                 .take_if(|error| matches!(error, ReadError::Node { .. }));
-            return state;
+            return node;
         }
-        if let Some((state, seen)) = self.nodes.nodes.get(name)
+        if let Some((node, seen)) = self.nodes.nodes.get(name)
             && clock::since(*seen) < NODE_INTERVAL
         {
-            return *state;
+            return node.clone();
         }
-        let state = match self.node(name).await {
+        let node = match self.node(name).await {
             Ok(found) => {
                 self.nodes.error = None;
-                found.map_or(NodeState::Deleted, |node| state_of(&trim_node(node), at))
+                describe(found.as_ref())
             }
             Err(error) => {
                 self.nodes.error = Some(ReadError::Node {
                     name: name.to_owned(),
                     source: error.into(),
                 });
-                NodeState::Ready
+                state::Node {
+                    name: name.to_owned(),
+                    ..state::Node::default()
+                }
             }
         };
-        self.nodes.nodes.insert(name.to_owned(), (state, clock::now()));
-        state
+        self.nodes.nodes.insert(name.to_owned(), (node.clone(), clock::now()));
+        node
     }
 
     /// The node with this name or, as volumes name them, with this host name.
-    async fn node(&self, name: &str) -> Result<Option<Node>, kube::Error> {
+    pub(super) async fn node(&self, name: &str) -> Result<Option<Node>, kube::Error> {
         let nodes = self.reader.all::<Node>();
         if let Some(node) = nodes.get_opt(name).await? {
             return Ok(Some(node));
@@ -277,31 +288,8 @@ fn names_nodes(key: &str, labelled: &[PartialObjectMeta<Node>]) -> bool {
     !labelled.is_empty() && labelled.iter().all(is_name)
 }
 
-/// Whether a pod with this selector and these tolerations can be scheduled on a node, apart from its resources.
-fn can_run(node: &Node, selector: &BTreeMap<String, String>, tolerations: &[Toleration], at: Timestamp) -> bool {
-    let spec = node.spec.clone().unwrap_or_default();
-    let mut taints = spec
-        .taints
-        .iter()
-        .flatten()
-        .filter(|taint| taint.effect != "PreferNoSchedule");
+pub(super) fn is_ready(node: &Node, at: Timestamp) -> bool {
     state_of(node, at) == NodeState::Ready
-        && spec.unschedulable != Some(true)
-        && selector
-            .iter()
-            .all(|(key, value)| node.labels().get(key) == Some(value))
-        && taints.all(|taint| tolerations.iter().any(|toleration| tolerates(toleration, taint)))
-}
-
-/// As in k8s.io/api/core/v1/toleration.go.
-fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    given(&toleration.effect).is_none_or(|effect| effect == taint.effect)
-        && given(&toleration.key).is_none_or(|key| key == taint.key)
-        && match toleration.operator.as_deref() {
-            Some("Exists") => true,
-            _ => toleration.value.clone().unwrap_or_default() == taint.value.clone().unwrap_or_default(),
-        }
 }
 
 fn state_of(node: &Node, at: Timestamp) -> NodeState {
@@ -328,33 +316,6 @@ fn state_of(node: &Node, at: Timestamp) -> NodeState {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn knows_the_nodes_that_could_run_a_member() {
-        let can_run = |spec: &str| {
-            let text = format!(
-                "metadata: {{name: n, labels: {{disk: ssd}}}}\nstatus: {{conditions: [{{type: Ready, status: 'True'}}]}}\nspec: {spec}"
-            );
-            let node: Node = serde_yaml::from_str(&text).unwrap();
-            let tolerations: Vec<Toleration> =
-                serde_yaml::from_str("[{key: a, operator: Exists}, {key: b, value: x}]").unwrap();
-            let selector = BTreeMap::from([("disk".to_owned(), "ssd".to_owned())]);
-            assert!(!can_run(
-                &node,
-                &BTreeMap::from([("disk".to_owned(), "slow".to_owned())]),
-                &[],
-                Timestamp(0)
-            ));
-            can_run(&node, &selector, &tolerations, Timestamp(0))
-        };
-        assert!(can_run("{}"));
-        assert!(!can_run("{unschedulable: true}"));
-        assert!(can_run(
-            "{taints: [{key: a, effect: NoSchedule, value: y}, {key: b, effect: NoExecute, value: x}]}"
-        ));
-        assert!(!can_run("{taints: [{key: b, effect: NoSchedule, value: y}]}"));
-        assert!(can_run("{taints: [{key: c, effect: PreferNoSchedule}]}"));
-    }
 
     #[test]
     fn finds_what_binds_a_volume_to_a_node() {

@@ -6,7 +6,7 @@
 //! 3. A recorded volume that does not exist any more is reported as deleted, whatever is running.
 
 use super::chores::Chore;
-use super::names::{CLUSTER_UID, INITIAL_STATE, INSTANCE, TEMPLATE};
+use super::names::{CLUSTER_UID, INITIAL_STATE, INSTANCE, RESIZED, SHAPE, TEMPLATE};
 use super::record::{Record, VolumeRecord, state_of};
 use super::volumes::{self, is_unbound};
 use super::{Failure, KubernetesObserver, pods};
@@ -18,7 +18,8 @@ use crate::planner::ClusterId;
 use crate::planner::migration::restrained;
 use crate::planner::resources::template;
 use crate::planner::spec::DeletionPolicy;
-use crate::planner::state::{ClusterState, Data, Health, Member, Node, Process, RetiredVolume, Volume};
+use crate::planner::state::{ClusterState, Data, Health, Member, Process, RetiredVolume, Volume};
+use crate::planner::step::StartMode;
 use crate::planner::{ClusterSpec, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -59,7 +60,8 @@ impl KubernetesObserver {
         let (claims, pods) = self.claims_and_pods().await;
         let blind = claims.is_err() && mutant::planted(Bug::TreatTimeoutAsNotFound);
         let claims = if blind { Vec::new() } else { claims? };
-        let pods = pods?;
+        let mut pods = pods?;
+        self.restore_labels(&mut pods).await?;
         let mut claims: BTreeMap<String, PersistentVolumeClaim> =
             claims.into_iter().map(|claim| (claim.name_any(), claim)).collect();
         let predecessor = self.observe_predecessor(&claims, &pods).await?;
@@ -160,6 +162,8 @@ impl KubernetesObserver {
                 name: name.clone(),
                 volume: volume.uid.clone(),
                 member_id: volume.state.member_id(),
+                cluster_id: volume.state.cluster_id(),
+                is_empty: volume.state.lost || !volume.state.wrote,
                 at: Timestamp(volume.state.retired?),
             })
         });
@@ -241,9 +245,9 @@ impl KubernetesObserver {
             .filter(|node| !node.is_empty())
             .or_else(|| host.clone())
             .unwrap_or_default();
-        let node = self.node_state(&node_name, at).await;
+        let node = self.observe_node(&node_name, at).await;
         let certificate = self.certificate_of(name).await;
-        let process = pods::process_of(pod, node, at);
+        let process = pods::process_of(pod, node.state, at);
         let state = &volume.state;
         let data = match (&state.refused, state.lost) {
             (_, true) if mutant::planted(Bug::TreatLostVolumeAsPresent) => Data::Present,
@@ -264,10 +268,7 @@ impl KubernetesObserver {
             name: name.to_owned(),
             peer_url: self.render.peer_url(name),
             process,
-            node: Node {
-                name: node_name,
-                state: node,
-            },
+            node,
             in_service: pod.is_some_and(pods::in_service),
             data,
             disk_full: false,
@@ -278,6 +279,10 @@ impl KubernetesObserver {
             salvage: state.salvage.as_ref().map(Into::into),
             last_crash: pod.and_then(pods::last_crash),
             template: pod.and_then(|pod| pod.annotations().get(TEMPLATE).cloned()),
+            is_resizable: pod.is_some_and(|pod| self.is_resizable(pod)),
+            resized: pod
+                .and_then(|pod| pod.annotations().get(RESIZED)?.parse().ok())
+                .map(Timestamp),
             certificate,
             external_url: None,
             peer_problem: None,
@@ -292,6 +297,15 @@ impl KubernetesObserver {
                 ..state.observed(&volume.uid, Timestamp(volume.created))
             },
         }
+    }
+
+    /// Whether a running pod is outdated, and differs from a new one in its resources at most.
+    fn is_resizable(&self, pod: &Pod) -> bool {
+        if pods::address(pod).is_none() || pod.annotations().get(TEMPLATE) == Some(&template(&self.render.desired)) {
+            return false;
+        }
+        let next = self.render.pod(&pod.name_any(), &StartMode::Resume);
+        next.annotations().get(SHAPE) == pod.annotations().get(SHAPE)
     }
 
     /// Notes what a member's response or exit shows about its volume, and since when its health is what it is.

@@ -7,7 +7,7 @@ use crate::operator::reconciler::volume::Refusal;
 use crate::planner::Timestamp;
 use crate::planner::state::Crash;
 use crate::planner::state::{NodeState, Process};
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod, ResourceRequirements};
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::api::ListParams;
@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// A container that exits sooner than this after its start counts as one that did not come up.
 const EARLY_EXIT: Duration = Duration::from_secs(30);
+/// The exit codes after SIGKILL and SIGTERM.
+const KILLED: [i32; 2] = [137, 143];
 
 /// Selects all objects with a member's label.
 pub fn of_member(member: &str) -> ListParams {
@@ -99,6 +101,12 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
     }
     let last = container.last_state.clone().unwrap_or_default();
     if let Some(ended) = state.terminated.or(last.terminated) {
+        if was_lost_with_node(&ended) {
+            return Process::Pending {
+                since: ended.finished_at.as_ref().map_or(at, timestamp),
+                reason: format!("its node has restarted; {}", pending_reason(pod, containers::MEMBER)),
+            };
+        }
         let (from, to) = (
             ended.started_at.as_ref().map(timestamp),
             ended.finished_at.as_ref().map(timestamp),
@@ -128,7 +136,7 @@ pub fn last_crash(pod: &Pod) -> Option<Crash> {
         .as_ref()?
         .terminated
         .as_ref()
-        .filter(|ended| ended.exit_code != 0)?;
+        .filter(|ended| ended.exit_code != 0 && !was_lost_with_node(ended))?;
     let (reason, log) = (
         ended.reason.as_deref().unwrap_or_default(),
         ended.message.as_deref().unwrap_or_default(),
@@ -137,7 +145,14 @@ pub fn last_crash(pod: &Pod) -> Option<Crash> {
         at: timestamp(ended.finished_at.as_ref()?),
         count: container.restart_count.unsigned_abs(),
         message: exit_message(reason, ended.exit_code, log),
+        was_killed: KILLED.contains(&ended.exit_code) && reason != "OOMKilled",
     })
+}
+
+/// Whether nobody has seen a container exit, as after a reboot. Container runtimes then report the code 255, and a kubelet that
+/// does not find the container reports this reason.
+fn was_lost_with_node(ended: &ContainerStateTerminated) -> bool {
+    ended.exit_code == 255 || ended.reason.as_deref() == Some("ContainerStatusUnknown")
 }
 
 /// Why the server has rejected its data directory, by the log in the container's last termination message.
@@ -204,6 +219,13 @@ fn exit_message(reason: &str, code: i32, log: &str) -> String {
     };
     let lines: Vec<&str> = log.lines().filter(|line| !line.trim().is_empty()).collect();
     exit_log::describe(&how, exit_log::relevant(&lines).iter().copied())
+}
+
+/// Why the node of a pod has no room for its new resources.
+pub fn resize_rejection(pod: &Pod) -> Option<String> {
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    let pending = conditions.find(|condition| condition.type_ == "PodResizePending" && condition.status == "True")?;
+    Some(pending.message.clone().unwrap_or_default())
 }
 
 /// Whether the kubelet has applied these resources.
@@ -349,6 +371,28 @@ status: {phase: Failed, reason: Evicted, message: 'The node was low on resource:
         })
         .unwrap();
         assert_eq!((crash.count, crash.message.as_str()), (5, "OOMKilled (code 137)"));
+    }
+
+    #[test]
+    fn a_reboot_of_the_node_is_not_a_crash() {
+        let pod = |state: &str, ended: &str| {
+            format!(
+                "{{spec: {{nodeName: n1, containers: []}}, status: {{podIP: 10.0.0.1, containerStatuses: [{{name: etcd, image: i, \
+                 imageID: i, ready: false, restartCount: 3, state: {{{state}: {{}}}}, \
+                 lastState: {{terminated: {{{ended}, finishedAt: '2026-01-01T00:00:00Z'}}}}}}]}}}}"
+            )
+        };
+        let crash = |ended| last_crash(&serde_yaml::from_str(&pod("running", ended)).unwrap());
+        for ended in [
+            "exitCode: 255, reason: Unknown",
+            "exitCode: 137, reason: ContainerStatusUnknown",
+        ] {
+            assert_eq!(crash(ended), None);
+            let waiting = process(&pod("waiting", ended), NodeState::Ready);
+            assert!(matches!(waiting, Process::Pending { .. }), "{waiting:?}");
+        }
+        assert!(crash("exitCode: 137, reason: Error").unwrap().was_killed);
+        assert!(!crash("exitCode: 137, reason: OOMKilled").unwrap().was_killed);
     }
 
     #[test]

@@ -167,9 +167,7 @@ impl Render {
         let own = self.pod_template();
         let mut metadata = self.meta(member);
         let mut labels = own.metadata.as_ref().map(|m| m.labels.clone()).unwrap_or_default();
-        labels.extend(self.names.labels());
-        labels.insert(MEMBER.into(), member.into());
-        labels.insert(ROLE.into(), "member".into());
+        labels.extend(self.member_labels(member));
         metadata.labels = Some(labels);
         let mut annotations = own.metadata.as_ref().map(|m| m.annotations.clone()).unwrap_or_default();
         annotations.insert(TEMPLATE.into(), template(&self.desired));
@@ -193,6 +191,14 @@ impl Render {
         annotations.insert(SHAPE.into(), short_hash(&shape));
         pod.metadata.annotations = Some(annotations);
         pod
+    }
+
+    /// The labels by which the operator, Services and policies find a member's pod.
+    pub(super) fn member_labels(&self, member: &str) -> BTreeMap<String, String> {
+        let mut labels = self.names.labels();
+        labels.insert(MEMBER.into(), member.into());
+        labels.insert(ROLE.into(), "member".into());
+        labels
     }
 
     /// The annotations that a member reads through its environment.
@@ -569,7 +575,7 @@ impl Render {
     }
 
     /// Keeps at least this many voters during node drains.
-    pub fn disruption_budget(&self, min_available: u32) -> PodDisruptionBudget {
+    pub fn disruption_budget(&self, min_available: u32, evicts_unready: bool) -> PodDisruptionBudget {
         PodDisruptionBudget {
             metadata: self.meta(self.names.own()),
             spec: Some(PodDisruptionBudgetSpec {
@@ -577,6 +583,8 @@ impl Render {
                 // evictions.
                 min_available: Some(IntOrString::Int(i32::try_from(min_available).unwrap_or(i32::MAX))),
                 selector: Some(self.selector()),
+                // Otherwise a cluster without quorum, whose pods are all unready, would block drains.
+                unhealthy_pod_eviction_policy: evicts_unready.then(|| "AlwaysAllow".to_owned()),
                 ..PodDisruptionBudgetSpec::default()
             }),
             status: None,
@@ -717,7 +725,7 @@ mod tests {
             serde_yaml::to_string(&render.client_service(&desired.client_service)),
         ];
         if desired.disruption_budget {
-            documents.push(serde_yaml::to_string(&render.disruption_budget(2)));
+            documents.push(serde_yaml::to_string(&render.disruption_budget(2, true)));
         }
         if desired.network_policy {
             documents.push(serde_yaml::to_string(&render.network_policy(false)));

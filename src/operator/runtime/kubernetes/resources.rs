@@ -3,11 +3,10 @@
 //!
 //! Invariant: resources are compared by value, never as text.
 
-use super::{Failure, KubernetesRuntime, apply, containers, pod_security};
+use super::containers;
 use crate::api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use kube::api::PostParams;
 use std::collections::BTreeMap;
 
 type Amounts = BTreeMap<String, ApiQuantity>;
@@ -28,8 +27,16 @@ fn amounts_equal(a: Option<&Amounts>, b: Option<&Amounts>) -> bool {
         })
 }
 
+/// In thousandths of its unit. One that cannot be read counts as unlimited.
+pub(super) fn amount(quantity: &ApiQuantity) -> u128 {
+    let quantity = Quantity(quantity.0.clone());
+    let thousandths = quantity.thousandths().map(u128::from);
+    let large = || quantity.bytes().ok().map(|bytes| u128::from(bytes) * 1000);
+    thousandths.or_else(large).unwrap_or(u128::from(u64::MAX) * 1000)
+}
+
 /// Requests default to the limits.
-fn with_defaults(mut resources: ResourceRequirements) -> ResourceRequirements {
+pub(super) fn with_defaults(mut resources: ResourceRequirements) -> ResourceRequirements {
     for (name, limit) in resources.limits.iter().flatten() {
         let requests = resources.requests.get_or_insert_default();
         requests.entry(name.clone()).or_insert_with(|| limit.clone());
@@ -42,54 +49,12 @@ pub fn of_pod(pod: &Pod) -> Option<ResourceRequirements> {
     containers::spec(pod, containers::MEMBER)?.resources.clone()
 }
 
-/// Whether an error of a dry run also applies once the old pod is gone. A quota may only have no room for a second pod.
-fn refuses_replacement(code: u16, message: &str) -> bool {
-    [403, 422].contains(&code) && !message.contains("exceeded quota")
-}
-
-impl KubernetesRuntime {
-    /// The resources that the API server would give a new pod. Fails if it would refuse the pod, so that a member is not stopped
-    /// that could not start again.
-    pub(super) async fn admitted_resources(&self, pod: &Pod) -> Result<ResourceRequirements, Failure> {
-        let mut probe = pod.clone();
-        let name = probe.metadata.name.take().unwrap_or_default();
-        probe.metadata.name = Some(format!("{name}-probe"));
-        let dry = PostParams {
-            dry_run: true,
-            ..apply::post()
-        };
-
-        let rendered = with_defaults(of_pod(pod).unwrap_or_default());
-        match pod_security::create(&self.client, &dry, &probe).await {
-            Ok(admitted) => Ok(of_pod(&admitted).map_or(rendered, with_defaults)),
-            Err(kube::Error::Api(refused)) if refuses_replacement(refused.code, &refused.message) => {
-                Err(Failure::Other(format!(
-                    "it keeps running with its previous settings, because the API server would refuse its new pod: {}",
-                    refused.message
-                )))
-            }
-            Err(_) => Ok(rendered),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn resources(text: &str) -> ResourceRequirements {
         serde_yaml::from_str(text).unwrap()
-    }
-
-    /// The messages are those of kube-apiserver's ResourceQuota admission.
-    #[test]
-    fn a_quota_that_requires_limits_prevents_a_restart_and_a_full_one_does_not() {
-        let requires_limits = "pods \"db-probe\" is forbidden: failed quota: cpu: must specify limits.cpu for: etcd";
-        let is_full =
-            "pods \"db-probe\" is forbidden: exceeded quota: pods, requested: pods=1, used: pods=3, limited: pods=3";
-        assert!(refuses_replacement(403, requires_limits));
-        assert!(!refuses_replacement(403, is_full));
-        assert!(!refuses_replacement(429, "too many requests"));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::api::EtcdCluster;
 use crate::api::decode::Decoded;
 use crate::api::schedule::rfc3339;
 use crate::api::status::{ClusterPhase, Condition, ConditionStatus, EtcdClusterStatus, PlanStatus};
-use crate::planner::{Plan, Timestamp};
+use crate::planner::{Plan, Timestamp, cause};
 use crate::system::clock::{self, Instant};
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, Resource, ResourceExt};
@@ -117,6 +117,7 @@ impl Published {
         if let Some(plan) = status.plan.as_mut().filter(|plan| plan.blocked_by.is_none()) {
             "observe the cluster again".clone_into(&mut plan.next_action);
             plan.blocked_by = Some(message.clone());
+            status.problem = Some(format!("ReconcileFailed: {}", cause::truncate(&message)));
         }
         for condition in &mut status.conditions {
             if condition.is_true() && HEALTH_CONDITIONS.contains(&condition.kind.as_str()) {
@@ -142,6 +143,7 @@ impl Published {
         }
         status.observed_generation = object.metadata.generation;
         status.phase = Some(ClusterPhase::Refused.to_string());
+        status.problem = Some(format!("{REASON}: {}", cause::truncate(why)));
         status.plan = Some(PlanStatus {
             next_action: "wait for a spec change".to_owned(),
             blocked_by: Some(why.to_owned()),
@@ -238,6 +240,7 @@ fn without_times(status: &EtcdClusterStatus) -> EtcdClusterStatus {
 fn without_progress(status: &EtcdClusterStatus) -> EtcdClusterStatus {
     let mut plain = without_times(status);
     plain.revision = None;
+    plain.problem = plain.problem.as_deref().map(without_numbers);
     plain.revision_high_water = None;
     plain.db_size = None;
     plain.db_size_in_use = None;

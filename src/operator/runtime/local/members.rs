@@ -315,6 +315,7 @@ impl LocalRuntime {
         let retired = RetiredRecord {
             uid: volume.uid,
             member_id: volume.state.member_id,
+            cluster_id: volume.state.cluster_id,
             at: now().0,
         };
         self.observer.record.retired.insert(member.to_owned(), retired);

@@ -78,6 +78,8 @@ impl LocalObserver {
                     .as_deref()
                     .and_then(|id| u64::from_str_radix(id, 16).ok())
                     .map(MemberId),
+                cluster_id: retired.cluster_id.as_deref().and_then(crate::planner::ClusterId::parse),
+                is_empty: false,
                 at: Timestamp(retired.at),
             })
             .collect();
@@ -141,6 +143,8 @@ impl LocalObserver {
             copied: state.copied.map(Timestamp),
             salvage: state.salvage.as_ref().map(Into::into),
             last_crash: None,
+            is_resizable: false,
+            resized: None,
             template: found.is_some().then(|| record.template.clone()),
             certificate: secure::certificate_of(&self.layout, name),
             external_url: None,

@@ -124,6 +124,9 @@ pub struct RetiredRecord {
     /// Member id in hexadecimal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member_id: Option<String>,
+    /// Cluster id in hexadecimal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
     /// When it was retired, in milliseconds since the epoch.
     pub at: u64,
 }

@@ -212,13 +212,7 @@ pub(super) fn certificates(facts: &Facts) -> Finding {
             "no member presented a certificate"
         };
         let fix = "see the check \"TLS between clients and members\"";
-        return finding(
-            Section::Health,
-            check,
-            if plain { Verdict::Fail } else { Verdict::Unseen },
-            seen.to_owned(),
-            fix,
-        );
+        return finding(Section::Health, check, Verdict::Unseen, seen.to_owned(), fix);
     };
     let verdict = match days {
         ..7 => Verdict::Fail,

@@ -238,8 +238,13 @@ pub(super) fn backups(facts: &Facts) -> Finding {
             format!("{} ({}), no verified backup yet", policy.name, policy.schedule),
         ),
         (Some(policy), Some((name, hours))) => {
+            let age = match hours {
+                ..=0 => "less than an hour".to_owned(),
+                1 => "1 hour".to_owned(),
+                _ => format!("{hours} hours"),
+            };
             let seen = format!(
-                "{} ({}), last verified backup {name} {hours} hours ago ({:?})",
+                "{} ({}), last verified backup {name} {age} ago ({:?})",
                 policy.name, policy.schedule, policy.verify
             );
             (pass_if(hours <= 25), seen)

@@ -1,0 +1,123 @@
+//! Why a listed member must be replaced, from facts about that member.
+
+use crate::prelude::*;
+use core::time::Duration;
+
+use crate::reason::Cause;
+use crate::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling};
+use crate::view::ClusterView;
+use crate::{resources, rollout};
+
+/// Why a listed member must be replaced.
+pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cause> {
+    if view.is_external(listed) {
+        return None;
+    }
+    let Some(member) = view.member_for(listed) else {
+        return Some(Cause::NoVolume);
+    };
+    if view.spec.replace_member.as_deref() == Some(&member.name) {
+        return Some(Cause::Requested);
+    }
+    if member.volume.deleted {
+        return Some(Cause::VolumeGone);
+    }
+    if member.volume.bound_to_node && matches!(member.node.state, NodeState::Deleted | NodeState::OutOfService) {
+        return Some(Cause::NodeGone);
+    }
+    let patience_over = member.health_for(view.now) >= view.spec.repair.corrupt;
+    match &member.data {
+        Data::Lost if patience_over => return Some(Cause::DataLost),
+        Data::Corrupt { reason } if patience_over && may_replace_corrupt(view) => {
+            return Some(Cause::Corrupt(reason.clone()));
+        }
+        // Foreign data is never touched without a request.
+        Data::Foreign { .. } | Data::Lost | Data::Corrupt { .. } => return None,
+        Data::Unknown | Data::Fresh | Data::Present => {}
+    }
+    if view.verification.is_damaged(listed.id) && (listed.learner || view.spec.maintenance.corrupt_replace) {
+        return Some(Cause::Outvoted);
+    }
+    // The operator's comparison takes precedence over that of the members.
+    if view.verification.difference.is_none()
+        && view
+            .alarms()
+            .any(|a| a.member == listed.id && a.kind == AlarmKind::Corrupt)
+        && may_replace_corrupt(view)
+    {
+        return Some(Cause::Corrupt("alarm CORRUPT".into()));
+    }
+    if is_stranded(view, member) {
+        return Some(Cause::NodeExcluded(member.node.name.clone()));
+    }
+    // It continues with its data once there is space. A new volume of the same size would be as full.
+    if member.disk_full && member.report.is_some() && !listed.learner {
+        return None;
+    }
+    let unreachable = unreachable_for(view, member)?;
+    (unreachable >= view.spec.repair.after && !fails_with_new_settings(view, member))
+        .then_some(Cause::Unreachable(unreachable))
+}
+
+/// How long the member has been down, not counting the time before its last start. `None` if it is healthy.
+pub(super) fn unreachable_for(view: &ClusterView<'_>, member: &Member) -> Option<Duration> {
+    if member.healthy() {
+        return None;
+    }
+    let sick = member.health_for(view.now);
+    // A process cannot be started while its data is unavailable.
+    if member.data == Data::Unknown && !member.may_run() {
+        return Some(sick);
+    }
+    Some(match &member.process {
+        // The start resets the clock: members of a cluster that hibernated for a week have been down for a week.
+        Process::Pending { since, .. } | Process::Running { since } => sick.min(view.now.since(*since)),
+        Process::Exited { restarts, .. } if *restarts < 5 => Duration::ZERO,
+        Process::Absent => Duration::ZERO,
+        Process::Exited { .. } | Process::Unknown { .. } => sick,
+    })
+}
+
+/// The member keeps exiting or cannot start (missing image, no node with enough resources), with settings that no
+/// healthy member uses. A replacement would fail as well; the fix is another edit of the spec, which the rollout
+/// applies to this member first.
+fn fails_with_new_settings(view: &ClusterView<'_>, member: &Member) -> bool {
+    let mut others = view
+        .state
+        .members
+        .iter()
+        .filter(|m| m.name != member.name && m.healthy())
+        .peekable();
+    matches!(member.process, Process::Exited { .. } | Process::Pending { .. })
+        && others.peek().is_some()
+        && others.all(|other| other.template != member.template)
+}
+
+/// Corrupt members are replaced only while they are a minority, and only if the policy allows it.
+fn may_replace_corrupt(view: &ClusterView<'_>) -> bool {
+    let alarmed: Vec<_> = view
+        .alarms()
+        .filter(|a| a.kind == AlarmKind::Corrupt)
+        .map(|a| a.member)
+        .collect();
+    let corrupt = view
+        .voters()
+        .filter(|l| {
+            alarmed.contains(&l.id)
+                || view
+                    .member_for(l)
+                    .is_some_and(|m| matches!(m.data, Data::Corrupt { .. }))
+        })
+        .count();
+    view.spec.maintenance.corrupt_replace && corrupt <= view.voters().count().saturating_sub(1) / 2
+}
+
+/// The member needs a new pod, which could not run on the only node that has its volume.
+fn is_stranded(view: &ClusterView<'_>, member: &Member) -> bool {
+    if !member.volume.bound_to_node || member.node.scheduling != Scheduling::Excluded {
+        return false;
+    }
+    let is_due_to_restart = view.update.allows(&resources::template(view.spec))
+        && rollout::outdated_members(view).any(|outdated| outdated.name == member.name);
+    is_due_to_restart || matches!(member.process, Process::Absent | Process::Pending { .. })
+}

@@ -1,0 +1,145 @@
+//! The invariants of repairs: the status tells the truth about them, and they stop no member that cannot start again.
+
+use super::{Invariant, MAX_LAG, exceeds_lag, is_external, is_shut_down, true_condition};
+use crate::api::object::{Key, is_deleting, text, uid};
+use crate::world::State;
+use quorate::system::clock::{self, Instant};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Evidence that the operator has collected may be this old when it stops a member.
+const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(30);
+/// A member that was stopped has its next pod after this long.
+const RESTART_TIME_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub struct RepairChecks {
+    /// When the script last changed something.
+    pub last_accident: Option<Instant>,
+    /// The number of voters that must be healthy at all times.
+    pub voters_min: usize,
+    /// Healthy members that the operator has stopped, with the uid of their EtcdCluster.
+    stopped: BTreeMap<Key, (String, Instant)>,
+    /// Since when an EtcdCluster has been short of its spec at this stage.
+    stages: BTreeMap<String, (Stage, Instant)>,
+    /// Since when an EtcdCluster is `Ready` although a volume is being deleted.
+    falsely_ready: BTreeMap<String, Instant>,
+}
+
+/// What changes when a cluster gets closer to its spec.
+#[derive(Debug, PartialEq)]
+struct Stage {
+    generation: Option<i64>,
+    voters: BTreeSet<u64>,
+    /// By member.
+    templates: BTreeMap<String, String>,
+}
+
+impl RepairChecks {
+    pub(super) fn note_stopped(&mut self, pod: &Key, owner: &str) {
+        self.stopped.insert(pod.clone(), (owner.to_owned(), clock::now()));
+    }
+}
+
+pub(super) fn check(state: &mut State, key: &Key, cluster: &Value) {
+    let owner = uid(cluster);
+    let is_exempt = is_shut_down(cluster) || is_external(cluster) || cluster["spec"]["paused"] == true;
+    let Some(data) = state.etcd.data_of_owner(owner).filter(|_| !is_exempt) else {
+        state.checks.repair.stages.remove(owner);
+        state.checks.repair.stopped.retain(|_, (of, _)| of != owner);
+        return;
+    };
+    let voters = data.voters();
+    let healthy = voters
+        .intersection(&state.etcd.healthy_members(data.cluster_id))
+        .count();
+    let names = data
+        .members
+        .iter()
+        .filter(|member| !member.learner)
+        .map(|member| member.name.clone());
+    let names: Vec<String> = names.collect();
+    let object = |plural, name: &String| state.store.get(&Key::new(plural, &key.namespace, name));
+    let mut claims = names.iter().filter_map(|name| object("persistentvolumeclaims", name));
+    let is_losing_volume = claims.any(|claim| is_deleting(&claim));
+    let template = |name: &String| {
+        let pod = object("pods", name)?;
+        Some((
+            name.clone(),
+            text(&pod, "/metadata/annotations/quorate.dev~1template").to_owned(),
+        ))
+    };
+    let stage = Stage {
+        generation: cluster["metadata"]["generation"].as_i64(),
+        voters,
+        templates: names.iter().filter_map(template).collect(),
+    };
+    if healthy < state.checks.repair.voters_min {
+        let message = format!("{key} has only {healthy} healthy voters");
+        state.checks.report(Invariant::VotersKept, message);
+    }
+    let is_ready = true_condition(cluster, "Ready").is_some();
+    if exceeds_lag(
+        &mut state.checks.repair.falsely_ready,
+        owner,
+        is_ready && is_losing_volume,
+    ) {
+        let message = format!("{key} is Ready although a volume has been terminating for {MAX_LAG:?}");
+        state.checks.report(Invariant::ReadyIsTrue, message);
+    }
+    let is_short = healthy < stage.voters.len() || is_losing_volume || !is_ready;
+    check_stall_reported(state, key, cluster, is_short.then_some(stage));
+    check_successors(state, owner, &names);
+}
+
+/// `stage` is `None` if the cluster matches its spec.
+fn check_stall_reported(state: &mut State, key: &Key, cluster: &Value, stage: Option<Stage>) {
+    let stalled = true_condition(cluster, "Stalled");
+    // The deadline starts again when a person has removed an obstacle, or an update is released.
+    let is_blocked = stalled.is_some_and(|stalled| stalled["reason"] != "DeadlineExceeded");
+    let is_waiting =
+        is_blocked || cluster["status"]["plan"]["updateHeld"] == true || cluster["status"]["recovery"].is_object();
+    let stages = &mut state.checks.repair.stages;
+    let known = stages.remove(uid(cluster));
+    let Some(stage) = stage.filter(|_| !is_waiting) else {
+        return;
+    };
+    let since = known
+        .filter(|(known, _)| *known == stage)
+        .map_or_else(clock::now, |(_, since)| since);
+    stages.insert(uid(cluster).to_owned(), (stage, since));
+    let deadline = Duration::from_secs(cluster["spec"]["progressDeadlineSeconds"].as_u64().unwrap_or(600));
+    if stalled.is_none() && clock::since(since) > deadline + MAX_LAG {
+        let message = format!(
+            "{key} makes no progress and is not Stalled: {}",
+            cluster["status"]["plan"]
+        );
+        state.checks.report(Invariant::StallReported, message);
+    }
+}
+
+/// Judges the members that were stopped a while ago, unless an accident or a fault has intervened.
+fn check_successors(state: &mut State, owner: &str, voters: &[String]) {
+    let checks = &mut state.checks.repair;
+    let is_due = |_: &Key, (of, at): &mut (String, Instant)| of == owner && clock::since(*at) >= RESTART_TIME_MAX;
+    let due: Vec<(Key, (String, Instant))> = checks.stopped.extract_if(.., is_due).collect();
+    let last_accident = checks.last_accident;
+    for (key, (_, at)) in due {
+        let is_excused = state.faults.triggered || last_accident.is_some_and(|last| last + EVIDENCE_AGE_MAX > at);
+        let claim = state
+            .store
+            .get(&Key::new("persistentvolumeclaims", &key.namespace, &key.name));
+        // An autoscaler may add a node for a member that is free to move, while the others serve.
+        let needs_node = voters.len() == 1 || claim.is_some_and(|claim| claim["spec"]["storageClassName"] == "local");
+        let pod = state.store.get(&key);
+        let has_started = pod.is_some_and(|pod| !needs_node || !text(&pod, "/spec/nodeName").is_empty());
+        if voters.contains(&key.name) && !has_started && !is_excused {
+            let message = format!(
+                "{} was stopped, and its next pod is not created or has no node",
+                key.name
+            );
+            state.checks.report(Invariant::SuccessorStarts, message);
+        }
+    }
+}

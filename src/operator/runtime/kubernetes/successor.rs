@@ -1,0 +1,135 @@
+//! Collects evidence that the next pod of a member can be created and scheduled, before its current one is stopped.
+//!
+//! Invariant: an error is never such evidence. The member keeps running, and the failure says why.
+
+use super::resources::{self, with_defaults};
+use super::{Failure, KubernetesRuntime, apply, containers, nodes, pod_security, quota, scheduling};
+use crate::operator::reconciler::runtime::Observer;
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, ResourceQuota, ResourceRequirements};
+use kube::ResourceExt;
+use kube::api::{ListParams, PostParams};
+use mutant::Bug;
+
+pub(super) fn keeps_running(because: impl std::fmt::Display) -> Failure {
+    Failure::Other(format!(
+        "it keeps running with its previous settings, because {because}"
+    ))
+}
+
+impl KubernetesRuntime {
+    /// The resources that the API server would give `next` in place of `live`. Fails unless it would admit that pod.
+    pub(super) async fn admit_successor(&self, live: &Pod, next: &Pod) -> Result<ResourceRequirements, Failure> {
+        let mut probe = next.clone();
+        probe.metadata.name = Some(format!("{}-probe", next.name_any()));
+        let dry = PostParams {
+            dry_run: true,
+            ..apply::post()
+        };
+        let rendered = with_defaults(resources::of_pod(next).unwrap_or_default());
+        match pod_security::create(&self.client, &dry, &probe).await {
+            Ok(admitted) => Ok(resources::of_pod(&admitted).map_or(rendered, with_defaults)),
+            Err(_) if mutant::planted(Bug::TakeDryRunErrorAsPermission) => Ok(rendered),
+            // It may only lack room for both pods at once.
+            Err(error) if quota::is_exceeded(&error) => {
+                self.check_quotas(live, &expected_pod(live, next, &rendered), error)
+                    .await?;
+                Ok(rendered)
+            }
+            Err(error) => Err(keeps_running(format!(
+                "its new pod cannot be created: {}",
+                Failure::Api(error)
+            ))),
+        }
+    }
+
+    async fn check_quotas(&self, live: &Pod, next: &Pod, rejection: kube::Error) -> Result<(), Failure> {
+        let quotas = self.api::<ResourceQuota>().list(&ListParams::default()).await;
+        let quotas = quotas.map_err(|error| {
+            keeps_running(format!(
+                "a ResourceQuota is full, and it cannot be read: {}",
+                Failure::Api(error)
+            ))
+        })?;
+        if quotas.items.is_empty() {
+            return Err(keeps_running(format!(
+                "its new pod cannot be created: {}",
+                Failure::Api(rejection)
+            )));
+        }
+        match quotas.iter().find_map(|one| quota::obstacle(one, live, next)) {
+            Some(obstacle) => Err(keeps_running(format!(
+                "{obstacle}: raise the quota, or lower spec.resources"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The only node on which the volume of a member can be used, if it is bound to one.
+    pub(super) async fn only_node(&mut self, member: &str) -> Result<Option<String>, Failure> {
+        let claim = self.api::<PersistentVolumeClaim>().get(member).await?;
+        Ok(self.observer.only_host(&claim).await)
+    }
+
+    /// Fails unless a node could run the next pod of a member. Beside other members, one that is free to move may wait for a node:
+    /// an autoscaler adds one only for a pending pod.
+    pub(super) async fn check_nodes(&mut self, member: &str, resources: &ResourceRequirements) -> Result<(), Failure> {
+        let only = self.only_node(member).await?;
+        let candidates: Vec<Node> = match &only {
+            Some(name) => self.observer.node(name).await?.into_iter().collect(),
+            None if self.observer.render.desired.replicas > 1 => return Ok(()),
+            None => {
+                self.observer
+                    .reader
+                    .all::<Node>()
+                    .list(&ListParams::default())
+                    .await?
+                    .items
+            }
+        };
+        let template = self.observer.render.pod_template().spec.unwrap_or_default();
+        let now = self.observer.now();
+        let can_run = |node: &Node| {
+            nodes::is_ready(node, now)
+                && scheduling::admits(node, &template)
+                && scheduling::is_large_enough(node, resources)
+        };
+        if candidates.iter().any(can_run) {
+            return Ok(());
+        }
+        Err(keeps_running(match only {
+            Some(node) => format!(
+                "its volume is bound to node {node}, which is cordoned, tainted or too small for its new pod: correct that, or \
+                 replace the member with kubectl quorate replace"
+            ),
+            None => format!(
+                "no node matches spec.podTemplate and is large enough for spec.resources: correct them, or delete pod {member} \
+                 to restart it anyway"
+            ),
+        }))
+    }
+}
+
+/// What admission is expected to make of `next`: what it has added to `live`, and the new resources.
+fn expected_pod(live: &Pod, next: &Pod, rendered: &ResourceRequirements) -> Pod {
+    let mut pod = live.clone();
+    let spec = pod.spec.get_or_insert_default();
+    if let Some(class) = next.spec.as_ref().and_then(|spec| spec.priority_class_name.clone()) {
+        spec.priority_class_name = Some(class);
+    }
+    for container in spec
+        .containers
+        .iter_mut()
+        .filter(|container| container.name == containers::MEMBER)
+    {
+        let resources = container.resources.get_or_insert_default();
+        resources
+            .requests
+            .get_or_insert_default()
+            .extend(rendered.requests.clone().unwrap_or_default());
+        resources
+            .limits
+            .get_or_insert_default()
+            .extend(rendered.limits.clone().unwrap_or_default());
+    }
+    pod
+}
