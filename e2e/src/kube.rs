@@ -451,7 +451,11 @@ pub async fn suite(options: &Options) -> anyhow::Result<bool> {
     if !options.running {
         let start = Instant::now();
         k8s.script(&["down"], Duration::from_secs(120)).await?;
-        let nodes = if options.cases.contains(&Case::NodeUpgrade) { "4" } else { "3" };
+        let nodes = if options.cases.contains(&Case::NodeUpgrade) {
+            "4"
+        } else {
+            "3"
+        };
         k8s.script(&["up", nodes], Duration::from_secs(400)).await?;
         println!("    Kubernetes: {:.0} s", start.elapsed().as_secs_f64());
         for image in ["quorate.tar", "quorate-server.tar"] {
@@ -493,7 +497,8 @@ impl Options {
         };
         let cases = Case::value_variants().iter().copied();
         cases.filter(move |case| {
-            let is_default = self.cases.is_empty() && !matches!(case, Case::Gitops | Case::NodeUpgrade | Case::ManyAtRest);
+            let is_default =
+                self.cases.is_empty() && !matches!(case, Case::Gitops | Case::NodeUpgrade | Case::ManyAtRest);
             (is_default || self.cases.contains(case) || is_required(case)) && !self.without.contains(case)
         })
     }

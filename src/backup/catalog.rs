@@ -123,6 +123,7 @@ impl Contents {
             keys: manifest.map_or(0, |manifest| manifest.live_keys.unwrap_or(manifest.keys)),
             is_encrypted: manifest.is_some_and(|manifest| manifest.encryption.is_some()),
             is_confirmed: manifest.is_some_and(|manifest| !manifest.confirmed_by.is_empty()),
+            raft_index: manifest.and_then(|manifest| manifest.raft_index),
         }
     }
 

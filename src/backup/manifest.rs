@@ -69,6 +69,9 @@ pub struct Manifest {
     pub etcd_version: String,
     pub revision: i64,
     pub raft_term: u64,
+    /// The member had applied its log up to this index before the snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raft_index: Option<u64>,
     /// Number of revisions and keys, as counted by `etcdutl snapshot status`.
     pub keys: u64,
     /// Number of keys visible to clients; unset if the member could not count them.

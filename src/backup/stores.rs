@@ -15,6 +15,7 @@ use crate::planner::resolver::{KnownStore, RestorePlan, Scope, Snapshot, StoredB
 use crate::planner::resources::short_hash;
 use crate::planner::survey::Stores;
 use kube::ResourceExt;
+use std::collections::BTreeMap;
 
 /// How a job opens a store.
 #[derive(Clone, Debug)]
@@ -185,9 +186,12 @@ impl ClusterStores {
         let store = &mut self.stores.known[index];
         if is_policy {
             let is_archiving = object.condition(ARCHIVING).is_some_and(|condition| condition.is_true());
+            let queued = object.archive().and_then(|archive| archive.queued_revision);
+            store.queued_revision = store.queued_revision.max(queued.filter(|_| is_own));
             store.version = short_hash(&format!(
-                "{} {is_archiving} {:?}",
+                "{} {is_archiving} {} {:?}",
                 store.version,
+                queued.is_some(),
                 object.annotation(CHECK)
             ));
             store.policies.extend(is_own.then(|| name.clone()));
@@ -219,19 +223,16 @@ impl ClusterStores {
         }
     }
 
-    /// A store that no policy writes to any more cannot have later revisions than the snapshots that followed elsewhere.
+    /// A store that a policy has left cannot have later revisions than the first snapshot of that policy elsewhere. The snapshots of
+    /// other policies say nothing about its recorder.
     fn add_bounds(&mut self, objects: &[&EtcdBackup]) {
-        let is_archived = |backup: &StoredBackup| {
-            let object = objects
-                .iter()
-                .find(|object| object.metadata.name.as_ref() == Some(&backup.snapshot.backup));
-            object.is_some_and(|object| policy_name(object).is_some())
-        };
-        let active = self.stores.known.iter().filter(|store| !store.policies.is_empty());
-        let later: Vec<(Timestamp, i64)> = active
-            .flat_map(|store| &store.backups)
-            .map(|backup| (backup.snapshot.taken, backup.snapshot.revision))
+        let policies: BTreeMap<&String, &String> = objects
+            .iter()
+            .filter_map(|object| Some((object.metadata.name.as_ref()?, policy_name(object)?)))
             .collect();
+        let policy_of = |backup: &StoredBackup| policies.get(&backup.snapshot.backup).copied();
+        let active = self.stores.known.iter().filter(|store| !store.policies.is_empty());
+        let elsewhere: Vec<StoredBackup> = active.flat_map(|store| store.backups.clone()).collect();
         let places: Vec<&Store> = self
             .stores
             .known
@@ -252,19 +253,23 @@ impl ClusterStores {
             .zip(is_written)
             .filter(|(store, _)| store.policies.is_empty())
         {
-            let highest = store
-                .backups
-                .iter()
-                .map(|backup| backup.snapshot.revision)
+            let snapshots = store.backups.iter().map(|backup| backup.snapshot.revision);
+            let highest = snapshots
+                .chain(store.windows.iter().map(|window| window.last))
                 .max()
                 .unwrap_or(0);
-            store.revision_max = match store.backups.iter().rfind(|backup| is_archived(backup)) {
-                Some(last) if !is_written => {
-                    let following = later.iter().filter(|(taken, _)| *taken > last.snapshot.taken).min();
-                    following.map(|(_, revision)| highest.max(*revision))
-                }
-                Some(_) | None => Some(highest),
-            };
+            let last_by_policy: BTreeMap<&String, Timestamp> = store
+                .backups
+                .iter()
+                .filter(|_| !is_written)
+                .filter_map(|backup| Some((policy_of(backup)?, backup.snapshot.taken)))
+                .collect();
+            store.revision_max = last_by_policy.into_iter().try_fold(highest, |bound, (policy, last)| {
+                let following = elsewhere
+                    .iter()
+                    .filter(|backup| policy_of(backup) == Some(policy) && backup.snapshot.taken > last);
+                Some(bound.max(following.map(|backup| backup.snapshot.revision).min()?))
+            });
         }
     }
 }
@@ -306,6 +311,7 @@ fn stored_backup(object: &EtcdBackup) -> Option<StoredBackup> {
             keys: run.keys,
             is_encrypted: entries.contains_key("encryptionKeyID"),
             is_confirmed: false,
+            raft_index: None,
         },
     })
 }

@@ -222,6 +222,7 @@ impl BackupJob {
             etcd_version: stated.version.clone(),
             revision: snapshot.last_record,
             raft_term: stated.term,
+            raft_index: Some(stated.applied_index),
             keys,
             live_keys: live_keys.ok(),
             hash,

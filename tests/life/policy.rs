@@ -172,6 +172,7 @@ pub fn manifest(backup: &str, key: &str, (cluster_id, revision): (u64, i64), now
         etcd_version: "3.6.0".to_owned(),
         revision,
         raft_term: 1,
+        raft_index: None,
         keys: 1,
         live_keys: None,
         hash: 0,

@@ -48,6 +48,9 @@ pub struct ArchiveStatus {
     /// The last archived revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
+    /// The last revision that the recorder holds, while it cannot upload it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queued_revision: Option<i64>,
     /// All writes up to this time are archived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]

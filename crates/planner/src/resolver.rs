@@ -73,11 +73,11 @@ impl<'a> Source<'a> {
 pub enum Survivor {
     Intact {
         revision: i64,
+        /// Its last committed raft index, if that is known.
+        index: Option<u64>,
     },
     /// An exact state that was read from a damaged member. A backup of the same revision is preferred.
-    Salvaged {
-        revision: i64,
-    },
+    Salvaged { revision: i64 },
 }
 
 /// Returns the data that fulfils a request. A survivor counts only for the latest state.

@@ -167,6 +167,7 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
         // What was stored after the survey is not missing from it.
         let mut store = store.clone();
         store.windows.clear();
+        store.queued_revision = None;
         if !is_current {
             store.backups.clear();
         }

@@ -105,7 +105,11 @@ fn change_does_not_block_a_follower_that_waits_for_its_disk() {
     let id = remove(&mut world, leader, victim);
     world.ticks(3);
     assert!(world.node(leader).configured[&id].is_ok());
-    assert_eq!(world.node(slow).replica.members().len(), 3, "its entries wait for the read");
+    assert_eq!(
+        world.node(slow).replica.members().len(),
+        3,
+        "its entries wait for the read"
+    );
 
     // It would count votes in the previous configuration.
     let term = world.node(slow).replica.term();

@@ -50,7 +50,11 @@ async fn upgrade_nodes(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
 async fn watch_voters(cluster: &Cluster, observations: &mut u32) -> anyhow::Result<Infallible> {
     loop {
         let status = cluster.object().await?["status"].take();
-        ensure!(status["readyReplicas"].as_i64() >= Some(3), "too few healthy voters: {}", status["members"]);
+        ensure!(
+            status["readyReplicas"].as_i64() >= Some(3),
+            "too few healthy voters: {}",
+            status["members"]
+        );
         *observations += 1;
         tokio::time::sleep(Duration::from_millis(500)).await;
     }

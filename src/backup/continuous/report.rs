@@ -277,6 +277,13 @@ impl State {
         found
     }
 
+    /// One segment in the backlog is normal while it is uploaded.
+    fn queued_revision(&self) -> Option<i64> {
+        let usual = usize::from(self.upload_problem.is_none());
+        let (cluster_id, _) = self.cluster.as_ref().filter(|_| self.backlog.count() > usual)?;
+        Some(self.backlog.newest_of(*cluster_id)?.segment.last)
+    }
+
     fn status(&self, listing: &Listing, timelines: &[Timeline], bases: &[Base]) -> ArchiveStatus {
         let (timelines, mut windows) = listing
             .contents
@@ -304,6 +311,7 @@ impl State {
         let segments = timelines.iter().flat_map(Timeline::segments);
         ArchiveStatus {
             revision: end.map(|(revision, _)| revision),
+            queued_revision: self.queued_revision(),
             time: end.map(|(_, time)| Timestamp(time).exact()),
             proven_revision: proofs.filter(|proof| proof.holds).map(|proof| proof.to).next_back(),
             size_bytes: Some(signed(segments.map(|segment| segment.bytes).sum())),

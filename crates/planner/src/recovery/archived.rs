@@ -61,23 +61,30 @@ pub(super) fn doubtful_tail(
 }
 
 /// The part of a survivor at `revision` that is known to be the cluster's history. An entry adds at most one revision.
-pub(super) fn confirmed(revision: i64, tail: Option<DoubtfulTail>) -> Survivor {
+pub(super) fn confirmed(journal: &Journal, name: &str, revision: i64, tail: Option<DoubtfulTail>) -> Survivor {
+    // It has committed nothing since it reported without a quorum.
+    let known = journal.members.iter().find(|known| known.name == name);
+    let known = known.filter(|known| journal.quorum_lost_since.is_some() && known.seen >= journal.quorum_lost_since);
     let revision = tail.map_or(revision, |tail| {
         revision
             .saturating_sub_unsigned(tail.entries)
             .max(tail.applied_revision)
     });
-    Survivor::Intact { revision }
+    Survivor::Intact {
+        revision,
+        index: known.map(|known| known.index),
+    }
 }
 
 /// Fails with the names of the stores that are still being read.
 pub(super) fn addition(
     view: &ClusterView<'_>,
     journal: &Journal,
+    name: &str,
     revision: i64,
     tail: Option<DoubtfulTail>,
 ) -> Result<Addition, Vec<String>> {
-    let resolution = match stores::resolve(view, journal, Some(confirmed(revision, tail))) {
+    let resolution = match stores::resolve(view, journal, Some(confirmed(journal, name, revision, tail))) {
         Some(Answer::Waiting(pending)) => return Err(pending),
         Some(Answer::Resolved(resolution)) => resolution,
         Some(Answer::Refused(_)) | None => {
@@ -105,6 +112,9 @@ pub(super) fn addition(
                 "the last {} entries of its log were not committed, and a store has writes that replace them",
                 tail.entries
             ),
+            None if plan.route.revision == revision => {
+                "a snapshot may have later changes of users, roles or leases".to_owned()
+            }
             None => format!("it has revision {revision}, so add the later writes"),
         };
         addition.text = format!("; {finding}: {restore}{}", addition.text);
@@ -171,7 +181,7 @@ pub(super) fn compare(
     if view.spec.recovery.from != RecoveryPreference::Survivor {
         return Some(withdraw(journal, decision, "recovery.from has changed"));
     }
-    let addition = match addition(view, journal, revision, decision.doubtful_tail) {
+    let addition = match addition(view, journal, &recovered.name, revision, decision.doubtful_tail) {
         Ok(addition) => addition,
         Err(pending) => return Some(survey::wait(pending)),
     };

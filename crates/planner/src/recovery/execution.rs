@@ -137,7 +137,7 @@ fn resume_recovered(
             .unwrap_or_else(|| start_alone(view, journal, decision, recovered)),
         StoreCheck::Newer(new) => {
             let survivor = archived::recovered_revision(view, recovered)
-                .map(|revision| archived::confirmed(revision, decision.doubtful_tail));
+                .map(|revision| archived::confirmed(journal, &recovered.name, revision, decision.doubtful_tail));
             match view.member(&new.member) {
                 None if view.spec.recovery.acknowledged.contains(&archived::waiver(decision)) => {
                     let what = format!("{} continues without the later writes, as approved", recovered.name);

@@ -151,7 +151,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
     let addition = if complete {
         archived::Addition::default()
     } else {
-        archived::addition(view, journal, revision, None)?
+        archived::addition(view, journal, &name, revision, None)?
     };
     let plan = format!(
         "{choice}, then replace the others{}; evidence: {}",

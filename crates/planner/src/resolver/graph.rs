@@ -4,7 +4,7 @@
 //! *incarnation*. Each continues above the revisions of the one before, so revisions order them. Incarnations that parent links connect
 //! are a *lineage*.
 //!
-//! Invariant: names play no part here. A time can only prevent a choice, by showing that two clusters have run at once.
+//! Invariant: a name or a time can only prevent a choice, by showing that two clusters may have run at once.
 
 use super::REVISION_MARGIN;
 use super::inventory::{Branch, Identity};
@@ -50,6 +50,12 @@ impl Node<'_> {
 
     fn has_snapshots(&self) -> bool {
         self.entries.iter().any(|(_, branch)| branch.has_snapshots)
+    }
+
+    /// The name of the directory that has it, if a store does.
+    fn directory(&self) -> Option<&str> {
+        let mut names = self.entries.iter().map(|(_, branch)| branch.cluster.as_str());
+        names.find(|name| !name.is_empty())
     }
 
     /// Whether only segments are stored of it, which do not say what it belongs to.
@@ -376,7 +382,7 @@ impl<'a> Graph<'a> {
     }
 
     /// Whether an incarnation has taken the place of another: it was restored when all of the other's data was known, and the
-    /// other has shown no sign of life since.
+    /// other has shown no sign of life since. A cluster leaves such a sign only if it finds the later one in its own directory.
     fn replaces(&self, later: usize, earlier: usize) -> bool {
         let (first, last) = (self.first(later), self.last(earlier));
         let Some(parent) = first.parent else { return false };
@@ -388,7 +394,11 @@ impl<'a> Graph<'a> {
         };
         let spans = self.incarnations[later].span.zip(self.incarnations[earlier].span);
         let overlap = spans.is_some_and(|((start, _), (_, end))| end > start);
-        later != earlier && has_seen_all && !overlap
+        let is_elsewhere = first
+            .directory()
+            .zip(last.directory())
+            .is_some_and(|(one, other)| one != other);
+        later != earlier && has_seen_all && !overlap && !is_elsewhere
     }
 
     /// Whether another incarnation appears to have taken the place of the one with this branch.

@@ -243,6 +243,9 @@ pub struct Snapshot {
     pub is_encrypted: bool,
     /// A second member had the same hash.
     pub is_confirmed: bool,
+    /// It contains the log up to this index. Earlier releases did not record it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub raft_index: Option<u64>,
 }
 
 /// The objects that lead to a revision.

@@ -17,11 +17,19 @@ impl<'a> Resolver<'a> {
             Some((depth, offer))
         });
         // The data of an earlier branch is older than that of any survivor.
-        let stored = found
-            .filter(|(depth, _)| *depth == 0)
-            .map(|(_, offer)| offer.route.revision);
+        let route = found.filter(|(depth, _)| *depth == 0).map(|(_, offer)| offer.route);
+        let stored = route.map(|route| route.revision);
+        // Users, roles and leases change without a new revision.
+        let has_later_entries = |revision: i64, index: Option<u64>| {
+            let snapshot = route
+                .map(|route| &route.snapshot)
+                .filter(|snapshot| snapshot.revision == revision);
+            index.is_some() && snapshot.and_then(|snapshot| snapshot.raft_index) > index
+        };
         match survivor {
-            Some(Survivor::Intact { revision }) if stored <= Some(revision) => {
+            Some(Survivor::Intact { revision, index })
+                if stored <= Some(revision) && !has_later_entries(revision, index) =>
+            {
                 return Ok(self.keep_survivor(head, revision));
             }
             Some(Survivor::Salvaged { revision }) if stored < Some(revision) => {
@@ -38,9 +46,13 @@ impl<'a> Resolver<'a> {
                 let caveat = caveat.clone();
                 return Err(Cause::Incomplete { caveat, reached });
             }
-            // Among the incarnations in the origin, the choice is already made.
+            // Among the incarnations in the origin, the choice is already made. But a cluster id may be left in a manifest from a move,
+            // whose result has outlived the cluster with that id.
             let mut relatives = self.graph.lineage(head);
-            relatives.retain(|node| !self.graph.incarnation(node).any(|branch| self.is_in_origin(branch)));
+            relatives.retain(|node| {
+                let is_rejected = self.graph.incarnation(node).any(|branch| self.is_in_origin(branch));
+                !is_rejected || node.end_time() > head.end_time()
+            });
             caveats.extend(self.descendant(&relatives, Some(head)));
         }
         Ok(self.conclude(self.plan(offer), caveats, self.unread(Some(reached))))

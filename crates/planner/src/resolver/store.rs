@@ -32,6 +32,8 @@ pub struct KnownStore {
     pub backups: Vec<StoredBackup>,
     /// What its recorders have last reported.
     pub windows: Vec<Window>,
+    /// The highest revision that a recorder holds for it, and could not upload yet.
+    pub queued_revision: Option<i64>,
 }
 
 /// What the status of an `EtcdBackup` says about its snapshot.
@@ -60,7 +62,7 @@ impl KnownStore {
         })
     }
 
-    /// The highest revision of a branch that the store has held, according to the status.
+    /// The highest revision of a branch that the store has held or is about to get, according to the status.
     pub fn claimed_revision(&self, id: ClusterId) -> Option<i64> {
         let backups = self
             .backups
@@ -68,7 +70,10 @@ impl KnownStore {
             .filter(|backup| backup.cluster_id == id && backup.is_verified);
         let windows = self.windows.iter().filter(|window| window.cluster_id == Some(id));
         let revisions = backups.map(|backup| backup.snapshot.revision);
-        revisions.chain(windows.map(|window| window.last)).max()
+        revisions
+            .chain(windows.map(|window| window.last))
+            .chain(self.queued_revision)
+            .max()
     }
 
     /// The inventory that the status suggests. It serves previews, and the status until the store has been read. Nothing is restored

@@ -318,3 +318,80 @@ fn revision_that_never_existed_has_no_nearest_state() {
     // Unix times, between two branches and after the last one.
     assert_eq!([state(1_800_000_000), state(3 * M)], [None, None]);
 }
+
+#[test]
+fn copy_under_another_name_never_replaces_its_origin() {
+    let drill = Branch {
+        cluster: "db-drill".into(),
+        ..branch(0xd, "y", Some((0xa, 5, M + 5)), M + 8, (10, 20))
+    };
+    let store = [branch(0xa, "x", None, 5, (1, 9)), drill];
+    check(&new(None), &[Some(&store)], &Request::LATEST, "the lineage has forked");
+    check(&new(Some(0xa)), &[Some(&store)], &Request::LATEST, "a@5");
+    check(&new(Some(0xd)), &[Some(&store)], &Request::LATEST, "d@1000000008");
+}
+
+#[test]
+fn cluster_id_does_not_go_back_behind_a_copy_that_outlived_it() {
+    let copy = branch(0xd, "y", Some((0xa, 5, M + 5)), M + 8, (10, 20));
+    for (end, needs_approval) in [(11, true), (30, false)] {
+        let store = [branch(0xa, "x", None, 6, (1, end)), copy.clone()];
+        let resolution = with_sources(&[Some(&store)], |sources| {
+            resolve(&new(Some(0xa)), sources, None, &Request::LATEST)
+        });
+        let caveats = resolution.expect("a is restorable").caveats;
+        assert_eq!(
+            matches!(caveats[..], [Caveat::Descendant { .. }]),
+            needs_approval,
+            "{caveats:?}"
+        );
+    }
+}
+
+#[test]
+fn raft_index_decides_between_a_survivor_and_a_snapshot_of_one_revision() {
+    for (stored, index, keeps_survivor) in [
+        (Some(21), Some(20), false),
+        (Some(20), Some(20), true),
+        (None, Some(20), true),
+        (Some(21), None, true),
+    ] {
+        let mut store = [branch(0xa, "x", None, 5, (1, 9))];
+        store[0].routes[0].snapshot.raft_index = stored;
+        let survivor = Some(Survivor::Intact { revision: 5, index });
+        let resolution = with_sources(&[Some(&store)], |sources| {
+            resolve(&known(0xa, "x"), sources, survivor, &Request::LATEST)
+        });
+        assert_eq!(
+            resolution.expect("there is a survivor").choice == Choice::Survivor,
+            keeps_survivor
+        );
+    }
+}
+
+#[test]
+fn writes_that_a_recorder_has_queued_are_not_left_behind_silently() {
+    let store = KnownStore {
+        is_own: true,
+        queued_revision: Some(35),
+        ..KnownStore::default()
+    };
+    let inventory = Inventory {
+        branches: vec![branch(0xa, "x", None, 5, (1, 9))],
+        ..Inventory::default()
+    };
+    let source = Source {
+        store: &store,
+        reading: Reading::Read(&inventory),
+    };
+    let survivor = Survivor::Intact {
+        revision: 5,
+        index: None,
+    };
+    let resolution = resolve(&known(0xa, "x"), &[source], Some(survivor), &Request::LATEST);
+    let caveats = resolution.expect("there is a survivor").caveats;
+    assert!(
+        matches!(caveats[..], [Caveat::Unreachable { revision: 35, .. }]),
+        "{caveats:?}"
+    );
+}
