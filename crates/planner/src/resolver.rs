@@ -80,7 +80,8 @@ pub enum Survivor {
     Salvaged { revision: i64 },
 }
 
-/// Returns the data that fulfils a request. A survivor counts only for the latest state.
+/// Returns the data that fulfils a request. A survivor is chosen only for the latest state. For a time, it shows whether the cluster has
+/// had writes that no store has.
 pub fn resolve(
     subject: &Subject,
     sources: &[Source<'_>],
@@ -93,6 +94,10 @@ pub fn resolve(
         Request::State(target) => resolver.exact(*target),
         Request::Backup { backup, replay } => resolver.named(backup, *replay),
     };
+    let resolved = resolved.and_then(|resolution| match (request.target(), survivor) {
+        (Some(target), Some(Survivor::Intact { revision, .. })) => resolver.check_idle(resolution, target, revision),
+        _ => Ok(resolution),
+    });
     resolved.map_err(|cause| resolver.refuse(cause))
 }
 
@@ -354,6 +359,23 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    /// Refuses a plan that assumes an idle cluster, if that has reached a higher revision at an unknown time.
+    fn check_idle(&self, resolution: Resolution, target: Target, revision: i64) -> Result<Resolution, Cause> {
+        let (Choice::Backup(plan), Subject::Known(identity)) = (&resolution.choice, self.subject) else {
+            return Ok(resolution);
+        };
+        let is_assumed = plan.route.notes.iter().any(|note| matches!(note, Note::IdleSince(_)));
+        if !is_assumed || plan.cluster_id != Some(identity.cluster_id) || revision <= plan.route.revision {
+            return Ok(resolution);
+        }
+        let explanation = format!(
+            "{target} cannot be restored: the archive ends before it at revision {}, and the cluster has had writes up to revision \
+             {revision} at unknown times. Wait for the recorder, or restore a revision",
+            plan.route.revision
+        );
+        Err(Cause::OutsideWindows { target, explanation })
+    }
+
     fn outside_windows(&self, shares: &[Share], target: Target) -> Cause {
         let mut windows: Vec<Window> = Vec::new();
         for share in shares {
@@ -500,7 +522,8 @@ impl<'a> Resolver<'a> {
             .map(|node| self.graph.shares(self.graph.head(node)))
             .unwrap_or_default();
         relatives.iter().rev().find_map(|node| {
-            let is_earlier = earlier.iter().any(|share| share.id == node.id);
+            let is_earlier =
+                earlier.iter().any(|share| share.id == node.id) && Some(node.rank()) <= restored.map(Node::rank);
             if is_earlier || node.parent.is_none() || node.last_revision <= node.start() {
                 return None;
             }

@@ -219,7 +219,7 @@ fn empty_stores(subject: &Subject, sources: &[Source<'_>]) -> Vec<String> {
         .collect()
 }
 
-/// Says why the same manifests would not bring the cluster back, if another cluster has continued its data in its own directory.
+/// Says why the same manifests would not bring the cluster back, if another cluster has written to its directory.
 fn fork(sources: &[Source<'_>]) -> Option<String> {
     let origin = |source: &Source<'_>| KnownStore {
         is_origin: true,
@@ -235,7 +235,7 @@ fn fork(sources: &[Source<'_>]) -> Option<String> {
         .err()?
         .cause
     {
-        Cause::Forked { sides } => Some(format!(
+        Cause::Forked { sides } | Cause::SeveralClusters { choices: sides, .. } => Some(format!(
             "another cluster, such as a restore drill, has written to the same directory, so a rebuild would wait for \
              bootstrap.restore.clusterID: {}",
             sides.join("; ")

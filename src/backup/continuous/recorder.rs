@@ -31,7 +31,7 @@ use tokio::sync::Notify;
 const ALL_KEYS: Range = Range::Prefix(String::new());
 const TICK: Duration = Duration::from_millis(100);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// etcd serves `AuthStatus` through its log, so only every fifth probe calls it.
+/// etcd serves `AuthStatus` through its log, so only every fifth probe of an idle cluster calls it.
 const AUTH_PROBES: u32 = 5;
 /// A watch that is behind and sends nothing for this long is replaced.
 const STALL: Duration = Duration::from_secs(30);
@@ -414,10 +414,9 @@ fn probes(keys: KeySpace, cluster_id: u64) -> impl Stream<Item = Result<Probe, I
             if number > 0 {
                 tokio::time::sleep(PROBE_INTERVAL).await;
             }
-            let auth = match number % AUTH_PROBES {
-                0 => keys.auth_state().await?,
-                _ => before.auth,
-            };
+            // A change of users is noticed before the writes after it are archived.
+            let is_due = number % AUTH_PROBES == 0 || keys.head(&ALL_KEYS).await?.1 != before.revision;
+            let auth = if is_due { keys.auth_state().await? } else { before.auth };
             let time = now();
             let (found, revision) = keys.head(&ALL_KEYS).await?;
             if found != cluster_id {

@@ -395,3 +395,19 @@ fn writes_that_a_recorder_has_queued_are_not_left_behind_silently() {
         "{caveats:?}"
     );
 }
+
+#[test]
+fn writes_of_the_cluster_refute_that_it_has_stayed_idle() {
+    let mut store = [branch(0xa, "x", None, 5, (1, 9))];
+    store[0].routes[0]
+        .notes
+        .push(Note::IdleSince(Timestamp::from_seconds(9)));
+    let request = Request::State(Target::Time(Timestamp::from_seconds(60)));
+    for (revision, is_resolved) in [(5, true), (15, false)] {
+        let observed = Some(Survivor::Intact { revision, index: None });
+        let resolved = with_sources(&[Some(&store)], |sources| {
+            resolve(&known(0xa, "x"), sources, observed, &request)
+        });
+        assert_eq!(resolved.is_ok(), is_resolved, "{resolved:?}");
+    }
+}
