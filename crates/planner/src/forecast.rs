@@ -417,7 +417,7 @@ impl Expected<'_> {
             volume: member.volume.clone(),
             member_id: member.id,
             cluster_id: self.state.journal.cluster_id,
-            is_empty: false,
+            data: Data::Present,
             at: self.now,
         });
     }

@@ -158,11 +158,6 @@ fn start_listed(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next
     let member = view.list.iter().filter_map(|l| view.member_for(l)).find(|m| {
         m.data == Data::Fresh && !m.volume.deleted && processes::start_backoff(m, view).is_some_and(|p| p.is_zero())
     })?;
-    let mut initial_cluster: Vec<(String, String)> = Vec::new();
-    for listed in &view.list {
-        let name = view.name_of(listed.id);
-        initial_cluster.extend(listed.peer_urls.iter().map(|url| (name.clone(), url.clone())));
-    }
     let replaced = voter_set.to_replace.first();
     let placement = Placement {
         replaces: replaced.map(|(listed, _)| view.name_of(listed.id)),
@@ -171,7 +166,7 @@ fn start_listed(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next
     let step = Step::StartMember {
         member: view.member_ref(member),
         start: StartMode::Join {
-            initial_cluster,
+            initial_cluster: initial_cluster(view),
             placement,
         },
     };
@@ -181,6 +176,16 @@ fn start_listed(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next
             member: member.name.clone(),
         },
     })
+}
+
+/// The names and peer URLs of all members. A new member refuses to join unless they match the member list.
+pub(super) fn initial_cluster(view: &ClusterView<'_>) -> Vec<(String, String)> {
+    let mut members = Vec::new();
+    for listed in &view.list {
+        let name = view.name_of(listed.id);
+        members.extend(listed.peer_urls.iter().map(|url| (name.clone(), url.clone())));
+    }
+    members
 }
 
 /// Promotes the current learner, makes room for it, waits for it or removes it.

@@ -8,9 +8,9 @@ use mutant::Bug;
 use super::access::{Client, Passwords};
 use super::journal::Journal;
 use super::spec::{AutoCompaction, ClientService, ClusterSpec, DeletionPolicy, Engine, Program, Tls};
-use super::state::ClusterState;
+use super::state::{ClusterState, Data};
 use super::view::ClusterView;
-use super::{ClusterId, placement};
+use super::{ClusterId, membership, placement};
 
 /// A resource to keep in place. A runtime ignores what it does not support, such as Services on the local runtime.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,6 +33,11 @@ pub enum Ensure {
     ClientSecrets(Vec<Client>),
     /// Deletes PVCs that wait for storage of an outdated storage class; they hold no data.
     UnboundVolumes,
+    /// The `--initial-cluster` of a learner that has a pod and has not joined yet. The member list may change while it waits.
+    InitialCluster {
+        member: String,
+        members: Vec<(String, String)>,
+    },
     /// Headless Service for peers; also resolves members that are not ready.
     PeerService,
     /// Service for clients; an endpoints file on the local runtime.
@@ -67,6 +72,7 @@ impl Ensure {
             Ensure::ClientSecrets(_) => "client Secrets",
             Ensure::UnboundVolumes => "unbound PersistentVolumeClaims",
             Ensure::ImageTrial(_) => "trial pod",
+            Ensure::InitialCluster { .. } => "member list of the new member",
             Ensure::PeerService => "peer Service",
             Ensure::ClientService(_) => "client Service",
             Ensure::OrdinalNames | Ensure::NoOrdinalNames => "ordinal names",
@@ -95,6 +101,15 @@ pub(super) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
         Ensure::UnboundVolumes,
         Ensure::PeerService,
     ];
+    let learners = view
+        .learners()
+        .filter(|_| view.quorate)
+        .filter_map(|listed| view.member_for(listed));
+    let joining = learners.filter(|m| m.external_url.is_none() && m.data == Data::Unknown && m.may_run());
+    all.extend(joining.map(|member| Ensure::InitialCluster {
+        member: member.name.clone(),
+        members: membership::initial_cluster(view),
+    }));
     // An adopted Service with the cluster's name serves as its client Service.
     if state.services.iter().all(|service| service.name != spec.name) {
         all.push(Ensure::ClientService(spec.client_service.clone()));

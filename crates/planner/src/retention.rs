@@ -9,7 +9,7 @@ use crate::prelude::*;
 use super::BackgroundTask;
 use super::journal::Shortage;
 use super::spec::Reclaim;
-use super::state::RetiredVolume;
+use super::state::{Data, RetiredVolume};
 use super::view::ClusterView;
 
 /// At least this many retired volumes are kept during their retention. Larger clusters keep one for each member.
@@ -30,7 +30,7 @@ pub(super) fn volumes_to_purge(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
     let storage = &view.spec.storage;
     let is_due = |volume: &&RetiredVolume| {
         let is_surplus = surplus.contains(volume);
-        if volume.is_empty && (is_surplus || lacks_volumes) {
+        if (is_surplus && volume.data == Data::Fresh) || (lacks_volumes && is_empty(volume)) {
             return true;
         }
         let has_expired = storage.reclaim == Reclaim::Delete || view.now.since(volume.at) >= storage.retain_for;
@@ -43,12 +43,16 @@ pub(super) fn volumes_to_purge(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
     retired.iter().copied().filter(is_due).map(purge).collect()
 }
 
+fn is_empty(volume: &RetiredVolume) -> bool {
+    matches!(volume.data, Data::Fresh | Data::Lost)
+}
+
 /// The volumes beyond the number that is kept: empty ones first, then the oldest states of the current data.
 fn surplus<'a>(view: &ClusterView<'_>, retired: &[&'a RetiredVolume]) -> Vec<&'a RetiredVolume> {
     let is_superseded =
-        |volume: &&RetiredVolume| volume.is_empty || volume.cluster_id.is_some_and(|id| Some(id) == view.cluster_id());
+        |volume: &&RetiredVolume| is_empty(volume) || volume.cluster_id.is_some_and(|id| Some(id) == view.cluster_id());
     let mut superseded: Vec<&RetiredVolume> = retired.iter().copied().filter(is_superseded).collect();
-    superseded.sort_by_key(|volume| (!volume.is_empty, volume.at));
+    superseded.sort_by_key(|volume| (!is_empty(volume), volume.at));
     let kept = KEPT_MIN.max(view.spec.replicas as usize);
     superseded.truncate(superseded.len().saturating_sub(kept));
     superseded

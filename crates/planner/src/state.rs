@@ -433,8 +433,8 @@ pub struct RetiredVolume {
     pub member_id: Option<MemberId>,
     /// The cluster that its member belonged to, if that is known.
     pub cluster_id: Option<ClusterId>,
-    /// It has lost its data, or no member has ever responded on it.
-    pub is_empty: bool,
+    /// `Fresh` if no member has ever responded on it.
+    pub data: Data,
     /// When the volume was retired.
     pub at: Timestamp,
 }

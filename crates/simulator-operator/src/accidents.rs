@@ -191,6 +191,8 @@ impl Generator {
         self.edit(&json!({"resources": {"requests": {"cpu": "600m"}}}));
         if expires {
             self.edit(&json!({"tls": tls(&Value::Null)}));
+            // Until the short-lived CAs have expired, and their rotation has ended.
+            self.push("wait 600");
         }
         if self.needs_more_room {
             self.push("quota");

@@ -63,7 +63,7 @@ pub enum Invariant {
     ReadyIsTrue,
     /// The operator stops a healthy member only if its next pod can be created, and can reach its volume.
     SuccessorStarts,
-    /// As many voters as the script has demanded stay healthy.
+    /// As many voters as the script has demanded keep running.
     VotersKept,
     /// Nothing is written while nothing changes, except for routine surveys of stores.
     IdleWithoutWrites,

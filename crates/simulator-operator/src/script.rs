@@ -28,7 +28,7 @@
 //! node-size [CPU]              of all nodes; without it, unlimited            reboot N ...   their nodes
 //! quota [{hard}]               of the namespace; without it, none             webhook down|up   for pods
 //! delete-volume N ...          claims, while their pods run                   unlabel N KEY   removes a label of a pod
-//! keep-voters COUNT            from now on, that many must be healthy         never NAME TEXT ...   in its status so far
+//! keep-voters COUNT            from now on, that many must run                never NAME TEXT ...   in its status so far
 //! delete-foreground NAME       with all objects that it owns operator other       another release, which must do nothing
 //! inject-sidecars              into every new pod          assign-users FIRST/COUNT   the namespace admits only these
 //! until-members TEXT           until the container of every member contains the text

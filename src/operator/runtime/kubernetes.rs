@@ -320,6 +320,7 @@ impl KubernetesRuntime {
             Ensure::NoOrdinalNames => self.remove_ordinal_names().await,
             Ensure::UnboundVolumes => self.recreate_unusable_claims().await,
             Ensure::ImageTrial(program) => self.ensure_trial(program.as_ref()).await,
+            Ensure::InitialCluster { member, members } => self.update_initial_cluster(member, members).await,
             Ensure::PeerService => self.apply(&render.peer_service()).await,
             Ensure::ClientService(settings) => self.apply(&render.client_service(settings)).await,
             Ensure::DisruptionBudget {

@@ -289,6 +289,7 @@ impl MemberRuntime for LocalRuntime {
             | Ensure::OrdinalNames
             | Ensure::NoOrdinalNames
             | Ensure::ImageTrial(_)
+            | Ensure::InitialCluster { .. }
             | Ensure::DisruptionBudget { .. }
             | Ensure::UnboundVolumes
             | Ensure::NoDisruptionBudget

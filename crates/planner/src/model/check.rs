@@ -17,6 +17,10 @@ pub fn check(spec: &ClusterSpec, state: &ClusterState, plan: &Plan) -> Vec<Strin
     for task in &plan.background {
         if let BackgroundTask::PurgeVolume { name, .. } = task
             && !facts.all_healthy()
+            && !state
+                .retired
+                .iter()
+                .any(|volume| volume.name == *name && volume.data == Data::Fresh)
         {
             wrong.push(format!(
                 "the retired volume of {name} is purged while the cluster is not healthy"

@@ -6,7 +6,7 @@ use crate::prelude::*;
 use crate::resolver::REVISION_MARGIN;
 use crate::state::Route;
 use crate::state::Salvage;
-use crate::state::{HealthStatus, ListedMember, Member, Node, RetiredVolume};
+use crate::state::{Data, HealthStatus, ListedMember, Member, Node, RetiredVolume};
 use crate::step::RestoreData;
 use crate::step::{CreateMode, MemberRef, Placement, StartMode, Step};
 use crate::{ClusterId, MemberId, resources};
@@ -316,7 +316,11 @@ impl World {
             volume: member.volume.uid.clone(),
             member_id: member.volume.member_id,
             cluster_id: member.volume.cluster_id,
-            is_empty: member.disk.is_none(),
+            data: match (&member.disk, member.wrote) {
+                (Some(_), _) => Data::Present,
+                (None, true) => Data::Lost,
+                (None, false) => Data::Fresh,
+            },
             at: self.now,
         };
         self.retired.push((retired, member));

@@ -17,7 +17,7 @@ const RESTART_TIME_MAX: Duration = Duration::from_secs(60);
 pub struct RepairChecks {
     /// When the script last changed something.
     pub last_accident: Option<Instant>,
-    /// The number of voters that must be healthy at all times.
+    /// The number of voters that must run at all times.
     pub voters_min: usize,
     /// Healthy members that the operator has stopped, with the uid of their EtcdCluster.
     stopped: BTreeMap<Key, (String, Instant)>,
@@ -54,6 +54,10 @@ pub(super) fn check(state: &mut State, key: &Key, cluster: &Value) {
     let healthy = voters
         .intersection(&state.etcd.healthy_members(data.cluster_id))
         .count();
+    let processes = state.etcd.processes_of(data.cluster_id);
+    let running = processes
+        .filter(|(_, _, data)| voters.contains(&data.member_id))
+        .count();
     let names = data
         .members
         .iter()
@@ -75,8 +79,8 @@ pub(super) fn check(state: &mut State, key: &Key, cluster: &Value) {
         voters,
         templates: names.iter().filter_map(template).collect(),
     };
-    if healthy < state.checks.repair.voters_min {
-        let message = format!("{key} has only {healthy} healthy voters");
+    if running < state.checks.repair.voters_min {
+        let message = format!("{key} has only {running} running voters");
         state.checks.report(Invariant::VotersKept, message);
     }
     let is_ready = true_condition(cluster, "Ready").is_some();

@@ -5,14 +5,14 @@
 //! 2. A member is started only when no other pod uses its volume.
 //! 3. A member on a silent node is not waited for: its name and its volume are never used again.
 
-use super::names::{CLUSTER_UID, Names, RESIZED, SHAPE, TEMPLATE};
+use super::names::{CLUSTER_UID, INITIAL_CLUSTER, Names, RESIZED, SHAPE, TEMPLATE};
 use super::record::VolumeRecord;
 use super::{Failure, KubernetesRuntime, apply, pods, resources};
 use super::{containers, pod_security, quota, successor};
 use crate::operator::reconciler::runtime::{Error, MemberRuntime, Observer};
 use crate::operator::reconciler::volume::VolumeState;
 use crate::planner::resources::template;
-use crate::planner::step::{CreateMode, StartMode};
+use crate::planner::step::{CreateMode, Placement, StartMode};
 use crate::system::clock;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceRequirements, Secret};
 use kube::ResourceExt;
@@ -93,6 +93,28 @@ impl KubernetesRuntime {
                 Err(Error::refused("its previous pod still exists"))
             }
             Err(error) => Err(creation_error(error)),
+        }
+    }
+
+    /// Changes the member list that a container reads when it starts.
+    pub(super) async fn update_initial_cluster(
+        &self,
+        member: &str,
+        members: &[(String, String)],
+    ) -> Result<(), Failure> {
+        let start = StartMode::Join {
+            initial_cluster: members.to_vec(),
+            placement: Placement::default(),
+        };
+        let annotations = self.observer.render.initial(member, &start);
+        let is_outdated = |pod: &Pod| pod.annotations().get(INITIAL_CLUSTER) != annotations.get(INITIAL_CLUSTER);
+        let cached = self.observer.watched.pods.get(&self.observer.key(member));
+        if cached.is_some_and(|pod| !is_outdated(&pod)) {
+            return Ok(());
+        }
+        match self.observer.find::<Pod>(member).await?.filter(is_outdated) {
+            Some(pod) => self.patch_metadata(&pod, "annotations", json!(annotations)).await,
+            None => Ok(()),
         }
     }
 

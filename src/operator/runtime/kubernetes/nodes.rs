@@ -219,6 +219,7 @@ impl KubernetesObserver {
         }
         if let Some((node, seen)) = self.nodes.nodes.get(name)
             && clock::since(*seen) < NODE_INTERVAL
+            && (!self.watched.nodes.is_synced() || describe(self.cached_node(name).as_deref()) == *node)
         {
             return node.clone();
         }

@@ -163,7 +163,11 @@ impl KubernetesObserver {
                 volume: volume.uid.clone(),
                 member_id: volume.state.member_id(),
                 cluster_id: volume.state.cluster_id(),
-                is_empty: volume.state.lost || !volume.state.wrote,
+                data: match (volume.state.lost, volume.state.wrote) {
+                    (true, _) => Data::Lost,
+                    (false, true) => Data::Present,
+                    (false, false) => Data::Fresh,
+                },
                 at: Timestamp(volume.state.retired?),
             })
         });

@@ -79,7 +79,7 @@ impl LocalObserver {
                     .and_then(|id| u64::from_str_radix(id, 16).ok())
                     .map(MemberId),
                 cluster_id: retired.cluster_id.as_deref().and_then(crate::planner::ClusterId::parse),
-                is_empty: false,
+                data: Data::Unknown,
                 at: Timestamp(retired.at),
             })
             .collect();
