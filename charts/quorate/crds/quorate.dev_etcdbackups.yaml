@@ -1378,12 +1378,12 @@ spec:
                     minimum: 1.0
                     type: integer
                   maxAge:
-                    description: Maximum age of backups, e.g. `36h` or `30d`.
+                    description: Maximum age of backups, e.g. `36h`, `30d` or `2w`.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: 'a duration must consist of numbers with ms, s, m or h, and an age may start with days: use a value such as 36h or 7d'
-                      rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') || self.matches('^[0-9]+d([0-9]+(ms|s|m|h))*$')
+                    - message: 'a duration must consist of numbers with ms, s, m or h, and an age may start with weeks or days: use a value such as 36h or 7d'
+                      rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') || self.matches('^([0-9]+w|([0-9]+w)?[0-9]+d)([0-9]+(ms|s|m|h))*$')
                   minKeep:
                     default: 1
                     description: 'Minimum number of backups, regardless of their age. Default: 1.'
@@ -1682,7 +1682,7 @@ spec:
                 format: date-time
                 type: string
               conditions:
-                description: Conditions `Ready`, `Verified`, `Restorable`, `Archiving` and `Stalled`.
+                description: Conditions `Ready`, `Verified`, `Listed`, `Restorable`, `Archiving` and `Stalled`.
                 items:
                   description: A condition of the object.
                   properties:
@@ -1746,6 +1746,20 @@ spec:
               phase:
                 description: '`Pending`, `Running`, `Verifying`, `Completed`, `Unusable` (it can no longer be restored) or `Failed`; for a policy `Scheduled` or `Suspended`.'
                 type: string
+              probe:
+                description: 'For a policy: the last test of its store. The result is the condition `Restorable`.'
+                properties:
+                  settings:
+                    description: Hash of the settings that were tested.
+                    type: string
+                  time:
+                    description: Time of the test.
+                    format: date-time
+                    type: string
+                required:
+                - settings
+                - time
+                type: object
               startedAt:
                 description: Start time of the backup.
                 format: date-time

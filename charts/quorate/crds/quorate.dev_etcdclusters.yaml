@@ -1065,6 +1065,9 @@ spec:
                     default: true
                     description: 'Set to false to disable it. Default: true.'
                     type: boolean
+                  istioAmbient:
+                    description: Admits the clients to port 15008, where Istio's ambient mode delivers their traffic. They can then reach every port of a member, including the peer port, unless an AuthorizationPolicy prevents that.
+                    type: boolean
                 type: object
               options:
                 default:

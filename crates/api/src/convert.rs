@@ -20,7 +20,7 @@ use std::fmt;
 
 use super::parts::PodTemplate;
 use super::quantity::{Duration, Quantity};
-use super::schedule::Schedule;
+use super::schedule::{Schedule, ScheduleError};
 
 pub use accepted::Accepted;
 pub use backup::{
@@ -115,10 +115,16 @@ impl Checker {
         })
     }
 
-    fn schedule(&mut self, path: &str, text: &str, zone: Option<&str>) -> Option<Schedule> {
-        Schedule::parse(text, zone)
-            .map_err(|error| self.reject(path, error.to_string()))
-            .ok()
+    /// `parent` is the path of the object with the fields `schedule` and `timeZone`.
+    fn schedule(&mut self, parent: &str, text: &str, zone: Option<&str>) -> Option<Schedule> {
+        let reject = |error: ScheduleError| {
+            let field = match error {
+                ScheduleError::Zone(_) => "timeZone",
+                ScheduleError::Cron { .. } | ScheduleError::Never(_) => "schedule",
+            };
+            self.reject(&format!("{parent}.{field}"), error.to_string());
+        };
+        Schedule::parse(text, zone).map_err(reject).ok()
     }
 
     fn finish<T>(self, object: String, value: T) -> Result<T, Invalid> {

@@ -155,12 +155,14 @@ pub struct EtcdBackupSpec {
 /// Annotation: retention no longer keeps this backup. Its artifact is deleted first, then the object.
 pub const PRUNE: &str = "quorate.dev/prune";
 
-/// Annotation: the stored backup is checked once whenever its value changes.
+/// Annotation: the stored backup, or a policy's store, is checked once whenever its value changes.
 pub const CHECK: &str = "quorate.dev/check";
 /// The entry of `status.artifact.store` with the time of the last check.
 pub const CHECKED_AT: &str = "checkedAt";
 /// The condition with the result of the last check.
 pub const RESTORABLE: &str = "Restorable";
+/// The condition of a backup that reports whether a listing of its store has it.
+pub const LISTED: &str = "Listed";
 /// The entry of `status.artifact.store` that describes the backups of an earlier cluster in the same place.
 pub const PREDECESSOR: &str = "predecessor";
 /// The entry of `status.artifact.store` that lists the members whose hash differed from the snapshot's.
@@ -245,7 +247,7 @@ pub struct Retention {
     #[serde(default = "keep_last")]
     #[schemars(range(min = 1))]
     pub keep_last: i32,
-    /// Maximum age of backups, e.g. `36h` or `30d`.
+    /// Maximum age of backups, e.g. `36h`, `30d` or `2w`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "super::schema::age")]
     pub max_age: Option<Duration>,
@@ -386,16 +388,29 @@ pub struct EtcdBackupStatus {
     /// For a policy with `continuous`: what can be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveStatus>,
+    /// For a policy: the last test of its store. The result is the condition `Restorable`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe: Option<Probe>,
     /// Number of consecutive failed attempts.
     #[serde(default)]
     pub failures: i32,
     /// The last error, with the remedy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// Conditions `Ready`, `Verified`, `Restorable`, `Archiving` and `Stalled`.
+    /// Conditions `Ready`, `Verified`, `Listed`, `Restorable`, `Archiving` and `Stalled`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
+}
+
+/// A test of whether a restore can find and read what a policy writes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Probe {
+    /// Time of the test.
+    #[schemars(extend("format" = "date-time"))]
+    pub time: String,
+    /// Hash of the settings that were tested.
+    pub settings: String,
 }
 
 /// A stored backup. Its manifest is stored next to it as `<key>.manifest.json`.

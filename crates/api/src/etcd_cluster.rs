@@ -558,6 +558,10 @@ pub struct NetworkPolicy {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub client_selectors: Vec<ClientSelector>,
+    /// Admits the clients to port 15008, where Istio's ambient mode delivers their traffic. They can then reach every port of a
+    /// member, including the peer port, unless an AuthorizationPolicy prevents that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub istio_ambient: bool,
 }
 
 /// Selects pods in other namespaces.

@@ -199,7 +199,9 @@ impl Part<'_> {
 
     /// The objects of the document, with their paths: one, or those of a list.
     fn objects(&self) -> Result<Vec<(String, Value)>, ManifestError> {
-        let value: serde_yaml::Value = serde_yaml::from_str(self.text).map_err(|error| {
+        // YAML has no surrogate pairs, with which JSON encoders escape characters such as emoji.
+        let parsed = serde_yaml::from_str(self.text).or_else(|error| serde_json::from_str(self.text).or(Err(error)));
+        let value: serde_yaml::Value = parsed.map_err(|error| {
             let line = error.location().map_or(1, |l| l.line().max(1));
             let (line, problem) = match user_text::yaml_mistake(self.text, line) {
                 Some((line, problem)) => (line, format!("the line {problem} ({error})")),

@@ -79,12 +79,18 @@ fn unit(suffix: &str) -> Option<u64> {
 impl Duration {
     /// As [`Duration::get`], with an optional number of days at the start.
     pub fn with_days(&self) -> Result<std::time::Duration, ParseError> {
-        let Some((days, rest)) = self.0.split_once('d') else {
-            return self.get();
-        };
-        let hours = days.parse::<u32>().ok().filter(|_| !days.starts_with('+'));
-        let parsed = hours.and_then(|days| Duration(format!("{}h{rest}", u64::from(days) * 24)).get().ok());
-        parsed.ok_or_else(|| ParseError::Duration(self.0.clone()))
+        let bad = || ParseError::Duration(self.0.clone());
+        let (mut hours, mut rest) = (0, self.0.as_str());
+        for (unit, length) in [('w', 7 * 24), ('d', 24)] {
+            if let Some((count, following)) = rest.split_once(unit) {
+                let count = count.parse::<u32>().ok().filter(|_| !count.starts_with('+'));
+                (hours, rest) = (hours + u64::from(count.ok_or_else(bad)?) * length, following);
+            }
+        }
+        match rest == self.0 {
+            true => self.get(),
+            false => Duration(format!("{hours}h{rest}")).get().map_err(|_| bad()),
+        }
     }
 
     /// The duration in milliseconds resolution.
@@ -252,6 +258,8 @@ mod tests {
     #[test]
     fn an_age_may_start_with_days() {
         let hours = |text: &str| Duration::from(text).with_days().map(|age| age.as_secs() / 3600);
+        assert_eq!((hours("1w"), hours("2w1d1h")), (Ok(168), Ok(361)));
+        assert!(hours("1d1w").is_err() && hours("w").is_err());
         for (text, expected) in [("7d", 168), ("7d12h", 180), ("0d", 0), ("1d120m", 26), ("720h", 720)] {
             assert_eq!(hours(text), Ok(expected), "{text}");
         }

@@ -53,6 +53,8 @@ impl Schedule {
         let parser = CronParser::builder()
             .seconds(Seconds::Disallowed)
             .year(Year::Disallowed)
+            // CronJobs accept 0/15 for 0-59/15.
+            .sloppy_ranges(true)
             .build();
         let cron = parser.parse(pattern).map_err(|error| bad(error.to_string()))?;
         let zone = match zone {
@@ -150,6 +152,11 @@ mod tests {
         assert_eq!(daily.next(at("2026-01-15T12:00:00Z")), Some(at("2026-01-16T00:00:00Z")));
         let midnight = Schedule::parse("@midnight", None).expect("a schedule");
         assert_eq!(midnight.next(Timestamp::default()), daily.next(Timestamp::default()));
+        let stepped = Schedule::parse("5/15 * * * *", None).expect("a schedule");
+        assert_eq!(
+            stepped.next(at("2026-01-15T12:06:00Z")),
+            Some(at("2026-01-15T12:20:00Z"))
+        );
         assert!(Schedule::parse("@sometimes", None).is_err());
         let zoned = Schedule::parse("TZ=Europe/Berlin 0 3 * * *", None).expect_err("another field");
         assert!(zoned.to_string().contains("timeZone"), "{zoned}");

@@ -31,15 +31,15 @@ pub(super) fn client_limit(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// A duration that may start with days. Other durations cannot, because their rules parse them as CEL does.
+/// A duration that may start with weeks or days. Other durations cannot, because their rules parse them as CEL does.
 pub(super) fn age(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "string",
         "nullable": true,
         "maxLength": 32,
         "x-kubernetes-validations": [{
-            "rule": format!("self.matches('{DURATION_PATTERN}') || self.matches('^[0-9]+d([0-9]+(ms|s|m|h))*$')"),
-            "message": "a duration must consist of numbers with ms, s, m or h, and an age may start with days: use a value such as 36h or 7d",
+            "rule": format!("self.matches('{DURATION_PATTERN}') || self.matches('^([0-9]+w|([0-9]+w)?[0-9]+d)([0-9]+(ms|s|m|h))*$')"),
+            "message": "a duration must consist of numbers with ms, s, m or h, and an age may start with weeks or days: use a value such as 36h or 7d",
         }],
     })
 }

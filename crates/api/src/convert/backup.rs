@@ -71,7 +71,7 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
     }
     match &spec.schedule {
         Some(schedule) => {
-            check.schedule("spec.schedule", schedule, spec.time_zone.as_deref());
+            check.schedule("spec", schedule, spec.time_zone.as_deref());
             check.require(
                 name.len() <= 40,
                 "metadata.name",

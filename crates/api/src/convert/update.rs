@@ -41,7 +41,7 @@ pub(super) fn window(check: &mut Checker, strategy: &UpdateStrategy, now: Timest
         &length_path,
         UPDATE_WINDOW_MESSAGE,
     );
-    let schedule = check.schedule(&format!("{path}.schedule"), schedule, strategy.time_zone.as_deref())?;
+    let schedule = check.schedule(path, schedule, strategy.time_zone.as_deref())?;
     Some(Window {
         last: schedule.last(now),
         next: schedule.next(now),
