@@ -15,7 +15,6 @@ pub mod catalog;
 mod check;
 mod checksum;
 pub mod cloud;
-mod connector;
 pub mod continuous;
 mod directory;
 mod examine;
@@ -28,6 +27,7 @@ pub mod manifest;
 pub mod mounts;
 mod pack;
 pub mod pod;
+mod probe;
 pub mod restore;
 pub mod run;
 pub mod s3;
@@ -37,6 +37,7 @@ pub mod stores;
 pub mod survey;
 pub mod take;
 pub mod tool;
+mod transport;
 pub mod trial;
 mod unpack;
 mod when;
@@ -105,6 +106,14 @@ impl Error {
             what: "writing",
             path: path.clone(),
             source,
+        }
+    }
+
+    /// Why the store has failed, if it has.
+    pub fn cause(&self) -> Option<store::Cause> {
+        match self {
+            Error::Store(error) => error.cause(),
+            _ => None,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Backup stores: a directory, and an S3 server with TLS and signed requests.
+//! The settings, certificates and credentials of S3 stores. tests/store_contract tests their objects.
 
 #![cfg(feature = "local")]
 
@@ -9,89 +9,115 @@ use std::time::Duration;
 
 use aws_credential_types::provider::SharedCredentialsProvider;
 use quorate::backup::identity::CloudIdentity;
+use quorate::backup::location::{StoreContext, StoreLocation};
+use quorate::backup::pod::MountedSecrets;
 use quorate::backup::s3::{Location, static_credentials};
-use quorate::backup::store::{Destination, Error, Store};
+use quorate::backup::store::{Cause, Destination, Error, Store};
 use quorate::cli::s3_server::{ACCESS_KEY, ObjectStore, SECRET_KEY};
 use test_support::ReservedPort;
-use tokio::io::AsyncReadExt;
 
 /// For one upload, on a busy machine.
 const LIMIT: Duration = Duration::from_secs(600);
 
-async fn read(store: &Store, key: &str) -> Option<Vec<u8>> {
-    let mut reader = store.get(key).await.unwrap()?;
-    let mut bytes = Vec::new();
-    reader.read_to_end(&mut bytes).await.unwrap();
-    Some(bytes)
-}
-
-async fn check_store(store: &Store, scratch: &Path) {
-    // 37 MiB are uploaded in three parts, the others in one request.
-    let large: Vec<u8> = (0..37u32 << 20).map(|i| (i % 251) as u8).collect();
-    for (key, bytes) in [
-        ("main/a.db", large.as_slice()),
-        ("main/a.db.manifest.json", b"{}"),
-        ("other/empty", b""),
-    ] {
-        let file = scratch.join("file");
-        std::fs::write(&file, bytes).unwrap();
-        store.put_file(key, &file, LIMIT).await.unwrap();
-        assert!(read(store, key).await.unwrap() == bytes, "{key} came back changed");
-    }
-    assert_eq!(
-        store.list("main/").await.unwrap(),
-        ["main/a.db", "main/a.db.manifest.json"]
-    );
-    for (key, bytes) in [
-        ("main/a.db.manifest.json", b"other".as_slice()),
-        ("other/empty", &large),
-    ] {
-        let (file, before) = (scratch.join("file"), read(store, key).await);
-        std::fs::write(&file, bytes).unwrap();
-        let refused = store.put_file(key, &file, LIMIT).await.unwrap_err();
-        assert!(matches!(refused, Error::Exists { .. }), "{refused}");
-        assert!(read(store, key).await == before, "{key} was overwritten");
-    }
-    assert_eq!(read(store, "main/missing").await, None);
-    store.delete("main/a.db").await.unwrap();
-    store.delete("main/a.db").await.unwrap();
-    assert_eq!(store.list("main/").await.unwrap(), ["main/a.db.manifest.json"]);
-
-    let file = scratch.join("file");
-    std::fs::write(&file, large).unwrap();
-    let late = store.put_file("main/late.db", &file, Duration::ZERO).await.unwrap_err();
-    assert!(matches!(late, Error::Late { .. }), "{late}");
-    assert_eq!(store.list("main/").await.unwrap(), ["main/a.db.manifest.json"]);
-}
-
 #[tokio::test]
-async fn directory_stores_and_lists_files() {
+async fn a_large_upload_that_is_refused_leaves_no_parts() {
     let dir = tempfile::tempdir().unwrap();
-    let root = dir.path().join("backups");
-    let store = Store::open(&Destination::Directory(root)).unwrap();
-    check_store(&store, dir.path()).await;
-    let outside = store.delete("../elsewhere").await.unwrap_err();
-    assert!(matches!(outside, Error::Key { .. }), "{outside}");
-}
-
-#[tokio::test]
-async fn s3_bucket_stores_and_lists_files() {
-    let dir = tempfile::tempdir().unwrap();
-    let root = dir.path().join("s3");
+    let (root, file) = (dir.path().join("s3"), dir.path().join("file"));
     std::fs::create_dir_all(root.join("backups")).unwrap();
+    std::fs::write(root.join("backups/a.db"), "first").unwrap();
+    std::fs::write(&file, vec![0; 17 << 20]).unwrap();
     let server = ObjectStore::start(&root).await.unwrap();
     let store = Store::open(&Destination::S3(server.location("backups"))).unwrap();
-    check_store(&store, dir.path()).await;
+    let refused = store.put_file("a.db", &file, LIMIT).await.unwrap_err();
+    assert!(matches!(refused, Error::Exists { .. }), "{refused}");
+    assert_eq!(std::fs::read(root.join("backups/a.db")).unwrap(), b"first");
     // The server names parts of unfinished uploads like this.
-    let files = std::fs::read_dir(&root).unwrap();
-    let parts = files.filter(|file| {
-        file.as_ref()
-            .unwrap()
-            .file_name()
-            .to_string_lossy()
-            .starts_with(".upload_id")
-    });
-    assert_eq!(parts.count(), 0, "a failed upload left parts");
+    let mut names = std::fs::read_dir(&root).unwrap().map(|file| file.unwrap().file_name());
+    assert!(!names.any(|name| name.to_string_lossy().starts_with(".upload_id")));
+}
+
+/// MinIO's certgen and `openssl req -x509` make such certificates.
+#[tokio::test]
+async fn a_self_signed_ca_certificate_identifies_a_store() {
+    let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let (pem, port) = (params.self_signed(&key).unwrap().pem(), ReservedPort::new());
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("backups")).unwrap();
+    let identity =
+        serde_json::json!({"port": port.number(), "authority": pem, "certificate": pem, "key": key.serialize_pem()});
+    std::fs::write(dir.path().join("object-store.json"), identity.to_string()).unwrap();
+    let server = ObjectStore::open(dir.path()).await.unwrap();
+    let list = async |location| Store::open(&Destination::S3(location)).unwrap().list("").await;
+    assert!(list(server.location("backups")).await.unwrap().is_empty());
+    let other_name = Location {
+        endpoint: Some(format!("https://{}", port.address())),
+        ..server.location("backups")
+    };
+    assert_eq!(list(other_name).await.unwrap_err().cause(), Some(Cause::Untrusted));
+}
+
+#[tokio::test]
+async fn an_endpoint_with_the_bucket_is_named_when_a_listing_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("backups")).unwrap();
+    let server = ObjectStore::start(dir.path()).await.unwrap();
+    let location = Location {
+        endpoint: Some(format!("{}/backups", server.endpoint())),
+        ..server.location("backups")
+    };
+    let error = Store::open(&Destination::S3(location))
+        .unwrap()
+        .list("")
+        .await
+        .unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .starts_with("destination.s3.endpoint: remove the bucket"),
+        "{error}"
+    );
+}
+
+#[test]
+fn malformed_settings_are_errors_that_name_their_field() {
+    let secrets = tempfile::tempdir().unwrap();
+    std::fs::create_dir(secrets.path().join("s")).unwrap();
+    for entry in ["accessKeyID", "secretAccessKey", "accountKey", "ca.crt"] {
+        std::fs::write(secrets.path().join("s").join(entry), "c2VjcmV0").unwrap();
+    }
+    let open = |kind: &str, fields: &str| {
+        let store = serde_yaml::from_str(&format!("{kind}: {{credentialsSecretRef: {{name: s}}, {fields}}}")).unwrap();
+        let opened = StoreLocation::open(
+            &store,
+            &MountedSecrets(secrets.path().into()),
+            StoreContext::Local(Path::new("")),
+        );
+        opened.unwrap_err().to_string()
+    };
+    for (kind, names) in [
+        ("s3", "bucket: abc"),
+        ("gcs", "bucket: abc"),
+        ("azure", "account: abc, container: abc"),
+    ] {
+        for endpoint in [
+            "https://a b",
+            "https://a:port",
+            "https://a:99999",
+            "https://a?x=1",
+            "https://[::1",
+            "https://:1",
+        ] {
+            let error = open(kind, &format!("{names}, endpoint: '{endpoint}'"));
+            assert!(
+                error.starts_with(&format!("destination.{kind}.endpoint")),
+                "{endpoint}: {error}"
+            );
+        }
+        let error = open(kind, &format!("{names}, caSecretRef: {{name: s}}"));
+        assert!(error.starts_with(&format!("destination.{kind}.caSecretRef")), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -130,7 +156,7 @@ async fn destination_errors_name_field() {
         .await
         .unwrap_err()
         .to_string();
-    assert!(text.starts_with("destination.s3.endpoint"), "{text}");
+    assert!(text.starts_with("destination.s3.caSecretRef"), "{text}");
 
     let unused = ReservedPort::new();
     let mut wrong = right.clone();

@@ -1,5 +1,5 @@
-//! Backups in Google Cloud Storage and Azure Blob Storage, against a small server that speaks the parts of both protocols that
-//! the stores use.
+//! Credentials and errors of Google Cloud Storage and Azure Blob Storage, against a small server that speaks the parts of both
+//! protocols that the stores use. tests/store_contract tests their objects.
 
 mod cloud_server;
 
@@ -9,23 +9,13 @@ use quorate::backup::cloud::location::CloudContext;
 use quorate::backup::location::Secrets;
 use quorate::backup::store::{Destination, Error, Store};
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::time::Duration;
-use tokio::io::AsyncReadExt;
-
-/// For one upload, on a busy machine.
-const LIMIT: Duration = Duration::from_secs(600);
 
 struct Entries(&'static [(&'static str, &'static str)]);
 
 impl Secrets for Entries {
-    fn secret(&self, _: &str) -> Option<BTreeMap<String, Vec<u8>>> {
-        let entries = self.0.iter();
-        Some(
-            entries
-                .map(|(key, text)| ((*key).to_owned(), text.as_bytes().to_vec()))
-                .collect(),
-        )
+    fn entries(&self, _: &str) -> std::io::Result<Option<BTreeMap<String, Vec<u8>>>> {
+        let entries = self.0.iter().map(|(key, text)| ((*key).into(), text.as_bytes().into()));
+        Ok(Some(entries.collect()))
     }
 }
 
@@ -56,67 +46,8 @@ const WITH_SECRET: &str = ", credentialsSecretRef: {name: keys}";
 /// Fakes need no token, so this key signs none.
 const GOOGLE_KEY: &str = r#"{"type": "service_account", "private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true}"#;
 
-async fn check_store(store: &Store, scratch: &Path) {
-    // 37 MiB are uploaded in three parts, the others in one request.
-    let large: Vec<u8> = (0..37u32 << 20).map(|i| (i % 251) as u8).collect();
-    let read = async |key: &str| {
-        let mut reader = store.get(key).await.unwrap()?;
-        let mut bytes = Vec::new();
-        reader.read_to_end(&mut bytes).await.unwrap();
-        Some(bytes)
-    };
-    for (key, bytes) in [
-        ("main/a.db", large.as_slice()),
-        ("main/a.db.manifest.json", b"{}"),
-        ("main-2/empty", b""),
-    ] {
-        let file = scratch.join("file");
-        std::fs::write(&file, bytes).unwrap();
-        store.put_file(key, &file, LIMIT).await.unwrap();
-        assert!(read(key).await.unwrap() == bytes, "{key} came back changed");
-    }
-    assert_eq!(
-        store.list("main/").await.unwrap(),
-        ["main/a.db", "main/a.db.manifest.json"]
-    );
-    assert_eq!(store.list("main/a.db.").await.unwrap(), ["main/a.db.manifest.json"]);
-    assert_eq!(store.list("").await.unwrap().len(), 3);
-    assert_eq!(read("main/missing").await, None);
-    store.delete("main/a.db").await.unwrap();
-    store.delete("main/a.db").await.unwrap();
-    assert_eq!(store.list("main/").await.unwrap(), ["main/a.db.manifest.json"]);
-    let outside = store.get("../a").await.err().unwrap();
-    assert!(matches!(outside, Error::Key { .. }), "{outside}");
-}
-
 fn open(container: quorate::backup::cloud::Container) -> Store {
     Store::open(&Destination::Cloud(container)).unwrap()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn both_clouds_store_and_list_objects() {
-    let scratch = tempfile::tempdir().unwrap();
-    let none = |_: &str| None;
-    let server = CloudServer::start().await;
-    let store = open(
-        context(&Entries(&[("key.json", GOOGLE_KEY)]), &none)
-            .google(&google(&server, WITH_SECRET))
-            .unwrap(),
-    );
-    assert_eq!(store.uri("a/b"), "gs://backups/a/b");
-    check_store(&store, scratch.path()).await;
-
-    let server = CloudServer::start().await;
-    let keys = Entries(&[("accountKey", "c2VjcmV0")]);
-    let store = open(context(&keys, &none).azure(&azure(&server, WITH_SECRET)).unwrap());
-    assert_eq!(store.uri("a/b"), "az://acme/backups/a/b");
-    check_store(&store, scratch.path()).await;
-    let requests = server.requests();
-    assert!(
-        requests
-            .iter()
-            .all(|request| request.authorization.starts_with("SharedKey acme:"))
-    );
 }
 
 /// The metadata server of GKE is unavailable in the first seconds of a pod.

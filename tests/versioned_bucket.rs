@@ -166,6 +166,7 @@ async fn open(bucket: &VersionedBucket) -> Store {
         allow_http: true,
         ca_pem: None,
         credentials: static_credentials("access", "secret", None),
+        credentials_origin: quorate::backup::s3::CREDENTIALS_FIELD,
         sse: Some("aws:kms".into()),
         kms_key_id: Some("alias/backups".into()),
         refuse_node_addresses: false,

@@ -9,6 +9,16 @@ pub enum InvalidLocation {
         "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path, or the JSON of spec.destination"
     )]
     UnknownForm,
+    #[error("it starts or ends with a space: remove that")]
+    Space,
+    #[error("a URL takes no parameters: set AWS_REGION or AWS_ENDPOINT_URL, or use the JSON of spec.destination")]
+    Query,
+    #[error("a URL takes no pattern: name the directory that the backups are in")]
+    Pattern,
+    #[error(
+        "{0:?} is not the name of a bucket or an account: set the endpoint in the environment, or use the JSON of spec.destination"
+    )]
+    Name(String),
     #[error(transparent)]
     Json(#[from] serde_json::Error),
 }
@@ -17,7 +27,7 @@ pub enum InvalidLocation {
 const FILE_ENDS: [&str; 5] = [".db", ".zst", ".sealed", ".gz", ".zip"];
 
 /// Parses a URL, a path, or the JSON of a destination. A URL has no Secrets, so the credentials come from the environment, as
-/// does the endpoint of S3.
+/// do the endpoints of S3 and Azure.
 pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Store, InvalidLocation> {
     if text.trim_start().starts_with('{') {
         return Ok(serde_json::from_str(text)?);
@@ -33,18 +43,46 @@ pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<St
         }
         _ => return Err(InvalidLocation::UnknownForm),
     };
-    let endpoint = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]
-        .into_iter()
-        .find_map(variable);
-    if let Some(endpoint) = endpoint.filter(|_| field == "s3") {
-        (store["forcePathStyle"], store["allowHTTP"]) = (true.into(), endpoint.starts_with("http://").into());
+    if path.is_some() {
+        check_url(text, first)?;
+    }
+    let endpoint = match field {
+        "s3" => ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]
+            .into_iter()
+            .find_map(variable),
+        "azure" => super::cloud::user::connection_setting(&variable, first, "BlobEndpoint"),
+        _ => None,
+    };
+    if let Some(endpoint) = endpoint.filter(|endpoint| !endpoint.is_empty()) {
+        store["allowHTTP"] = endpoint.starts_with("http://").into();
         store["endpoint"] = endpoint.into();
+        if field == "s3" {
+            store["forcePathStyle"] = true.into();
+        }
     }
     if let Some(path) = path {
         let is_file = FILE_ENDS.iter().any(|end| path.ends_with(end));
         store[if is_file { "key" } else { "prefix" }] = path.into();
     }
     Ok(serde_json::from_value(json!({ field: store }))?)
+}
+
+/// These mistakes would name a prefix without backups. The JSON form can name a prefix that has such characters.
+fn check_url(url: &str, name: &str) -> Result<(), InvalidLocation> {
+    if url.trim() != url {
+        Err(InvalidLocation::Space)
+    } else if url.contains(['?', '#']) {
+        Err(InvalidLocation::Query)
+    } else if url.contains('*') {
+        Err(InvalidLocation::Pattern)
+    } else if name.contains([':', '@', ' ']) {
+        // Credentials may precede the @.
+        Err(InvalidLocation::Name(
+            name.rsplit('@').next().unwrap_or_default().to_owned(),
+        ))
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -78,6 +116,19 @@ mod tests {
         }
         for text in ["gs://b", r#"{"s3": {"bucket": "b"}}"#] {
             assert_eq!(with(text, "http://s3:9000"), parse(text, |_| None).unwrap());
+        }
+    }
+
+    #[test]
+    fn a_url_that_would_name_an_empty_prefix_is_refused() {
+        for (url, expected) in [
+            ("s3://b/p?region=x", "no parameters"),
+            ("gs://b/p/*", "no pattern"),
+            ("az://a/c/p ", "a space"),
+            ("s3://minio:9000/b", "not the name of a bucket"),
+        ] {
+            let error = parse(url, |_| None).unwrap_err().to_string();
+            assert!(error.contains(expected), "{url}: {error}");
         }
     }
 

@@ -11,7 +11,7 @@ use crate::planner::Timestamp;
 use crate::planner::backup::Fingerprint;
 
 /// Every check reads artifacts up to this size. Larger ones would cost too much traffic every day, and are read once a week.
-pub(super) const ALWAYS_READ_BYTES: u64 = 64 << 20;
+const ALWAYS_READ_BYTES: u64 = 64 << 20;
 const WEEK_SECONDS: u64 = 7 * 24 * 3600;
 
 pub(super) fn must_read_all(object: &EtcdBackup, now: Timestamp) -> bool {

@@ -1,19 +1,21 @@
 //! Google Cloud Storage and Azure Blob Storage as stores, based on `object_store`.
 //!
 //! ```text
-//! location   the client for a destination, with its credentials     http   TLS, trust and address checks, as for S3
-//! metadata   the identity of a pod on Google's Kubernetes
+//! location   the client for a destination, with its credentials     http     the adapter for the transport
+//! metadata   the identity of a pod on Google's Kubernetes        errors   causes and remedies
+//! user       credentials on a user's machine
 //! ```
 //! Invariants:
 //! - Only one part of an upload is in memory at a time.
 //! - A failed upload is aborted: it leaves no partial object.
 //! - Credentials never appear in errors, logs or `Debug` output.
 
+mod errors;
 mod http;
 pub mod location;
 mod metadata;
+pub(super) mod user;
 
-use super::store::RemoteCause::{Outage, Setting};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +25,7 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
-use super::store::{Error, PART, Reader, in_time, read_part};
+use super::store::{Error, PART, Reader, abort_upload, in_time, read_part};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Service {
@@ -38,6 +40,8 @@ pub struct Container {
     service: Service,
     /// The address of the container, with a slash at its end.
     uri: String,
+    /// The field, variable or file that the credentials come from, for errors.
+    credentials_origin: &'static str,
 }
 
 impl Service {
@@ -63,20 +67,24 @@ impl Container {
         format!("{}{key}", self.uri)
     }
 
+    pub(super) fn field(&self) -> &'static str {
+        self.service.field()
+    }
+
     /// Uploads an object, in parts unless it is small. On failure nothing becomes visible.
     pub async fn put(&self, key: &str, mut from: impl AsyncRead + Unpin, limit: Duration) -> Result<(), Error> {
         let path = path(key)?;
         let failed = |error| self.error("writing", key, &error);
         let mut part = read_part(self.uri(key), &mut from).await?;
         if part.len() < PART {
-            let put = self
-                .store
-                .put_opts(&path, PutPayload::from(part), PutMode::Create.into())
-                .await;
-            return put.map(drop).map_err(|error| match error {
-                object_store::Error::AlreadyExists { .. } => Error::Exists { uri: self.uri(key) },
-                other => failed(other),
-            });
+            let put = async {
+                let put = self.store.put_opts(&path, part.into(), PutMode::Create.into()).await;
+                put.map(drop).map_err(|error| match error {
+                    object_store::Error::AlreadyExists { .. } => Error::Exists { uri: self.uri(key) },
+                    other => failed(other),
+                })
+            };
+            return in_time(limit, self.uri(key), put).await;
         }
         // The library has no conditional multipart upload.
         let mut upload = self.store.put_multipart(&path).await.map_err(failed)?;
@@ -88,11 +96,9 @@ impl Container {
             upload.complete().await.map(drop).map_err(failed)
         };
         let sent = in_time(limit, self.uri(key), sent).await;
-        if sent.is_err()
-            && let Err(error) = upload.abort().await
-        {
-            let error = self.error("aborting the upload of", key, &error);
-            tracing::warn!(%error, "parts of a failed upload stay in the store until it deletes them");
+        if sent.is_err() {
+            let failed = |error| self.error("aborting the upload of", key, &error);
+            abort_upload(self.uri(key), async { upload.abort().await.map_err(failed) }).await;
         }
         sent
     }
@@ -104,7 +110,7 @@ impl Container {
                 let stream = object.into_stream().map_err(std::io::Error::other);
                 Ok(Some(Box::pin(StreamReader::new(stream))))
             }
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) if errors::is_missing_object(&error) => Ok(None),
             Err(error) => Err(self.error("reading", key, &error)),
         }
     }
@@ -112,8 +118,8 @@ impl Container {
     /// Deletes an object; succeeds if it does not exist.
     pub async fn delete(&self, key: &str) -> Result<(), Error> {
         match self.store.delete(&path(key)?).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.error("deleting", key, &error)),
+            Err(error) if !errors::is_missing_object(&error) => Err(self.error("deleting", key, &error)),
+            _ => Ok(()),
         }
     }
 
@@ -136,75 +142,6 @@ impl Container {
         keys.sort();
         Ok(keys)
     }
-
-    /// Adds the field that most likely causes the error, and the remedy.
-    fn error(&self, doing: &'static str, key: &str, error: &object_store::Error) -> Error {
-        use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
-        let reason = root_cause(error);
-        // Errors of listings and deletions have the status only in their text.
-        let in_text = |status: &u16| reason.contains(&format!("status code: {status}"));
-        let status = match error {
-            Unauthenticated { .. } => Some(401),
-            PermissionDenied { .. } => Some(403),
-            NotFound { .. } => Some(404),
-            _ => [401, 403, 404].into_iter().find(in_text),
-        };
-        let credentials = match self.service {
-            Service::Google => Setting("destination.gcs.credentialsSecretRef"),
-            Service::Azure => Setting("destination.azure.credentialsSecretRef"),
-        };
-        let (cause, remedy) = match (status, self.service) {
-            (Some(401), _) => (
-                credentials,
-                "check the credentials, or the identity of the pod's service account",
-            ),
-            (Some(403), Service::Google) => (
-                credentials,
-                "the identity is valid but lacks permissions: it needs the role Storage Object User on the bucket",
-            ),
-            (Some(403), Service::Azure) if reason.contains("AuthorizationPermissionMismatch") => (
-                credentials,
-                "the identity is valid but lacks permissions: it needs the role Storage Blob Data Contributor on the container",
-            ),
-            // Azure answers a wrong key or signature with 403 too.
-            (Some(403), Service::Azure) => (
-                credentials,
-                "check the credentials, the expiry of a signature, and the firewall of the storage account",
-            ),
-            (Some(404), Service::Google) => (
-                Setting("destination.gcs.bucket"),
-                "create the bucket, because Quorate does not create it",
-            ),
-            (Some(404), Service::Azure) => (
-                Setting("destination.azure.container"),
-                "create the container, because Quorate does not create it",
-            ),
-            _ => (Outage(self.service.field()), "check that the service is reachable"),
-        };
-        Error::Remote {
-            cause,
-            doing,
-            uri: self.uri(key),
-            reason,
-            remedy,
-        }
-    }
-}
-
-/// The innermost error on one line.
-fn root_cause(error: &object_store::Error) -> String {
-    let text = super::store::root_cause(error).to_string();
-    let reason = summarize_response(&text).unwrap_or(text);
-    reason.split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
-/// Replaces the XML document at the end of an error by its code and the first line of its message.
-fn summarize_response(text: &str) -> Option<String> {
-    let element = |name: &str| Some(super::xml::element(text, name)?.lines().next()?.to_owned());
-    let (status, _) = text.split_once('<')?;
-    let status = status.trim_end_matches('\u{feff}');
-    let message = element("Message").map_or(String::new(), |message| format!(" ({})", message.trim_end_matches('.')));
-    Some(format!("{status}{}{message}", element("Code")?))
 }
 
 fn path(key: &str) -> Result<Path, Error> {

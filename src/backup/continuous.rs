@@ -58,11 +58,7 @@ async fn read_segment(location: &StoreLocation, key: &str, segment: &Segment) ->
         .take(segment.bytes.saturating_add(1))
         .read_to_end(&mut stored)
         .await;
-    read.map_err(|source| store::Error::File {
-        what: "reading",
-        path: uri.clone().into(),
-        source,
-    })?;
+    read.map_err(|source| location.store.read_error(key, source))?;
     let damaged = |what: String| Error::Damaged { uri: uri.clone(), what };
     if !segment.matches(&stored) {
         return Err(damaged("its checksum differs from its name".to_owned()));
@@ -111,11 +107,8 @@ fn spool_segment(
 
 /// Uploads an object whose name determines its content, so one that exists is as good.
 async fn upload(location: &StoreLocation, key: &str, file: &Path) -> Result<(), Error> {
-    match location
-        .store
-        .put_file(key, file, std::time::Duration::from_secs(300))
-        .await
-    {
+    // A recorder has no deadline. Its uploads fail only if they stall.
+    match location.store.put_file(key, file, std::time::Duration::MAX).await {
         Ok(()) | Err(store::Error::Exists { .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }

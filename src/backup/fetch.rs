@@ -66,6 +66,11 @@ pub(super) async fn expected_manifest(
         }),
         (Ok(manifest), _) => Ok(Some(manifest)),
         (Err(Error::Missing { .. }), _) | (Err(Error::Manifest { .. }), Some(_)) => Ok(None),
+        // The artifact can be verified without it. If the credentials are at fault, the request for the artifact shows that.
+        (Err(error), _) if error.cause() == Some(store::Cause::Undisclosed) => {
+            tracing::warn!(%error, "continuing without the manifest, which is missing or may not be read");
+            Ok(None)
+        }
         (Err(error), _) => Err(error),
     }
 }
@@ -223,12 +228,7 @@ pub(super) async fn read(
     worker: Option<&Unpacking>,
 ) -> Result<(), Error> {
     let (mut reader, mut hashing) = (open(store, key).await?, Hashing::new(()));
-    // An interrupted download proves nothing about the object.
-    let interrupted = |source| store::Error::File {
-        what: "reading",
-        path: store.uri(key).into(),
-        source,
-    };
+    let interrupted = |source| store.read_error(key, source);
     loop {
         let mut piece = BytesMut::with_capacity(PIECE);
         while piece.len() < PIECE && reader.read_buf(&mut piece).await.map_err(interrupted)? > 0 {}

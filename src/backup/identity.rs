@@ -17,12 +17,12 @@ use aws_sdk_s3::primitives::ByteStream;
 use aws_sdk_sts::config::retry::RetryConfig;
 use aws_sdk_sts::config::{BehaviorVersion, Region};
 use aws_sdk_sts::error::ProvideErrorMetadata;
-use aws_smithy_runtime_api::client::http::{HttpConnector, SharedHttpConnector, http_client_fn};
+use aws_smithy_runtime_api::client::http::HttpConnector;
 use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 
-use super::connector::StoreConnector;
 use super::s3;
 use super::store::root_cause;
+use super::transport::Transport;
 use crate::system::proxy::Proxies;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -114,10 +114,9 @@ impl CloudIdentity {
     }
 
     async fn assume_role(&self, identity: &WebIdentity) -> provider::Result {
-        let connector = self.connector(Proxies::from_env())?;
         let mut config = aws_sdk_sts::Config::builder()
             .behavior_version(BehaviorVersion::latest())
-            .http_client(http_client_fn(move |_, _| connector.clone()))
+            .http_client(self.transport(Proxies::from_env())?.into_sdk_client())
             .region(Region::new(identity.region.clone()))
             // The backup is retried as a whole.
             .retry_config(RetryConfig::disabled());
@@ -151,7 +150,7 @@ impl CloudIdentity {
             set.map_err(|_| refused("the token for the agent is not a single line of text".into()))?;
         }
         // The agent runs on the pod's node.
-        let response = self.connector(Proxies::default())?.call(request).await;
+        let response = self.transport(Proxies::default())?.call(request).await;
         let response = response.map_err(|error| self.unavailable(root_cause(&error)))?;
         let status = response.status().as_u16();
         let body = ByteStream::new(response.into_body()).collect().await;
@@ -173,11 +172,8 @@ impl CloudIdentity {
         ))
     }
 
-    fn connector(&self, proxies: Proxies) -> Result<SharedHttpConnector, CredentialsError> {
-        let connector = StoreConnector::new(s3::CA_FIELD, self.ca_pem.as_deref(), false, proxies);
-        connector
-            .map(SharedHttpConnector::new)
-            .map_err(|error| refused(error.to_string()))
+    fn transport(&self, proxies: Proxies) -> Result<Transport, CredentialsError> {
+        Transport::new(s3::CA_FIELD, self.ca_pem.as_deref(), false, proxies).map_err(|error| refused(error.to_string()))
     }
 
     fn rejection(&self, status: u16, code: Option<&str>, message: Option<&str>) -> CredentialsError {

@@ -5,6 +5,7 @@
 use super::catalog::Contents;
 use super::location::StoreLocation;
 use super::manifest::SUFFIX;
+use super::store::Cause;
 use super::{Error, fetch};
 use futures_util::StreamExt;
 
@@ -62,16 +63,19 @@ impl Listing {
                 reads.push(async move { (fetch::read_manifest(store, &artifact).await, artifact) });
             }
         }
-        let results: Vec<_> = futures_util::stream::iter(reads)
-            .buffer_unordered(CONCURRENCY)
-            .collect()
-            .await;
+        let mut results = futures_util::stream::iter(reads).buffer_unordered(CONCURRENCY);
         let mut failure = None;
-        for (result, artifact) in results {
+        while let Some((result, artifact)) = results.next().await {
             match result {
                 Ok(manifest) => drop(contents.manifests.insert(artifact, manifest)),
                 // It was deleted after the listing.
                 Err(Error::Missing { .. }) => {}
+                // Each further batch might stall as long.
+                Err(error) if error.cause() == Some(Cause::Stalled) => {
+                    self.incomplete = Some(format!("the manifest of {artifact}: {error}"));
+                    failure = Some(error);
+                    break;
+                }
                 Err(error) => {
                     if error.defect().is_none() && error.retryable() {
                         self.incomplete = Some(format!("the manifest of {artifact}: {error}"));

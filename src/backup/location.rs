@@ -1,14 +1,11 @@
 //! The location of backups: a destination of the API, opened as a store.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 
-use aws_credential_types::provider::SharedCredentialsProvider;
-
 use super::cloud::location::CloudContext;
-use super::identity::CloudIdentity;
-use super::s3::{self, Location, static_credentials};
-use super::{Destination, Store, seal, store};
+use super::{Destination, Store, s3, seal, store};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup as spec;
 use crate::api::parts;
@@ -16,7 +13,23 @@ use crate::api::parts;
 /// Provides the Secrets that a destination refers to.
 pub trait Secrets: Sync {
     /// The entries of a Secret in the namespace of the object; `None` if it does not exist.
-    fn secret(&self, name: &str) -> Option<BTreeMap<String, Vec<u8>>>;
+    fn entries(&self, name: &str) -> io::Result<Option<Entries>>;
+}
+
+pub type Entries = BTreeMap<String, Vec<u8>>;
+
+/// A Secret that cannot be read is neither missing nor incomplete.
+fn entries(secrets: &dyn Secrets, field: &'static str, name: &str) -> Result<Option<Entries>, store::Error> {
+    secrets.entries(name).map_err(|error| store::Error::Invalid {
+        field,
+        reason: match error.kind() {
+            io::ErrorKind::PermissionDenied => format!(
+                "Secret {name:?} cannot be read ({error}): its files belong to the pod's fsGroup, so add fsGroup to \
+                 podTemplate.spec.securityContext"
+            ),
+            _ => format!("Secret {name:?} cannot be read: {error}"),
+        },
+    })
 }
 
 /// An opened destination.
@@ -137,7 +150,7 @@ fn encryption_keys(name: &str, secrets: &dyn Secrets) -> Result<Vec<seal::Key>, 
         field: KEY_FIELD,
         reason,
     };
-    let entries = secrets.secret(name).ok_or_else(|| {
+    let entries = entries(secrets, KEY_FIELD, name)?.ok_or_else(|| {
         incomplete(format!(
             "there is no Secret {name:?}: create it, with the entry {}",
             seal::ENTRY
@@ -164,15 +177,14 @@ fn open_bucket(
     let context = CloudContext {
         secrets,
         refuse_node_addresses,
-        variable: &|name| std::env::var(name).ok(),
+        variable: &|name| std::env::var(name).ok().filter(|value| !value.is_empty()),
     };
     Store::open(&match (&written.s3, &written.gcs, &written.azure) {
         (_, Some(gcs), _) => Destination::Cloud(context.google(gcs)?),
         (_, _, Some(azure)) => Destination::Cloud(context.azure(azure)?),
         (s3, None, None) => {
-            let mut location = s3_location(&s3.clone().unwrap_or_default(), secrets, !refuse_node_addresses)?;
-            location.refuse_node_addresses = refuse_node_addresses;
-            Destination::S3(location)
+            let written = s3.clone().unwrap_or_default();
+            Destination::S3(s3::location::open(&written, secrets, !refuse_node_addresses)?)
         }
     })
 }
@@ -186,7 +198,7 @@ pub(super) fn text_entry(
 ) -> Result<String, store::Error> {
     let incomplete = |reason| store::Error::Secret { field, reason };
     let entry_name = names.first().copied().unwrap_or_default();
-    let entries = secrets.secret(secret).ok_or_else(|| {
+    let entries = entries(secrets, field, secret)?.ok_or_else(|| {
         incomplete(format!(
             "there is no Secret {secret:?}: create it, with the entry {entry_name}"
         ))
@@ -194,90 +206,13 @@ pub(super) fn text_entry(
     let value = names.iter().find_map(|name| entries.get(*name));
     let value = value.ok_or_else(|| incomplete(format!("Secret {secret:?} has no entry {entry_name}: add it")))?;
     String::from_utf8(value.clone())
-        .map(|text| text.trim_end().to_owned())
+        .map(|text| text.trim_start_matches('\u{feff}').trim().to_owned())
         .map_err(|_| incomplete(format!("entry {entry_name} of Secret {secret:?} is not text")))
-}
-
-/// With `is_local`, the access key may come from the environment of the user.
-fn s3_location(s3: &parts::S3, secrets: &dyn Secrets, is_local: bool) -> Result<Location, store::Error> {
-    let entry = |field, secret: &str, names: &[&str]| text_entry(secrets, field, secret, names);
-    let field = "destination.s3.credentialsSecretRef";
-    let ca = s3.ca_secret_ref.as_ref();
-    let ca_pem = ca.map(|ca| entry(s3::CA_FIELD, &ca.name, &["ca.crt"])).transpose()?;
-    let region = region(s3.region.clone(), std::env::var("AWS_REGION").ok());
-    let variable = |name| std::env::var(name).ok().filter(|value| is_local && !value.is_empty());
-    let of_user = variable("AWS_ACCESS_KEY_ID").zip(variable("AWS_SECRET_ACCESS_KEY"));
-    let credentials = match (&s3.credentials_secret_ref, of_user) {
-        (None, Some((id, key))) => static_credentials(&id, &key, variable("AWS_SESSION_TOKEN")),
-        (Some(secret), _) => static_credentials(
-            // Secrets that were made for other tools have the names of their environment variables.
-            &entry(field, &secret.name, &["accessKeyID", "AWS_ACCESS_KEY_ID"])?,
-            &entry(field, &secret.name, &["secretAccessKey", "AWS_SECRET_ACCESS_KEY"])?,
-            entry(field, &secret.name, &["sessionToken", "AWS_SESSION_TOKEN"]).ok(),
-        ),
-        (None, None) => {
-            let identity = CloudIdentity::from_environment(|name| std::env::var(name).ok(), &region, ca_pem.clone());
-            SharedCredentialsProvider::new(identity.ok_or_else(|| store::Error::Invalid {
-                field,
-                reason: "name a Secret with accessKeyID and secretAccessKey, or give the pod's service account a cloud identity \
-                         (AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE, or AWS_CONTAINER_CREDENTIALS_FULL_URI): it has none"
-                    .into(),
-            })?)
-        }
-    };
-    Ok(Location {
-        endpoint: s3.endpoint.clone(),
-        bucket: s3.bucket.clone(),
-        region,
-        force_path_style: s3.force_path_style,
-        allow_http: s3.allow_http,
-        ca_pem,
-        credentials,
-        sse: s3.sse.clone(),
-        kms_key_id: s3.kms_key_id.clone(),
-        refuse_node_addresses: false,
-    })
-}
-
-fn region(of_spec: Option<String>, of_environment: Option<String>) -> String {
-    let region = of_spec.or(of_environment).filter(|region| !region.is_empty());
-    region.unwrap_or_else(|| "us-east-1".into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn region_comes_from_the_spec_or_the_environment() {
-        let named = |name: &str| Some(name.to_owned());
-        assert_eq!(region(named("eu-west-1"), named("eu-north-1")), "eu-west-1");
-        assert_eq!(region(None, named("eu-north-1")), "eu-north-1");
-        assert_eq!(region(None, named("")), "us-east-1");
-    }
-
-    #[test]
-    fn accepts_secrets_of_other_tools() {
-        struct Entries(&'static [(&'static str, &'static str)]);
-        impl Secrets for Entries {
-            fn secret(&self, _: &str) -> Option<BTreeMap<String, Vec<u8>>> {
-                let entries = self.0.iter();
-                Some(
-                    entries
-                        .map(|(key, text)| ((*key).to_owned(), text.as_bytes().to_vec()))
-                        .collect(),
-                )
-            }
-        }
-        let s3: parts::S3 = serde_yaml::from_str("{bucket: abc, credentialsSecretRef: {name: s3}}").unwrap();
-        let upstream = Entries(&[("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")]);
-        assert!(s3_location(&s3, &upstream, false).is_ok());
-        let incomplete = s3_location(&s3, &Entries(&[("AWS_ACCESS_KEY_ID", "a")]), false).unwrap_err();
-        assert!(
-            incomplete.to_string().contains("has no entry secretAccessKey"),
-            "{incomplete}"
-        );
-    }
 
     #[test]
     fn a_path_names_a_directory_of_backups_or_one_file() {

@@ -8,9 +8,10 @@
 
 use super::continuous::query::{self, Query};
 use super::continuous::recorder::{self, Recording};
-use super::location::{Secrets, StoreContext, StoreLocation};
+use super::location::{Entries, Secrets, StoreContext, StoreLocation};
 pub use super::run::Outcome;
 use super::run::{self, BackupTools, SourceCluster};
+use super::s3::profile::Profile;
 use super::{Etcdutl, idle, restore, store, trial};
 use crate::api::EtcdBackup;
 use crate::api::parts::Store as StoreSpec;
@@ -25,7 +26,7 @@ use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
-use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -101,6 +102,9 @@ pub struct BackupArgs {
     /// Check the stored backup in the status of the object instead of taking a new one
     #[arg(long, conflicts_with = "remove")]
     pub check: bool,
+    /// Test whether a restore can find and read what the policy in the object writes
+    #[arg(long, conflicts_with_all = ["remove", "check", "record"])]
+    pub probe: bool,
     /// Archive every write for the policy in the object, until the process is stopped
     #[arg(long, conflicts_with_all = ["remove", "check"])]
     pub record: bool,
@@ -182,22 +186,43 @@ impl Outcome {
 pub struct MountedSecrets(pub PathBuf);
 
 impl Secrets for MountedSecrets {
-    fn secret(&self, name: &str) -> Option<BTreeMap<String, Vec<u8>>> {
+    fn entries(&self, name: &str) -> io::Result<Option<Entries>> {
         // Object names contain no slash.
         if name.contains('/') || name.starts_with('.') {
-            return None;
+            return Ok(None);
         }
-        let entries = std::fs::read_dir(self.0.join(name)).ok()?;
-        let files = entries.flatten().filter(|entry| entry.path().is_file());
-        Some(
-            files
-                .filter_map(|entry| {
-                    let key = entry.file_name().into_string().ok()?;
-                    Some((key, std::fs::read(entry.path()).ok()?))
-                })
-                .collect(),
-        )
+        read_files(&self.0.join(name))
     }
+}
+
+/// The files in the directory of a Secret. `None` if it does not exist.
+fn read_files(directory: &Path) -> io::Result<Option<Entries>> {
+    let is_absent = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+    let files = match std::fs::read_dir(directory) {
+        Err(error) if is_absent(&error) => return Ok(None),
+        files => files?,
+    };
+    let mut entries = Entries::new();
+    for file in files {
+        let file = file?;
+        match std::fs::read(file.path()) {
+            // The kubelet keeps versions in directories, and may be replacing the links to them.
+            Err(error) if is_absent(&error) || file.path().is_dir() => {}
+            content => drop(entries.insert(file.file_name().to_string_lossy().into_owned(), content?)),
+        }
+    }
+    Ok(Some(entries))
+}
+
+/// The entries of a Secret for the members, as text.
+fn read_texts(directory: &Path) -> anyhow::Result<impl Fn(&str) -> Option<String> + use<>> {
+    let entries = read_files(directory).map_err(|error| {
+        anyhow!(
+            "the Secret at {} cannot be read ({error}): add fsGroup to podTemplate.spec.securityContext",
+            directory.display()
+        )
+    })?;
+    Ok(move |name: &str| String::from_utf8(entries.as_ref()?.get(name)?.clone()).ok())
 }
 
 /// Takes, checks or deletes a backup and writes the result. Returns an error if that failed.
@@ -210,6 +235,7 @@ pub async fn take(options: &BackupArgs, etcdutl: Etcdutl, server: trial::Server)
     let outcome = match source(options) {
         _ if options.remove => run::remove(&object, location).await,
         _ if options.check => run::check(&object, location).await,
+        _ if options.probe => run::probe(&object, location, &options.mounts.spool).await,
         Err(error) => Outcome::failure(&error.to_string(), true),
         Ok(source) => {
             let spool = options.mounts.spool.clone();
@@ -290,7 +316,9 @@ pub async fn read_history(options: &ReadArgs) -> anyhow::Result<()> {
 
 /// Opens a location from the command line, where a user may name any directory and any address.
 pub fn open_source(source: &str, secrets: &Path, volume: &Path) -> anyhow::Result<StoreLocation> {
-    let store = super::address::parse(source, |name| std::env::var(name).ok())
+    // As in the AWS CLI, the profile's endpoint applies unless a variable names one. Errors of the profile are reported later.
+    let of_profile = |name: &str| (name == "AWS_ENDPOINT_URL").then(|| Profile::load().ok()?.get("endpoint_url"))?;
+    let store = super::address::parse(source, |name| std::env::var(name).ok().or_else(|| of_profile(name)))
         .map_err(|why| anyhow!("{source:?} is not a backup location: {why}"))?;
     // A mistyped path or a missing mount must not look like an empty store.
     if let Some(directory) = &store.directory {
@@ -320,7 +348,7 @@ fn source(options: &BackupArgs) -> anyhow::Result<SourceCluster> {
     if options.endpoints.iter().any(|url| url.starts_with("https://")) {
         connections.trust(Some(access(&options.tls)?));
     }
-    connections.log_in(Login::from_directory(&options.login).map(|login| Login {
+    connections.log_in(Login::from_entries(read_texts(&options.login)?).map(|login| Login {
         user: options.user.clone().unwrap_or(login.user),
         ..login
     }));
@@ -345,8 +373,7 @@ fn open(written: &StoreSpec, mounts: &Mounts) -> Result<StoreLocation, store::Er
 }
 
 fn access(directory: &Path) -> anyhow::Result<Access> {
-    Access::from_entries(|name| std::fs::read_to_string(directory.join(name)).ok())
-        .map_err(|why| anyhow!("the Secret at {} {why}", directory.display()))
+    Access::from_entries(read_texts(directory)?).map_err(|why| anyhow!("the Secret at {} {why}", directory.display()))
 }
 
 /// Downloads a backup as a snapshot file, which is removed if it differs from the manifest.
@@ -403,9 +430,14 @@ mod tests {
         std::fs::create_dir(dir.path().join("s3")).unwrap();
         std::fs::write(dir.path().join("s3/accessKeyID"), "abc").unwrap();
         let mounted = MountedSecrets(dir.path().join("s3"));
-        assert!(mounted.secret("..").is_none() && mounted.secret("../s3").is_none());
+        assert!(mounted.entries("..").unwrap().is_none() && mounted.entries("../s3").unwrap().is_none());
         let mounted = MountedSecrets(dir.path().to_owned());
-        assert_eq!(mounted.secret("s3").unwrap()["accessKeyID"], b"abc");
-        assert!(mounted.secret("absent").is_none());
+        assert_eq!(mounted.entries("s3").unwrap().unwrap()["accessKeyID"], b"abc");
+        assert!(mounted.entries("absent").unwrap().is_none());
+        // Not even root can read a link to itself.
+        std::os::unix::fs::symlink("secretAccessKey", dir.path().join("s3/secretAccessKey")).unwrap();
+        let store = serde_yaml::from_str("s3: {bucket: abc, credentialsSecretRef: {name: s3}}").unwrap();
+        let error = StoreLocation::open(&store, &mounted, StoreContext::Pod(dir.path())).unwrap_err();
+        assert!(error.to_string().contains("cannot be read"), "{error}");
     }
 }

@@ -5,13 +5,13 @@
 //! - The snapshot is taken from the member that `spec.source` prefers, or from the next one if that member fails.
 
 use super::listing::Listing;
-use super::{catalog, check, fetch, store};
+use super::{catalog, check, fetch, probe, store};
 use crate::api::etcd_backup::BackupPhase;
 use crate::etcd_client::Connections;
 use crate::system::clock::scaled_to_size;
 use crate::system::environment::{Environment, SystemEnvironment};
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -159,7 +159,7 @@ impl From<Error> for Outcome {
 
 /// Time limit for the deletion of a stored backup, and at least that for its check.
 const STORE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time limit for the search for a predecessor, which delays the completion of a backup.
+/// Time limit for the listings that delay the completion of a backup.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn in_time(limit: Duration, work: impl Future<Output = Result<(), Error>>) -> Outcome {
@@ -171,14 +171,20 @@ async fn in_time(limit: Duration, work: impl Future<Output = Result<(), Error>>)
 
 /// Deletes the stored backup. Succeeds if it does not exist, or if its key now holds another backup.
 pub async fn remove(object: &EtcdBackup, location: Result<StoreLocation, store::Error>) -> Outcome {
-    let (key, store) = match (object.artifact_key(), location) {
+    let (key, location) = match (object.artifact_key(), location) {
         (None, _) => return Outcome::default(),
         (_, Err(error)) => return Outcome::not_opened(&error),
-        (Some(key), Ok(location)) => (key, location.store),
+        (Some(key), Ok(location)) => (key, location),
     };
+    let store = &location.store;
     in_time(STORE_TIMEOUT, async {
-        match fetch::expected_manifest(&store, key, convert::fingerprint(object).as_ref()).await {
-            Ok(_) => fetch::delete(&store, key).await,
+        match fetch::expected_manifest(store, key, convert::fingerprint(object).as_ref()).await {
+            // A key that the user has chosen may hold another backup, whose manifest these credentials cannot read.
+            Ok(None) if location.key.is_some() => {
+                store.get(key).await?;
+                fetch::delete(store, key).await
+            }
+            Ok(_) => fetch::delete(store, key).await,
             Err(Error::Replaced { .. }) => Ok(()),
             Err(error) => Err(error),
         }
@@ -196,18 +202,52 @@ pub async fn check(object: &EtcdBackup, location: Result<StoreLocation, store::E
     let key_id = artifact.store.get("encryptionKeyID").map(String::as_str);
     let reads_all = check::must_read_all(object, SystemEnvironment.timestamp());
     // Reading all of it may take as long as the backup did.
-    let bytes = artifact.size_bytes.unsigned_abs();
-    let limit = object
-        .spec
-        .timeout
-        .get()
-        .ok()
-        .filter(|_| reads_all && bytes > check::ALWAYS_READ_BYTES);
-    let limit = scaled_to_size(limit.unwrap_or_default(), bytes).max(STORE_TIMEOUT);
-    match location {
-        Ok(location) => in_time(limit, check::check(&location, key, &expected, key_id, reads_all)).await,
-        Err(error) => Outcome::not_opened(&error),
+    let limit = object.spec.timeout.get().ok().filter(|_| reads_all);
+    let limit = scaled_to_size(limit.unwrap_or_default(), artifact.size_bytes.unsigned_abs()).max(STORE_TIMEOUT);
+    let location = match location {
+        Ok(location) => location,
+        Err(error) => return Outcome::not_opened(&error),
+    };
+    let mut outcome = in_time(limit, check::check(&location, key, &expected, key_id, reads_all)).await;
+    if outcome.error().is_none() {
+        outcome.status.conditions.extend(listed_condition(&location, key).await);
     }
+    outcome
+}
+
+/// Tests whether a restore could find and read what a policy writes. The step that fails is the outcome's defect.
+pub async fn probe(policy: &EtcdBackup, location: Result<StoreLocation, store::Error>, spool: &Path) -> Outcome {
+    let name = policy.metadata.name.as_deref().unwrap_or_default();
+    let cluster = policy.spec.cluster_ref.as_ref().map_or(name, |cluster| &cluster.name);
+    let result = match location {
+        Ok(location) => probe::probe(&location, cluster, name, spool).await,
+        Err(error) => return Outcome::not_opened(&error),
+    };
+    result.err().map_or_else(Outcome::default, |failure| Outcome {
+        defect: failure.reason().map(str::to_owned),
+        ..Outcome::failure(&failure.to_string(), true)
+    })
+}
+
+/// Whether a restore of the latest state would find a stored backup. `None` if the user has chosen its key, and restores it by that.
+async fn listed_condition(location: &StoreLocation, key: &str) -> Option<Condition> {
+    if location.key.is_some() {
+        return None;
+    }
+    let found = tokio::time::timeout(SEARCH_TIMEOUT, probe::find(&location.store, key, key)).await;
+    let now = Timestamp::now().to_string();
+    let unknown = |why: &str| Condition {
+        status: "Unknown".into(),
+        ..condition(spec::LISTED, false, "StoreUnreachable", why, &now)
+    };
+    Some(match found {
+        Ok(Ok(())) => condition(spec::LISTED, true, "Found", "a listing of the store has it", &now),
+        Ok(Err(failure)) => match failure.reason() {
+            Some(reason) => condition(spec::LISTED, false, reason, &failure.to_string(), &now),
+            None => unknown(&failure.to_string()),
+        },
+        Err(_) => unknown(&format!("the store did not respond within {SEARCH_TIMEOUT:?}")),
+    })
 }
 
 /// Takes the backup. `on_verify` is called when it is stored and is being read back.
@@ -274,9 +314,12 @@ pub async fn take(
                     &manifest,
                     job.location.store.uri(&manifest.artifact),
                 );
-                if let Some(artifact) = &mut outcome.status.artifact
-                    && let Some(found) = find_predecessor(&job.location, &manifest).await
-                {
+                let (listed, predecessor) = tokio::join!(
+                    listed_condition(&job.location, &manifest.artifact),
+                    find_predecessor(&job.location, &manifest),
+                );
+                outcome.status.conditions.extend(listed);
+                if let Some((artifact, found)) = outcome.status.artifact.as_mut().zip(predecessor) {
                     artifact.store.insert(spec::PREDECESSOR.to_owned(), found);
                 }
                 break;
@@ -293,7 +336,7 @@ pub async fn take(
     outcome
 }
 
-/// Searches the directory of a new backup. The backup is complete, so a failure is only logged: the credentials need not allow listing.
+/// Searches the directory of a new backup. The backup is complete, so a failure is only logged: the condition `Listed` reports it.
 async fn find_predecessor(location: &StoreLocation, backup: &Manifest) -> Option<String> {
     if location.key.is_some() || backup.cluster_uid.is_none() {
         return None;

@@ -6,33 +6,38 @@
 //! - Requests are signed and use TLS; plain http only if the manifest allows it.
 //! - Credentials never appear in errors, logs or `Debug` output.
 
-use super::store::RemoteCause::{Outage, Setting};
 use std::time::Duration;
 
 use aws_credential_types::Credentials;
 use aws_credential_types::provider::SharedCredentialsProvider;
-use aws_credential_types::provider::error::CredentialsError;
 use aws_sdk_s3::Client;
 use aws_sdk_s3::config::retry::RetryConfig;
-use aws_sdk_s3::config::timeout::TimeoutConfig;
-use aws_sdk_s3::config::{BehaviorVersion, Region, RequestChecksumCalculation, ResponseChecksumValidation};
+use aws_sdk_s3::config::{
+    BehaviorVersion, IdentityCache, Region, RequestChecksumCalculation, ResponseChecksumValidation,
+    StalledStreamProtectionConfig,
+};
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use aws_sdk_s3::primitives::ByteStream;
 use aws_sdk_s3::types::{CompletedMultipartUpload, CompletedPart, ServerSideEncryption};
-use aws_smithy_runtime_api::client::http::{SharedHttpConnector, http_client_fn};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use md5::{Digest, Md5};
 use tokio::io::AsyncRead;
 
-use super::connector::StoreConnector;
-use super::store::{Error, PART, Reader, in_time, read_part};
+use super::store::{Cause, Error, IncompleteListing, PART, Reader, STALL_TIMEOUT, abort_upload, in_time, read_part};
+use super::transport::Transport;
+use super::transport::sdk::NoRetryAfterStall;
 use crate::system::address;
 use crate::system::proxy::Proxies;
 
+mod errors;
+pub(super) mod location;
+pub(super) mod profile;
 mod versions;
 
 pub(super) const CA_FIELD: &str = "destination.s3.caSecretRef";
+pub(super) const ENDPOINT_FIELD: &str = "destination.s3.endpoint";
+pub const CREDENTIALS_FIELD: &str = "destination.s3.credentialsSecretRef";
 
 /// A bucket with credentials, made from `spec.destination.s3` and its Secrets.
 #[derive(Clone)]
@@ -49,6 +54,8 @@ pub struct Location {
     pub ca_pem: Option<String>,
     /// [`static_credentials`] from a Secret, or the [`super::identity::CloudIdentity`] of the pod.
     pub credentials: SharedCredentialsProvider,
+    /// The field or the variable that the credentials come from, for errors.
+    pub credentials_origin: &'static str,
     /// Server-side encryption: `AES256` or `aws:kms`.
     pub sse: Option<String>,
     /// The key for `aws:kms`; `None` is the bucket's own, or that of AWS.
@@ -97,16 +104,22 @@ pub(super) fn check_endpoint(
         }
         _ => return invalid(format!("{endpoint:?} is not a URL such as https://s3.example.com:9000")),
     }
+    // The libraries panic on some malformed URLs.
+    let is_port = |url: &http::Uri| url.port_u16().is_some() || url.authority().map(|all| all.as_str()) == url.host();
+    let url = endpoint.parse::<http::Uri>().ok().filter(is_port);
+    if url.is_none_or(|url| url.query().is_some() || url.host().is_none_or(str::is_empty) || endpoint.contains('#')) {
+        return invalid(
+            "it must be a URL without credentials, a query or spaces, such as https://s3.example.com:9000".into(),
+        );
+    }
     if refuse_node_addresses {
         address::check_host(address::host(endpoint)).or_else(|refused| invalid(refused.to_string()))?;
     }
     Ok(())
 }
 
-/// The underlying error if the cloud identity did not provide credentials.
-fn credentials_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a CredentialsError> {
-    let mut causes = std::iter::successors(Some(error), |error| error.source());
-    causes.find_map(|cause| cause.downcast_ref())
+fn has_path(endpoint: &str) -> bool {
+    endpoint.parse::<http::Uri>().is_ok_and(|url| url.path() != "/")
 }
 
 /// An S3 client for one bucket. Cheap to clone.
@@ -116,34 +129,34 @@ pub struct Bucket {
     name: String,
     sse: Option<ServerSideEncryption>,
     kms_key_id: Option<String>,
+    credentials_origin: &'static str,
+    endpoint_has_path: bool,
 }
 
 impl Bucket {
     /// Creates a client without connecting. Fails for an invalid endpoint or CA.
     pub fn new(location: &Location) -> Result<Bucket, Error> {
         if let Some(endpoint) = &location.endpoint {
-            let (field, refuse) = ("destination.s3.endpoint", location.refuse_node_addresses);
-            check_endpoint(field, endpoint, location.allow_http, refuse)?;
+            let refuse = location.refuse_node_addresses;
+            check_endpoint(ENDPOINT_FIELD, endpoint, location.allow_http, refuse)?;
         }
-        let connector = StoreConnector::new(
+        let transport = Transport::new(
             CA_FIELD,
             location.ca_pem.as_deref(),
             location.refuse_node_addresses,
             Proxies::from_env(),
         )?;
-        let connector = SharedHttpConnector::new(connector);
-        let http = http_client_fn(move |_, _| connector.clone());
-        let timeouts = TimeoutConfig::builder()
-            .operation_attempt_timeout(Duration::from_secs(300))
-            .build();
         let mut config = aws_sdk_s3::Config::builder()
             .behavior_version(BehaviorVersion::latest())
-            .http_client(http)
+            .http_client(transport.into_sdk_client())
             .region(Region::new(location.region.clone()))
             .credentials_provider(location.credentials.clone())
             .force_path_style(location.force_path_style)
             .retry_config(RetryConfig::standard().with_max_attempts(3))
-            .timeout_config(timeouts)
+            .retry_classifier(NoRetryAfterStall)
+            // The transport detects stalls. The SDK's own limits would end slow transfers.
+            .stalled_stream_protection(StalledStreamProtectionConfig::disabled())
+            .identity_cache(IdentityCache::lazy().load_timeout(STALL_TIMEOUT).build())
             // Servers other than AWS do not support the checksums introduced in 2025; the manifest contains our own.
             .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
             .response_checksum_validation(ResponseChecksumValidation::WhenRequired);
@@ -155,6 +168,8 @@ impl Bucket {
             name: location.bucket.clone(),
             sse: location.sse.as_deref().map(ServerSideEncryption::from),
             kms_key_id: location.kms_key_id.clone(),
+            credentials_origin: location.credentials_origin,
+            endpoint_has_path: location.endpoint.as_deref().is_some_and(has_path),
         })
     }
 
@@ -180,7 +195,7 @@ impl Bucket {
                     .set_if_none_match(condition)
                     .send()
             };
-            return self.unless_exists(key, put).await;
+            return in_time(limit, self.uri(key), self.unless_exists(key, put)).await;
         }
         let create = self
             .client
@@ -199,10 +214,11 @@ impl Bucket {
                 .bucket(&self.name)
                 .key(key)
                 .upload_id(&id);
-            if let Err(error) = abort.send().await {
-                let error = self.error("aborting the upload of", key, error);
-                tracing::warn!(%error, "parts of a failed upload stay in the bucket until its lifecycle rule removes them");
-            }
+            let abort = async {
+                let aborted = abort.send().await.map(drop);
+                aborted.map_err(|error| self.error("aborting the upload of", key, error))
+            };
+            abort_upload(self.uri(key), abort).await;
         }
         sent
     }
@@ -285,102 +301,35 @@ impl Bucket {
 
     /// All keys with a prefix, sorted.
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, Error> {
-        let mut keys = Vec::new();
-        let mut pages = self
-            .client
-            .list_objects_v2()
-            .bucket(&self.name)
-            .prefix(prefix)
-            .into_paginator()
-            .send();
-        while let Some(page) = pages.next().await {
-            let page = page.map_err(|error| self.error("listing", prefix, error))?;
-            keys.extend(
-                page.contents()
-                    .iter()
-                    .filter_map(|object| object.key().map(str::to_owned)),
-            );
+        let (mut keys, mut token) = (Vec::new(), None);
+        // The SDK's paginator takes a page without a token for the last one, even if it is truncated.
+        loop {
+            let request = self.client.list_objects_v2().bucket(&self.name).prefix(prefix);
+            let page = request.set_continuation_token(token.clone()).send().await;
+            let page = page.map_err(|error| self.error(errors::LISTING, prefix, error))?;
+            keys.extend(page.contents.into_iter().flatten().filter_map(|object| object.key));
+            let next = page.next_continuation_token.filter(|next| !next.is_empty());
+            match (page.is_truncated, next) {
+                (Some(false), _) | (None, None) => break,
+                (_, Some(next)) if token.as_ref() != Some(&next) => token = Some(next),
+                _ => {
+                    return Err(Error::Remote {
+                        cause: Cause::Incomplete,
+                        field: ENDPOINT_FIELD,
+                        doing: errors::LISTING,
+                        uri: self.uri(prefix),
+                        reason: IncompleteListing::NoToken.to_string(),
+                        remedy: IncompleteListing::REMEDY,
+                    });
+                }
+            }
         }
         keys.sort();
         Ok(keys)
     }
 
-    /// Adds the field that most likely causes the error, and the remedy.
-    fn error<E, R>(&self, doing: &'static str, key: &str, error: SdkError<E, R>) -> Error
-    where
-        E: ProvideErrorMetadata + std::error::Error + 'static,
-        R: std::fmt::Debug + 'static,
-        SdkError<E, R>: std::error::Error,
-    {
-        if let Some(why) = credentials_error(&error) {
-            let (cause, remedy) = match why {
-                CredentialsError::InvalidConfiguration(_) => (
-                    Setting("destination.s3.credentialsSecretRef"),
-                    "check the role of the pod's service account, or name a Secret with keys here",
-                ),
-                _ => (
-                    Outage("destination.s3"),
-                    "the pod's identity is temporarily unavailable",
-                ),
-            };
-            return Error::Remote {
-                cause,
-                doing,
-                uri: self.uri(key),
-                reason: std::error::Error::source(why).map_or_else(|| why.to_string(), ToString::to_string),
-                remedy,
-            };
-        }
-        let code = error.code().unwrap_or_default().to_owned();
-        let (cause, remedy) = match code.as_str() {
-            "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "ExpiredToken" | "NotSignedUp" => (
-                Setting("destination.s3.credentialsSecretRef"),
-                "check the access key and the secret key in the Secret, and destination.s3.region",
-            ),
-            "AccessDenied" => (
-                Setting("destination.s3.credentialsSecretRef"),
-                "the key is valid but lacks permissions: it needs GetObject, PutObject, DeleteObject, AbortMultipartUpload and \
-                 ListBucket (and GenerateDataKey and Decrypt of the key with aws:kms)",
-            ),
-            "KMS.NotFoundException"
-            | "KMS.DisabledException"
-            | "KMS.InvalidStateException"
-            | "KMS.KMSInvalidStateException" => (
-                Setting("destination.s3.kmsKeyID"),
-                "use the id or ARN of an enabled key in the bucket's region",
-            ),
-            "NoSuchBucket" => (
-                Setting("destination.s3.bucket"),
-                "create the bucket, because Quorate does not create it",
-            ),
-            "PermanentRedirect" | "AuthorizationHeaderMalformed" => (
-                Setting("destination.s3.region"),
-                "set the region to the bucket's region",
-            ),
-            "QuotaExceeded" | "InsufficientStorage" | "XMinioStorageFull" => (
-                Setting("destination.s3.bucket"),
-                "the bucket is full: raise its quota or shorten the retention",
-            ),
-            _ => match &error {
-                SdkError::DispatchFailure(_) | SdkError::TimeoutError(_) => (
-                    Outage("destination.s3.endpoint"),
-                    "check that the endpoint is reachable, and destination.s3.caSecretRef when its CA is private",
-                ),
-                _ => (Outage("destination.s3"), "check the store"),
-            },
-        };
-        let reason = match error.message() {
-            Some(message) if !code.is_empty() => format!("{code}: {message}"),
-            Some(message) => message.to_owned(),
-            None if !code.is_empty() => code,
-            None => super::store::root_cause(&error).to_string(),
-        };
-        Error::Remote {
-            cause,
-            doing,
-            uri: self.uri(key),
-            reason,
-            remedy,
-        }
+    /// The field and the remedy if a listing lacks an object that exists.
+    pub(super) fn listing_remedy(&self) -> Option<(&'static str, &'static str)> {
+        self.endpoint_has_path.then_some((ENDPOINT_FIELD, errors::PATH_REMEDY))
     }
 }

@@ -5,8 +5,11 @@
 //!   place.
 //! - An object is not replaced, if the store supports conditional writes.
 //! - Memory usage does not depend on the size of the object.
-//! - Errors name the field of the manifest that can fix them.
+//! - Errors name the field of the manifest that can fix them, and have a [`Cause`].
+//! - An object counts as absent only if the store says so, and a listing is whole or an error.
+//! - A transfer ends only at its caller's deadline, or after [`STALL_TIMEOUT`] without progress.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::time::Duration;
@@ -15,10 +18,15 @@ use jiff::Timestamp;
 use tokio::fs;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::{cloud, directory, s3};
+use super::{cloud, directory, s3, transport};
 
 /// Size of a part of an upload. All services allow at least 10,000 parts, so an object can have 156 GiB.
 pub(super) const PART: usize = 16 << 20;
+
+/// A transfer without progress fails after this time. A job may meet two stalls in a row, and must fail within two minutes.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(55);
+/// Time limit for removing what a failed transfer has left. The store may be the reason for the failure.
+pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub type Reader = Pin<Box<dyn AsyncRead + Send>>;
 
@@ -42,9 +50,11 @@ pub enum Error {
         path: PathBuf,
         source: std::io::Error,
     },
-    #[error("{cause}: {remedy}. Error {doing} {uri}: {reason}")]
+    #[error("{field}: {remedy}. Error {doing} {uri}: {reason}")]
     Remote {
-        cause: RemoteCause,
+        cause: Cause,
+        /// The setting that the user should check.
+        field: &'static str,
         doing: &'static str,
         uri: String,
         reason: String,
@@ -68,15 +78,52 @@ pub enum Error {
     Invalid { field: &'static str, reason: String },
 }
 
-/// The most likely cause of a failed request, with the field that the user should check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum RemoteCause {
-    /// The field, or what it names, must be corrected.
-    #[error("{0}")]
-    Setting(&'static str),
-    /// The store may recover by itself.
-    #[error("{0}")]
-    Outage(&'static str),
+/// Why an operation on a store has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// There are no credentials, or the store does not accept them.
+    Unauthenticated,
+    /// The credentials are valid, but lack a permission.
+    Forbidden,
+    /// The object may neither be read nor listed, so it is unknown whether it exists.
+    Undisclosed,
+    /// Another setting, or what it names, must be corrected.
+    Misconfigured,
+    /// The store has returned only a part of a listing.
+    Incomplete,
+    /// The store's certificate cannot be verified.
+    Untrusted,
+    /// The connection has failed.
+    Unreachable,
+    /// A transfer has made no progress for [`STALL_TIMEOUT`].
+    Stalled,
+    /// The store has reported an error from which it may recover.
+    Unavailable,
+}
+
+pub(super) const NETWORK_REMEDY: &str = "check the store, and the network and proxies on the way to it";
+pub(super) const TRUST_REMEDY: &str = "name a Secret whose ca.crt has the store's CA or its self-signed certificate, and use a host name of that certificate";
+
+#[derive(Debug, thiserror::Error)]
+#[error("the transfer made no progress for {STALL_TIMEOUT:?}")]
+pub(super) struct Stalled;
+
+impl From<Stalled> for io::Error {
+    fn from(stalled: Stalled) -> io::Error {
+        io::Error::new(io::ErrorKind::TimedOut, stalled)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum IncompleteListing {
+    #[error("the listing is truncated, and has no new continuation token")]
+    NoToken,
+    #[error("the response is not a listing")]
+    NotAListing,
+}
+
+impl IncompleteListing {
+    pub const REMEDY: &str = "use the endpoint of a server that implements listings with continuation tokens";
 }
 
 /// Reads the next part of an upload to `uri`. Only the last one is smaller than [`PART`].
@@ -111,7 +158,20 @@ impl Error {
         match self {
             Error::Key { .. } | Error::Invalid { .. } | Error::Exists { .. } => false,
             Error::File { .. } | Error::Locked { .. } | Error::Late { .. } | Error::Secret { .. } => true,
-            Error::Remote { cause, .. } => matches!(cause, RemoteCause::Outage(_)),
+            Error::Remote { cause, .. } => matches!(
+                cause,
+                Cause::Untrusted | Cause::Unreachable | Cause::Stalled | Cause::Unavailable
+            ),
+        }
+    }
+
+    /// Why an operation on the store has failed. `None` if the error is about a setting or the state of an object.
+    pub fn cause(&self) -> Option<Cause> {
+        match self {
+            Error::Remote { cause, .. } => Some(*cause),
+            Error::File { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => Some(Cause::Forbidden),
+            Error::File { source, .. } => Some(transport::cause_of(source).unwrap_or(Cause::Unavailable)),
+            _ => None,
         }
     }
 }
@@ -134,7 +194,7 @@ impl Store {
     }
 
     /// Stores a file. Fails with [`Error::Exists`] if the key is in use and the store can detect that. On failure nothing becomes
-    /// visible. After `limit`, a large upload fails.
+    /// visible. After `limit`, the upload fails.
     pub async fn put_file(&self, key: &str, path: &Path, limit: Duration) -> Result<(), Error> {
         let open = |error| Error::File {
             what: "reading",
@@ -151,10 +211,44 @@ impl Store {
 
     /// Opens an object for reading; `None` if it does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Reader>, Error> {
-        match self {
+        let opened = match self {
             Store::S3(bucket) => bucket.get(key).await,
             Store::Cloud(container) => container.get(key).await,
-            Store::Directory(root) => directory::read(root, key).await,
+            Store::Directory(root) => return directory::read(root, key).await,
+        };
+        let mut denial = match opened {
+            Err(error) if error.cause() == Some(Cause::Forbidden) => error,
+            opened => return opened,
+        };
+        // S3 denies a request for a missing key unless the whole bucket may be listed. Ceph RGW does so even if its prefix may.
+        match self.list(key).await {
+            Ok(keys) if keys.iter().all(|listed| listed != key) => return Ok(None),
+            Ok(_) => {}
+            Err(error) if error.retryable() => return Err(error),
+            Err(_) => {
+                if let Error::Remote { cause, .. } = &mut denial {
+                    *cause = Cause::Undisclosed;
+                }
+            }
+        }
+        Err(denial)
+    }
+
+    /// Describes an error of a [`Reader`]. An interrupted download proves nothing about the object.
+    pub fn read_error(&self, key: &str, source: io::Error) -> Error {
+        let field = match self {
+            Store::S3(_) => s3::ENDPOINT_FIELD,
+            Store::Cloud(container) => container.field(),
+            Store::Directory(root) => return directory::failed("reading", &root.join(key), source),
+        };
+        let cause = transport::cause_of(&source).unwrap_or(Cause::Unreachable);
+        Error::Remote {
+            cause,
+            field,
+            doing: "reading",
+            uri: self.uri(key),
+            reason: root_cause(&source).to_string(),
+            remedy: NETWORK_REMEDY,
         }
     }
 
@@ -165,11 +259,7 @@ impl Store {
         };
         let mut bytes = Vec::new();
         let read = reader.take(1 << 20).read_to_end(&mut bytes).await;
-        read.map_err(|source| Error::File {
-            what: "reading",
-            path: self.uri(key).into(),
-            source,
-        })?;
+        read.map_err(|source| self.read_error(key, source))?;
         Ok(Some(bytes))
     }
 
@@ -201,9 +291,27 @@ impl Store {
     }
 }
 
+/// An error and everything that it wraps.
+pub(super) fn causes<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
+    std::iter::successors(Some(error), |error| {
+        // The source of an io::Error skips the error inside.
+        match error.downcast_ref().and_then(io::Error::get_ref) {
+            Some(inner) => Some(inner as _),
+            None => error.source(),
+        }
+    })
+}
+
 /// The innermost error: the others only name the layer that failed.
 pub(super) fn root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
-    std::iter::successors(Some(error), |error| error.source())
-        .last()
-        .unwrap_or(error)
+    causes(error).last().unwrap_or(error)
+}
+
+/// Aborts a multipart upload that has failed.
+pub(super) async fn abort_upload(uri: String, abort: impl Future<Output = Result<(), Error>>) {
+    if let Err(error) = in_time(CLEANUP_TIMEOUT, uri, abort).await {
+        tracing::warn!(%error, "parts of a failed upload stay in the store until a lifecycle rule removes them");
+    }
 }

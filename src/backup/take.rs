@@ -20,6 +20,7 @@ use super::fetch::{self, compare, read_manifest};
 use super::location::StoreLocation;
 use super::manifest::{Encryption, FORMAT, SCHEME, SUFFIX};
 use super::pack::{self, Received};
+use super::store::{CLEANUP_TIMEOUT, Cause};
 use super::witnesses::{self, Testimony, Voter};
 use super::{Compression, Error, Etcdutl, Manifest, Progress, Verification};
 use super::{examine, store, trial};
@@ -70,14 +71,19 @@ impl BackupJob {
                 Ok(manifest) if manifest.backup_uid.as_ref() == Some(&self.uid) => return Ok(manifest),
                 Ok(_) | Err(Error::Manifest { .. }) => {}
                 Err(Error::Missing { .. }) => free.push(key),
+                // Credentials that may only write depend on unique keys and conditional writes.
+                Err(error) if error.cause() == Some(Cause::Undisclosed) => free.push(key),
                 Err(error) => return Err(error),
             }
         }
         // Not every store refuses to replace an object, and only a key that the user has chosen may be in use.
-        if let Some(key) = &self.location.key
-            && store.get(key).await?.is_some()
-        {
-            free.clear();
+        if let Some(key) = &self.location.key {
+            match store.get(key).await {
+                Ok(None) => {}
+                Err(error) if error.cause() == Some(Cause::Undisclosed) => {}
+                Ok(Some(_)) => free.clear(),
+                Err(error) => return Err(error.into()),
+            }
         }
         let Some((last, preferred)) = free.split_last() else {
             return Err(store::Error::Exists {
@@ -134,10 +140,14 @@ impl BackupJob {
         match put(last).await {
             // The key is unique, so an earlier attempt has left this object.
             Err(store::Error::Exists { .. }) if self.location.key.is_none() && self.keys.last() == Some(last) => {
-                match store.delete(last).await {
-                    Ok(()) | Err(store::Error::Locked { .. }) => put(last).await?,
-                    Err(error) => return Err(error),
+                // It may also have left a manifest, which these credentials cannot read.
+                for key in [&format!("{last}{SUFFIX}"), last] {
+                    match store.delete(key).await {
+                        Ok(()) | Err(store::Error::Locked { .. }) => {}
+                        Err(error) => return Err(error),
+                    }
                 }
+                put(last).await?;
             }
             stored => stored?,
         }
@@ -147,8 +157,12 @@ impl BackupJob {
     /// Deletes what a failed attempt has stored, unless the key now belongs to another backup.
     async fn clean_up(&self, manifest: &Manifest) -> Result<(), Error> {
         let store = &self.location.store;
-        fetch::expected_manifest(store, &manifest.artifact, Some(&manifest.fingerprint())).await?;
-        fetch::delete(store, &manifest.artifact).await
+        let delete = async {
+            fetch::expected_manifest(store, &manifest.artifact, Some(&manifest.fingerprint())).await?;
+            fetch::delete(store, &manifest.artifact).await
+        };
+        let deleted = tokio::time::timeout(CLEANUP_TIMEOUT, delete).await;
+        deleted.unwrap_or(Err(Error::Timeout(CLEANUP_TIMEOUT)))
     }
 
     /// Receives and checks the snapshot, and describes it. Also returns [`Testimony::support`].

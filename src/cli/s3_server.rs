@@ -25,7 +25,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-use crate::backup::s3::{Location, static_credentials};
+use crate::backup::s3::{CREDENTIALS_FIELD, Location, static_credentials};
 use crate::operator::runtime::local::ports;
 use crate::system::files;
 
@@ -116,6 +116,7 @@ impl ObjectStore {
             allow_http: false,
             ca_pem: Some(self.ca_pem.clone()),
             credentials: static_credentials(ACCESS_KEY, SECRET_KEY, None),
+            credentials_origin: CREDENTIALS_FIELD,
             sse: None,
             kms_key_id: None,
             refuse_node_addresses: false,

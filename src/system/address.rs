@@ -4,8 +4,8 @@
 //! credentials), unspecified and multicast addresses. Private addresses are allowed, because most S3 servers in a
 //! cluster have one.
 
-use aws_smithy_runtime_api::client::dns::{DnsFuture, ResolveDns, ResolveDnsError};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RefusedHost {
@@ -66,7 +66,7 @@ pub fn host(url: &str) -> &str {
     }
 }
 
-/// Rejects addresses of the node itself, in any notation. It resolves no name: only store clients do that, with [`Resolver`].
+/// Rejects addresses of the node itself, in any notation. It resolves no name: only store clients do that, with [`resolve`].
 pub fn check_host(host: &str) -> Result<(), RefusedHost> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return match refused(address) {
@@ -83,30 +83,17 @@ pub fn check_host(host: &str) -> Result<(), RefusedHost> {
     Ok(())
 }
 
-/// Resolves names with the system resolver and drops refused addresses; fails if none remain.
-#[derive(Debug, Clone, Copy)]
-pub struct Resolver;
-
-impl ResolveDns for Resolver {
-    fn resolve_dns<'a>(&'a self, name: &'a str) -> DnsFuture<'a> {
-        DnsFuture::new(async move {
-            let found = tokio::net::lookup_host((name, 0)).await.map_err(ResolveDnsError::new)?;
-            let all: Vec<IpAddr> = found.map(|address| address.ip()).collect();
-            let good: Vec<IpAddr> = all
-                .iter()
-                .copied()
-                .filter(|address| refused(*address).is_none())
-                .collect();
-            match (good.is_empty(), all.first()) {
-                (true, Some(address)) => {
-                    let kind = refused(*address).unwrap_or_default();
-                    Err(ResolveDnsError::new(format!(
-                        "{name} resolves to {address}, a {kind} address, which is refused"
-                    )))
-                }
-                _ => Ok(good),
-            }
-        })
+/// Resolves a name with the system resolver. With `drops_refused`, it drops refused addresses, and fails if none remain.
+pub async fn resolve(name: &str, drops_refused: bool) -> io::Result<Vec<SocketAddr>> {
+    let mut addresses: Vec<SocketAddr> = tokio::net::lookup_host((name, 0)).await?.collect();
+    let first = addresses.first().map(SocketAddr::ip);
+    addresses.retain(|address| !drops_refused || refused(address.ip()).is_none());
+    match first.filter(|_| addresses.is_empty()) {
+        Some(address) => Err(io::Error::other(format!(
+            "{name} resolves to {address}, a {} address, which is refused",
+            refused(address).unwrap_or_default()
+        ))),
+        None => Ok(addresses),
     }
 }
 
@@ -170,12 +157,7 @@ mod tests {
 
     #[tokio::test]
     async fn resolver_refuses_names_of_the_node() {
-        let error = Resolver.resolve_dns("localhost").await.unwrap_err();
-        assert!(
-            std::error::Error::source(&error)
-                .unwrap()
-                .to_string()
-                .contains("loopback")
-        );
+        let error = resolve("localhost", true).await.unwrap_err();
+        assert!(error.to_string().contains("loopback"), "{error}");
     }
 }

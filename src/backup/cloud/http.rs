@@ -1,35 +1,17 @@
-//! HTTP for `object_store`, with the TLS settings and address checks of the S3 client.
+//! Lets `object_store` use the transport.
+//!
+//! Invariant: a response that is not a whole page of a listing never reaches the library, which would take it for the last page.
 
 use async_trait::async_trait;
-use aws_smithy_runtime_api::client::http::HttpConnector as _;
-use aws_smithy_runtime_api::client::result::ConnectorError;
-use aws_smithy_types::body::SdkBody;
 use http_body_util::BodyExt;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
-use std::sync::Arc;
 
-use crate::backup::connector::StoreConnector;
-use crate::backup::store::Error;
-use crate::system::proxy::Proxies;
-
-#[derive(Debug, Clone)]
-pub(super) struct Transport(Arc<StoreConnector>);
-
-impl Transport {
-    /// Trusts the given CAs, or those of the system.
-    pub fn new(
-        ca_field: &'static str,
-        ca_pem: Option<&str>,
-        refuse_node_addresses: bool,
-        proxies: Proxies,
-    ) -> Result<Transport, Error> {
-        let connector = StoreConnector::new(ca_field, ca_pem, refuse_node_addresses, proxies)?;
-        Ok(Transport(Arc::new(connector)))
-    }
-}
+use crate::backup::store::{Cause, IncompleteListing};
+use crate::backup::transport::Transport;
+use crate::backup::xml;
 
 impl HttpConnector for Transport {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
@@ -40,27 +22,33 @@ impl HttpConnector for Transport {
 #[async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let request = request.map(SdkBody::from_body_1_x);
-        let request = request
-            .try_into()
-            .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
-        let response = self.0.call(request).await.map_err(failed)?;
-        let response = response
-            .try_into_http1x()
-            .map_err(|error| HttpError::new(HttpErrorKind::Decode, error))?;
-        Ok(response.map(|body| {
-            HttpResponseBody::new(body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error)))
-        }))
+        let mut parameters = request.uri().query().unwrap_or_default().split('&');
+        let is_listing = parameters.any(|parameter| matches!(parameter, "list-type=2" | "comp=list"));
+        let response = self.send(request.map(|body| body.map_err(Into::into).boxed())).await;
+        let response = response.map_err(|failure| match failure.cause {
+            // The library retries errors of this kind.
+            Cause::Unreachable => HttpError::new(HttpErrorKind::Connect, failure),
+            _ => HttpError::new(HttpErrorKind::Unknown, failure),
+        })?;
+        let (head, body) = response.into_parts();
+        let body = HttpResponseBody::new(body.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error)));
+        if !is_listing || !head.status.is_success() {
+            return Ok(HttpResponse::from_parts(head, body));
+        }
+        let page = body.bytes().await?;
+        check_page(&String::from_utf8_lossy(&page)).map_err(|error| HttpError::new(HttpErrorKind::Decode, error))?;
+        Ok(HttpResponse::from_parts(head, page.into()))
     }
 }
 
-fn failed(error: ConnectorError) -> HttpError {
-    let kind = if error.is_timeout() {
-        HttpErrorKind::Timeout
-    } else if error.is_io() {
-        HttpErrorKind::Connect
-    } else {
-        HttpErrorKind::Unknown
-    };
-    HttpError::new(kind, error)
+fn check_page(page: &str) -> Result<(), IncompleteListing> {
+    let element = |name| xml::element(page, name);
+    if !page.contains("ListBucketResult") && !page.contains("EnumerationResults") {
+        return Err(IncompleteListing::NotAListing);
+    }
+    let is_truncated = element("IsTruncated").is_some_and(|value| value == "true");
+    match is_truncated && element("NextContinuationToken").is_none_or(|token| token.is_empty()) {
+        true => Err(IncompleteListing::NoToken),
+        false => Ok(()),
+    }
 }

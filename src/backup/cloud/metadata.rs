@@ -18,6 +18,8 @@ pub(super) struct MetadataIdentity {
     http: HttpClient,
     /// Name or address of the metadata server.
     host: String,
+    /// On a user's machine, the server is only the last place to look for credentials.
+    is_local: bool,
     token: Mutex<Option<(Arc<GcpCredential>, Instant)>>,
 }
 
@@ -29,6 +31,7 @@ struct Token {
 }
 
 const ATTEMPTS_MAX: u32 = 5;
+const LOCAL_ATTEMPTS_MAX: u32 = 2;
 
 /// A response that a retry does not change.
 #[derive(Debug, thiserror::Error)]
@@ -36,10 +39,11 @@ const ATTEMPTS_MAX: u32 = 5;
 struct Denied(String);
 
 impl MetadataIdentity {
-    pub fn new(http: HttpClient, host: String) -> MetadataIdentity {
+    pub fn new(http: HttpClient, host: String, is_local: bool) -> MetadataIdentity {
         MetadataIdentity {
             http,
             host,
+            is_local,
             token: Mutex::default(),
         }
     }
@@ -53,8 +57,16 @@ impl MetadataIdentity {
                 Ok(token) => return Ok(token),
                 Err(error) => error,
             };
-            let source = format!("the metadata server has no token for this pod: {error}").into();
-            if error.is::<Denied>() {
+            let is_absent = self.is_local && attempts == LOCAL_ATTEMPTS_MAX;
+            let source = match self.is_local {
+                true => format!(
+                    "no credentials were found: set GOOGLE_APPLICATION_CREDENTIALS, or run `gcloud auth login`. The metadata server \
+                     has no token either: {error}"
+                ),
+                false => format!("the metadata server has no token for this pod: {error}"),
+            };
+            let source = source.into();
+            if error.is::<Denied>() || is_absent {
                 return Err(object_store::Error::Unauthenticated {
                     path: self.host.clone(),
                     source,

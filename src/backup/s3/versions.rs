@@ -24,7 +24,11 @@ impl Bucket {
     /// Deletes an object; succeeds if it does not exist.
     pub async fn delete(&self, key: &str) -> Result<(), Error> {
         let deleted = self.client.delete_object().bucket(&self.name).key(key).send().await;
-        let deleted = deleted.map_err(|error| self.error("deleting", key, error))?;
+        let deleted = match deleted {
+            // Google's S3 interface reports a missing object.
+            Err(error) if error.code() == Some("NoSuchKey") => return Ok(()),
+            deleted => deleted.map_err(|error| self.error("deleting", key, error))?,
+        };
         if deleted.delete_marker() != Some(true) {
             return Ok(());
         }
@@ -108,6 +112,9 @@ impl Bucket {
             .key(key)
             .version_id(version);
         let Err(error) = delete.send().await else { return Ok(()) };
+        if matches!(error.code(), Some("NoSuchKey" | "NoSuchVersion")) {
+            return Ok(());
+        }
         if error.as_service_error().is_none() {
             return Err(Obstacle::Failed(self.error("deleting a version of", key, error)));
         }

@@ -62,7 +62,13 @@ pub struct Manifests {
 }
 
 impl Secrets for Manifests {
-    fn secret(&self, name: &str) -> Option<BTreeMap<String, Vec<u8>>> {
+    fn entries(&self, name: &str) -> std::io::Result<Option<BTreeMap<String, Vec<u8>>>> {
+        Ok(self.secret(name))
+    }
+}
+
+impl Manifests {
+    pub(super) fn secret(&self, name: &str) -> Option<BTreeMap<String, Vec<u8>>> {
         let secret = self.secrets.get(name)?;
         let plain = secret
             .string_data
@@ -77,9 +83,7 @@ impl Secrets for Manifests {
         // As with an API server, stringData wins.
         Some(encoded.chain(plain).collect())
     }
-}
 
-impl Manifests {
     /// Reads a file, or all YAML and JSON files of a directory. The error lists all problems of a file. A file or directory
     /// without objects is refused: it may be half written.
     pub fn read(path: &Path) -> Result<Manifests, Error> {

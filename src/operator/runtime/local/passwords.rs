@@ -22,11 +22,12 @@ impl SecretReader for LocalObserver {
     async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, passwords::Error> {
         let directories = |parent: &Path| MountedSecrets(parent.to_owned());
         let data = match place {
-            Place::User(name) => self.manifests.secret(name),
-            Place::Login => directories(self.layout.root()).secret(LOGIN),
-            Place::Root => directories(self.layout.root()).secret(ROOT),
-            Place::Client(client) => directories(&self.layout.file("clients")).secret(&client.secret.name),
+            Place::User(name) => self.manifests.entries(name),
+            Place::Login => directories(self.layout.root()).entries(LOGIN),
+            Place::Root => directories(self.layout.root()).entries(ROOT),
+            Place::Client(client) => directories(&self.layout.file("clients")).entries(&client.secret.name),
         };
+        let data = data.map_err(|error| passwords::Error::Read(error.into()))?;
         // Files are written one at a time, so a published directory may not have its password yet.
         Ok(data
             .filter(|data| data.contains_key(PASSWORD) || matches!(place, Place::User(_) | Place::Login))

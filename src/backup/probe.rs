@@ -1,0 +1,103 @@
+//! Proves that a restore can find and read what is written to a store. A backup can be verified without that.
+//!
+//! Invariants:
+//! - A probe uses the requests of a restore, in the directory of the cluster's backups.
+//! - It writes one small object with a fixed name, so credentials that may not delete leave no more than that.
+
+use super::listing::Listing;
+use super::location::StoreLocation;
+use super::store::{self, CLEANUP_TIMEOUT, Cause, Store};
+use super::{Error, fetch};
+use std::path::Path;
+use std::time::Duration;
+
+const CONTENT: &[u8] = b"Quorate tests its access to this store with this object. It can be deleted.\n";
+
+/// The step of a restore that would fail.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("the store cannot be written: {0}")]
+    Write(Error),
+    #[error("a restore could not find the backups: {0}")]
+    List(Error),
+    #[error("a restore could not read the backups: {0}")]
+    Read(Error),
+}
+
+impl Failure {
+    /// The reason of a condition. `None` after an outage, which proves nothing.
+    pub fn reason(&self) -> Option<&'static str> {
+        let (reason, error) = match self {
+            Failure::Write(error) => ("WriteFailed", error),
+            Failure::List(error) => ("ListingFailed", error),
+            Failure::Read(error) => ("ReadFailed", error),
+        };
+        let is_proven = !error.retryable() || error.defect().is_some() || error.cause() == Some(Cause::Forbidden);
+        is_proven.then_some(reason)
+    }
+}
+
+/// Writes an object beside the backups of `cluster`, finds it and their manifests, reads it, and deletes it.
+pub(super) async fn probe(location: &StoreLocation, cluster: &str, policy: &str, spool: &Path) -> Result<(), Failure> {
+    let (store, key) = (&location.store, format!("{}{cluster}/{policy}.probe", location.below()));
+    write(store, &key, spool).await.map_err(Failure::Write)?;
+    let result = find_and_read(location, &key).await;
+    // A restore deletes nothing, and retention reports its own failures.
+    if let Ok(Err(error)) = tokio::time::timeout(CLEANUP_TIMEOUT, store.delete(&key)).await {
+        tracing::info!(%error, "the test object stays in the store");
+    }
+    result
+}
+
+async fn write(store: &Store, key: &str, spool: &Path) -> Result<(), Error> {
+    let file = std::fs::create_dir_all(spool).and_then(|()| tempfile::NamedTempFile::new_in(spool));
+    let file = file.map_err(Error::unwritable(spool))?;
+    std::fs::write(&file, CONTENT).map_err(Error::unwritable(spool))?;
+    match store.put_file(key, file.path(), Duration::MAX).await {
+        Ok(()) | Err(store::Error::Exists { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), Failure> {
+    let store = &location.store;
+    find(store, super::catalog::home(key), key).await?;
+    let sha256 = {
+        let mut hashing = super::checksum::Hashing::new(());
+        hashing.update(CONTENT);
+        hashing.finish().sha256
+    };
+    fetch::read(store, key, Some(&sha256), None)
+        .await
+        .map_err(Failure::Read)?;
+    let listing = Listing::read(location, Some(key)).await.map_err(Failure::Read)?;
+    // It has the cause of a manifest that could not be read for the moment.
+    listing
+        .incomplete
+        .map_or(Ok(()), |why| Err(Failure::Read(Error::Tool(why))))
+}
+
+/// Fails unless the listing of `prefix` has an object that is known to exist.
+pub(super) async fn find(store: &Store, prefix: &str, key: &str) -> Result<(), Failure> {
+    let keys = store.list(prefix).await.map_err(|error| Failure::List(error.into()))?;
+    if keys.iter().any(|listed| listed == key) {
+        return Ok(());
+    }
+    let known = match store {
+        Store::S3(bucket) => bucket.listing_remedy(),
+        Store::Cloud(_) | Store::Directory(_) => None,
+    };
+    let (field, remedy) = known.unwrap_or((
+        "destination",
+        "check that the endpoint names only the server, and that no proxy caches or filters listings",
+    ));
+    let error = store::Error::Remote {
+        cause: Cause::Incomplete,
+        field,
+        doing: "listing",
+        uri: store.uri(prefix),
+        reason: format!("it lacks {key}, which was written"),
+        remedy,
+    };
+    Err(Failure::List(error.into()))
+}
