@@ -633,6 +633,14 @@ impl BackupRuntime for KubernetesBackups<'_> {
         Ok(None)
     }
 
+    async fn probe_job(&self, policy: &EtcdBackup) -> Result<Option<Job>, Error> {
+        if !has_pod(self.context, &Key::of(policy), Purpose::Probe) {
+            return Ok(None);
+        }
+        let pod = self.pod(policy, Purpose::Probe).await?;
+        Ok(pod.map(|pod| self.job_of(policy, &pod, Purpose::Probe)))
+    }
+
     async fn obstacle(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Obstacle>, Error> {
         if object.spec.destination.directory.is_some() {
             let why = "spec.destination.directory: is for `quorate local`; use s3, gcs, azure or pvc";

@@ -3,7 +3,7 @@
 //! ```text
 //! lifecycle   the next action for one backup (pure)      policy   the schedule and the status of a policy
 //! recorder    keeps the recorder of a continuous policy running, and publishes its report
-//! inputs      what a job is told about its cluster
+//! inputs      what a job is told about its cluster        probe    tests a policy's store as a restore would use it
 //! ```
 //! A runtime stores the objects and runs [`Job`]s: as pods, or as tasks.
 //!
@@ -14,6 +14,7 @@
 mod inputs;
 pub mod lifecycle;
 mod policy;
+mod probe;
 mod recorder;
 
 use super::runtime::{Error, Event};
@@ -51,6 +52,8 @@ pub enum Purpose {
     Remove,
     /// Archive every write, for a policy with `continuous`. This job does not end.
     Record,
+    /// Test whether a restore can find and read what a policy writes. It runs beside the recorder.
+    Probe,
 }
 
 impl Purpose {
@@ -81,7 +84,7 @@ pub struct Attempt {
     pub basis: String,
 }
 
-/// A pod or task that carries out an attempt. A backup has at most one.
+/// A pod or task that carries out an attempt. A backup has at most one, and a policy a recorder and a probe.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Job {
     pub attempt: Attempt,
@@ -186,6 +189,9 @@ pub trait BackupRuntime: Send + Sync {
     fn count(&self, result: &'static str);
 
     fn job(&self, object: &EtcdBackup) -> impl Future<Output = Result<Option<Job>, Error>> + Send;
+
+    /// The job of a policy with [`Purpose::Probe`]. It is called for every reconciliation, so it must be cheap if there is none.
+    fn probe_job(&self, policy: &EtcdBackup) -> impl Future<Output = Result<Option<Job>, Error>> + Send;
 
     /// What prevents a job with this purpose now.
     fn obstacle(
@@ -373,7 +379,7 @@ async fn report_blocked(
 ) -> Result<(), Error> {
     let mut status = object.status.clone().unwrap_or_default();
     let (kind, value) = match purpose {
-        Purpose::Check => (RESTORABLE, ConditionStatus::Unknown),
+        Purpose::Check | Purpose::Probe => (RESTORABLE, ConditionStatus::Unknown),
         Purpose::Take | Purpose::Remove | Purpose::Record => ("Ready", ConditionStatus::False),
     };
     status

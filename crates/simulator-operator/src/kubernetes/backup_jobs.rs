@@ -83,6 +83,13 @@ pub(super) fn check(state: &State, pod: &Value) -> Result<String, String> {
     }
 }
 
+pub(super) fn probe(state: &State) -> Result<String, String> {
+    match state.etcd.store_down {
+        true => Err(outcome(STORE_DOWN, None)),
+        false => Ok(json!({"status": {}}).to_string()),
+    }
+}
+
 /// The Secret with the credentials of a backup, if it has none.
 fn incomplete_secret(state: &State, pod_key: &Key, pod: &Value) -> Option<String> {
     let object: Value = serde_json::from_str(argument(pod, "--object")?).ok()?;

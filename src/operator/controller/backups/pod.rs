@@ -60,6 +60,7 @@ pub fn name(backup: &str, purpose: Purpose) -> String {
         Purpose::Check => "check",
         Purpose::Remove => "remove",
         Purpose::Record => "recorder",
+        Purpose::Probe => "probe",
     };
     if backup.len() + suffix.len() < 63 {
         return format!("{backup}-{suffix}");
@@ -167,7 +168,7 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
     passed.metadata.uid = object.uid();
     // The program in the pod does not need it.
     passed.spec.pod_template = None;
-    if !purpose.reads_cluster() {
+    if matches!(purpose, Purpose::Check | Purpose::Remove) {
         passed.status.clone_from(&object.status);
     }
     let mut arguments = vec![
@@ -178,6 +179,7 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
     match purpose {
         Purpose::Remove => arguments.push("--remove".into()),
         Purpose::Check => arguments.push("--check".into()),
+        Purpose::Probe => arguments.push("--probe".into()),
         Purpose::Take | Purpose::Record => {
             arguments.extend(origin.cluster_uid.iter().map(|uid| format!("--cluster-uid={uid}")));
             arguments.push(format!("--endpoints={}", origin.endpoints.join(",")));

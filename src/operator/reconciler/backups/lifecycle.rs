@@ -8,7 +8,9 @@
 
 use super::{Attempt, Job, JobState, Purpose, REQUEUE_WAITING};
 use crate::api::EtcdBackup;
-use crate::api::etcd_backup::{BackupPhase, CHECK, CHECKED_AT, DeletionPolicy, EtcdBackupStatus, PRUNE, RESTORABLE};
+use crate::api::etcd_backup::{
+    BackupPhase, CHECK, CHECKED_AT, DeletionPolicy, EtcdBackupStatus, LISTED, PRUNE, RESTORABLE,
+};
 use crate::api::schedule::{parse_rfc3339, rfc3339};
 use crate::api::status::{Condition, ConditionStatus};
 use crate::backup::run::Outcome;
@@ -29,9 +31,9 @@ const BACKOFF: Backoff = Backoff {
 /// The reason of the condition `Ready` after a failed attempt.
 pub(super) const RETRYING: &str = "Retrying";
 /// A stored backup is checked this often, ...
-const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// ... and this often while its store cannot be read.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(900);
+pub(super) const RECHECK_INTERVAL: Duration = Duration::from_secs(900);
 /// The entry of `status.artifact.store` with the [`Attempt::basis`] of the last check.
 const CHECKED_FOR: &str = "checkedFor";
 /// The entry of `status.artifact.store` with the end of an Object Lock.
@@ -107,7 +109,7 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
             )),
         ),
         Purpose::Remove if object.artifact_key().is_none() => Next::Release,
-        Purpose::Check | Purpose::Record => Next::Start(attempt),
+        Purpose::Check | Purpose::Record | Purpose::Probe => Next::Start(attempt),
         Purpose::Take | Purpose::Remove => match retry_time(&status).map(|at| at.since(now)) {
             Some(left) if !left.is_zero() => Next::Wait(left),
             _ => Next::Start(attempt),
@@ -162,6 +164,9 @@ fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp
         ),
     };
     set_condition(status, RESTORABLE, value, reason, &message, now);
+    for found in &outcome.status.conditions {
+        set_condition(status, &found.kind, found.status(), &found.reason, &found.message, now);
+    }
     if value != ConditionStatus::Unknown {
         status.phase = Some(if value == ConditionStatus::True {
             BackupPhase::Completed
@@ -244,7 +249,11 @@ pub fn record(
             (outcome.status.artifact.as_ref()).map_or(("", 0), |stored| (&stored.uri, stored.revision));
         let stored = format!("stored as {uri}, revision {revision}");
         let verified = outcome.status.conditions.iter().find(|known| known.kind == "Verified");
+        let unlisted = (outcome.status.conditions.iter()).find(|known| known.kind == LISTED && known.is_false());
         let event = match verified.filter(|verified| verified.is_false()) {
+            None if let Some(unlisted) = unlisted => {
+                Event::warning("BackupCompleted", format!("{stored}, but {}", unlisted.message))
+            }
             Some(dispute) => Event::warning(
                 "BackupCompleted",
                 format!("{stored}, but not verified: {}", dispute.message),
@@ -289,7 +298,7 @@ pub fn record(
                 format!("attempt {} failed, retrying in {pause} s: {why}", attempt.number),
             )
         }
-        (Purpose::Take | Purpose::Check | Purpose::Record, _) => {
+        (Purpose::Take | Purpose::Check | Purpose::Record | Purpose::Probe, _) => {
             (status.phase, status.completed_at) = (Some(BackupPhase::Failed), Some(rfc3339(now)));
             Event::warning("BackupFailed", why)
         }

@@ -10,10 +10,10 @@
 use super::lifecycle::{RETRYING, set_condition};
 use super::{
     Admission, BackupRuntime, JobInputs, Obstacle, Purpose, QUEUED, REQUEUE_REJECTED, REQUEUE_WAITING, RESYNC,
-    obstacle, publish, recorder, report,
+    obstacle, probe, publish, recorder, report,
 };
 use crate::api::continuous::ARCHIVING;
-use crate::api::etcd_backup::{BackupPhase, POD_BLOCKED};
+use crate::api::etcd_backup::{BackupPhase, POD_BLOCKED, RESTORABLE};
 use crate::api::schedule::rfc3339;
 use crate::api::status::ConditionStatus;
 use crate::api::{EtcdBackup, convert, decode};
@@ -76,10 +76,14 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
             !policy.suspended && policy.continuous.is_none() && lacks_current_backup(object, &children, &inputs);
         extra_snapshot(&policy, &runs, inputs.cluster_id, now).filter(|_| is_due)
     };
-    // This comes last: a quota that rejects the backup must not stop retention or the recorder.
+    // This comes late: a quota that rejects the backup must not stop retention or the recorder.
     if let Some(request) = due.create.clone().or_else(catch_up).filter(|_| !is_deleting) {
         runtime.create(object, &request).await?;
     }
+    let (next_probe, probe_event) = match is_deleting {
+        true => (RESYNC, None),
+        false => probe::reconcile(runtime, object, &policy, &mut status).await?,
+    };
     let newest = runs.iter().max_by_key(|run| run.scheduled);
     let completed = runs.iter().filter(|run| run.phase == Phase::Completed);
     let completed = completed.filter_map(|run| run.completed).max();
@@ -95,7 +99,8 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     let mut pause = policy
         .next_tick
         .map_or(RESYNC, |tick| tick.since(now) + Duration::from_millis(20))
-        .min(next_report.unwrap_or(RESYNC));
+        .min(next_report.unwrap_or(RESYNC))
+        .min(next_probe);
     if let Some(obstacle) = obstacle.filter(|_| !policy.suspended) {
         report(runtime, object, status, &obstacle).await?;
         return Ok(pause.min(REQUEUE_WAITING));
@@ -140,8 +145,13 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     set_condition(&mut status, "Ready", ready, reason, message, now);
     // A blocked check or removal does not stop new backups, so only the message reports it.
     let blocked = children.iter().find_map(|child| child.pod_problem());
-    status.message = blocked.map(str::to_owned).or(status.message);
+    let unrestorable = (status.conditions.iter()).find(|known| known.kind == RESTORABLE && known.is_false());
+    let remark = blocked.or(unrestorable.map(|known| known.message.as_str()));
+    status.message = remark.map(str::to_owned).or(status.message);
     publish(runtime, object, status, event).await?;
+    if let Some(event) = probe_event {
+        runtime.emit(object, &event).await;
+    }
     Ok(pause.min(if is_deleting { REQUEUE_WAITING } else { RESYNC }))
 }
 

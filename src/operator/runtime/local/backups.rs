@@ -13,7 +13,7 @@ use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::recorder::{self, Recording};
 use crate::backup::continuous::report::{Known, NoReport, Report};
-use crate::backup::location::{KEY_FIELD, Secrets};
+use crate::backup::location::KEY_FIELD;
 use crate::backup::run::{self, BackupTools, Outcome, SourceCluster};
 use crate::backup::seal::Key;
 use crate::backup::{store, trial};
@@ -114,6 +114,9 @@ pub(super) fn create_requested(layout: &Layout, request: &Request) -> Result<(),
     Ok(())
 }
 
+/// The file of an object, and whether the task is a probe, which runs beside the object's other task.
+type TaskKey = (PathBuf, bool);
+
 struct Task {
     job: Arc<Mutex<Job>>,
     handle: AbortOnDropHandle<()>,
@@ -128,7 +131,7 @@ pub(super) struct LocalBackups {
     manifests: watch::Receiver<Arc<Manifests>>,
     sources: Sources,
     /// By the file of their object.
-    tasks: Mutex<BTreeMap<PathBuf, Task>>,
+    tasks: Mutex<BTreeMap<TaskKey, Task>>,
 }
 
 impl LocalBackups {
@@ -179,7 +182,8 @@ impl LocalBackups {
                     .any(|written| written.metadata.name == object.metadata.name);
                 let is_active = is_written || object.spec.schedule.is_none();
                 if !is_active {
-                    self.tasks.lock().remove(&file(&layout, &object.name_any()));
+                    let policy = file(&layout, &object.name_any());
+                    self.tasks.lock().retain(|(owner, _), _| *owner != policy);
                 }
                 if is_active
                     && self.home(&object).root() == layout.root()
@@ -217,6 +221,14 @@ impl LocalBackups {
 
     fn file(&self, object: &EtcdBackup) -> PathBuf {
         file(&self.home(object), &object.name_any())
+    }
+
+    fn task_key(&self, object: &EtcdBackup, purpose: Purpose) -> TaskKey {
+        (self.file(object), purpose == Purpose::Probe)
+    }
+
+    fn job_with(&self, key: &TaskKey) -> Option<Job> {
+        self.tasks.lock().get(key).map(|task| task.job.lock().clone())
     }
 
     fn source(&self, object: &EtcdBackup) -> Result<SourceCluster, Obstacle> {
@@ -351,7 +363,7 @@ impl BackupRuntime for LocalBackups {
     }
 
     async fn release(&self, object: &EtcdBackup) -> Result<(), Error> {
-        self.tasks.lock().remove(&self.file(object));
+        self.tasks.lock().retain(|(owner, _), _| *owner != self.file(object));
         Ok(files::remove(&self.file(object))?)
     }
 
@@ -373,11 +385,11 @@ impl BackupRuntime for LocalBackups {
     fn count(&self, _: &'static str) {}
 
     async fn job(&self, object: &EtcdBackup) -> Result<Option<Job>, Error> {
-        Ok(self
-            .tasks
-            .lock()
-            .get(&self.file(object))
-            .map(|task| task.job.lock().clone()))
+        Ok(self.job_with(&self.task_key(object, Purpose::Take)))
+    }
+
+    async fn probe_job(&self, policy: &EtcdBackup) -> Result<Option<Job>, Error> {
+        Ok(self.job_with(&self.task_key(policy, Purpose::Probe)))
     }
 
     async fn obstacle(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Obstacle>, Error> {
@@ -410,7 +422,8 @@ impl BackupRuntime for LocalBackups {
             },
         };
         let (location, source) = (self.manifests().location(&object.spec.destination), self.source(object));
-        let (file, object, purpose, shared) = (self.file(object), object.clone(), attempt.purpose, Arc::clone(&job));
+        let (object, purpose, shared) = (object.clone(), attempt.purpose, Arc::clone(&job));
+        let key = self.task_key(&object, purpose);
         let recording = (purpose == Purpose::Record).then(|| Arc::new(self.recording(&object)));
         let recorder = recording.clone();
         let handle = AbortOnDropHandle::new(tokio::spawn(async move {
@@ -428,6 +441,7 @@ impl BackupRuntime for LocalBackups {
                     (Purpose::Take, Ok(source)) => run::take(&object, &source, location, tools, &on_verify).await,
                     (Purpose::Take | Purpose::Record, _) => Outcome::failure("no member is healthy", true),
                     (Purpose::Check, _) => run::check(&object, location).await,
+                    (Purpose::Probe, _) => run::probe(&object, location, &tools.spool).await,
                     (Purpose::Remove, _) => run::remove(&object, location).await,
                 }
             };
@@ -435,7 +449,7 @@ impl BackupRuntime for LocalBackups {
             let outcome = outcome.unwrap_or_else(|_| Outcome::failure("its task panicked", true));
             shared.lock().state = JobState::Ended(Box::new(outcome));
         }));
-        self.tasks.lock().insert(file, Task { job, handle, recording });
+        self.tasks.lock().insert(key, Task { job, handle, recording });
         Ok(Admission::Accepted)
     }
 
@@ -447,13 +461,13 @@ impl BackupRuntime for LocalBackups {
         let recording = self
             .tasks
             .lock()
-            .get(&self.file(policy))
+            .get(&self.task_key(policy, Purpose::Record))
             .and_then(|task| task.recording.clone());
         Ok(recording.ok_or(NoReport::NotRunning)?.report(known))
     }
 
-    async fn delete_job(&self, object: &EtcdBackup, _: &Job) -> Result<(), Error> {
-        let task = self.tasks.lock().remove(&self.file(object));
+    async fn delete_job(&self, object: &EtcdBackup, job: &Job) -> Result<(), Error> {
+        let task = self.tasks.lock().remove(&self.task_key(object, job.attempt.purpose));
         if let Some(task) = task {
             task.handle.abort();
             task.handle.await.ok();
