@@ -11,12 +11,13 @@
 #               newest of those that Quorate supports, or one such as 1.34.3
 #   newest      the newest supported API server, as bin/kube-apiserver-newest
 #   clouds      fake-gcs-server and Azurite (needs Node.js 20, so it is not part of all)
+#   stores      MinIO and SeaweedFS (needs micromamba, so it is not part of all)
 #   helm, s3 (versitygw), prom (promtool), deny (cargo-deny), all
 # If micromamba is installed, binaries that conda-forge has are taken from there. Go's caches make later calls quick, and a stamp of the
 # versions skips a target that is up to date.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|users|suite|benchmark|previous|kube|newest|helm|s3|clouds|prom|deny|all]...}" && cd "$1" && pwd)
+dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|users|suite|benchmark|previous|kube|newest|helm|s3|stores|clouds|prom|deny|all]...}" && cd "$1" && pwd)
 shift
 bin=$dir/bin
 mkdir -p "$bin"
@@ -41,6 +42,8 @@ COREDNS=v1.14.7
 LOCAL_PATH=v0.0.30
 HELM=3.19.0
 VERSITYGW=v1.8.0
+MINIO=2025.01.20.14.49.07
+SEAWEEDFS=4.18
 FAKE_GCS=v1.56.1
 AZURITE=3.35.0
 AZURE_CLIENT=12.26.0
@@ -198,6 +201,13 @@ build_s3() {
   finished s3 "$VERSITYGW"
 }
 
+build_stores() {
+  up_to_date stores "$MINIO $SEAWEEDFS" && return
+  from_conda "minio-server=$MINIO seaweedfs=$SEAWEEDFS" minio weed ||
+    { echo "build.sh: MinIO and SeaweedFS need micromamba and conda-forge" >&2; exit 1; }
+  finished stores "$MINIO $SEAWEEDFS"
+}
+
 build_clouds() {
   local versions
   versions="$FAKE_GCS $AZURITE $AZURE_CLIENT $(cat "$here"/stores/* | sha256sum)"
@@ -233,9 +243,9 @@ build_deny() {
 [ "$*" != all ] || set -- etcd users suite benchmark previous kube newest helm s3 prom deny
 for target in "$@"; do
   case $target in
-    etcd | users | suite | benchmark | previous | kube | newest | helm | s3 | clouds | prom | deny) "build_$target" ;;
+    etcd | users | suite | benchmark | previous | kube | newest | helm | s3 | stores | clouds | prom | deny) "build_$target" ;;
     kubeadm) build_kube ;;
-    *) echo "build.sh: unknown target $target: use etcd, users, suite, benchmark, previous, kube, newest, helm, s3, clouds, prom, deny or all" >&2; exit 2 ;;
+    *) echo "build.sh: unknown target $target: use etcd, users, suite, benchmark, previous, kube, newest, helm, s3, stores, clouds, prom, deny or all" >&2; exit 2 ;;
   esac
 done
 ls "$bin"

@@ -1,0 +1,57 @@
+//! What a policy of `quorate local` reports about a store that it cannot be restored from.
+
+use crate::backends::{BUCKET, Backend};
+use crate::proxy::Quirk;
+use quorate::api::EtcdBackup;
+use quorate::api::status::Condition;
+use quorate::cli::s3_server::{ACCESS_KEY, SECRET_KEY};
+use test_support::{LocalCluster, wait_for};
+
+/// Waits until an object whose name starts with `name` has a condition with this reason.
+fn wait_for_reason(local: &LocalCluster, name: &str, kind: &str, reason: &str) -> (EtcdBackup, Condition) {
+    wait_for(&format!("{name} has {kind} with the reason {reason}"), || {
+        let mut files = std::fs::read_dir(local.cluster().join("backups")).ok()?.flatten();
+        let file = files.find(|file| file.file_name().to_string_lossy().starts_with(name))?;
+        let object: EtcdBackup = serde_json::from_slice(&std::fs::read(file.path()).ok()?).ok()?;
+        let condition = object
+            .condition(kind)
+            .filter(|condition| condition.reason == reason)?
+            .clone();
+        Some((object, condition))
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn credentials_that_may_only_write_are_reported_and_keep_working() {
+    let backend = Backend::embedded().await;
+    let proxy = backend.proxy();
+    let destination = backend.destination(&proxy, BUCKET);
+    let manifest = |settings: &str| {
+        format!(
+            "{{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {{name: db}}, spec: {{replicas: 1}}}}\n---\n\
+             {{apiVersion: v1, kind: Secret, metadata: {{name: keys}}, stringData: {{accessKeyID: {ACCESS_KEY}, \
+             secretAccessKey: {SECRET_KEY}}}}}\n---\n\
+             {{apiVersion: quorate.dev/v1alpha1, kind: EtcdBackup, metadata: {{name: yearly}}, spec: {{clusterRef: {{name: db}}, \
+             schedule: '@yearly', destination: {destination}, {settings}}}}}\n"
+        )
+    };
+    proxy.set(Quirk::OnlyWriting);
+    let mut local = LocalCluster::new(env!("CARGO_BIN_EXE_quorate"));
+    local.write_manifest(&manifest("verify: None, immediate: true"));
+    local.start_operator();
+
+    let (_, condition) = wait_for_reason(&local, "yearly.json", "Restorable", "ListingFailed");
+    assert!(
+        condition.is_false() && condition.message.contains("ListBucket"),
+        "{condition:?}"
+    );
+    let (backup, _) = wait_for_reason(&local, "yearly-", "Listed", "ListingFailed");
+    assert!(backup.condition("Ready").unwrap().is_true());
+    let (policy, ready) = wait_for_reason(&local, "yearly.json", "Ready", "Scheduled");
+    assert!(ready.is_true() && policy.status.unwrap().message == Some(condition.message));
+
+    proxy.set(Quirk::None);
+    local.write_manifest(&manifest("immediate: true"));
+    let (policy, _) = wait_for_reason(&local, "yearly.json", "Restorable", "Proven");
+    assert_eq!(policy.status.unwrap().message, None);
+}
