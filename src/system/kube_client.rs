@@ -1,12 +1,16 @@
-//! Creates Kubernetes clients that choose their proxy as kubectl does: `proxy-url` of the kubeconfig, or else [`Proxies`].
+//! Creates Kubernetes clients that work where kubectl does. The proxy is `proxy-url` of the kubeconfig, or else one of [`Proxies`].
 //!
 //! kube's own proxy features stay off. With them, kube 5.0 matches `NO_PROXY` against the proxy instead of the API server, and cannot
 //! load a kubeconfig if that variable has a trailing comma.
+
+mod kubeconfig;
+mod security;
 
 use crate::system::proxy::{self, Proxies};
 use anyhow::Context;
 use http::{Request, Response, Uri};
 use http_body_util::BodyExt;
+use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::client::legacy::connect::{Connection, HttpConnector};
 use hyper_util::client::proxy::matcher::Matcher;
@@ -15,27 +19,20 @@ use kube::Config;
 use kube::client::retry::RetryPolicy;
 use kube::client::{Body, ClientBuilder, ConfigExt, DynBody};
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
-use std::time::Duration;
+use rustls::ClientConfig;
 use tower::retry::RetryLayer;
 use tower::util::BoxService;
 use tower::{BoxError, Service, ServiceBuilder, ServiceExt};
-
-/// A placeholder for `proxy-url`, which keeps kube from reading `HTTPS_PROXY`.
-const UNSET: &str = "/unset";
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub type Builder = ClientBuilder<BoxService<Request<Body>, Response<Box<DynBody>>, BoxError>>;
 
 /// Loads the given kubeconfig, or the user's.
 pub async fn load(given: Option<Kubeconfig>, options: &KubeConfigOptions) -> Result<Config, KubeconfigError> {
-    let mut file = given.map_or_else(Kubeconfig::read, Ok)?;
-    for cluster in file.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
-        if cluster.proxy_url.as_ref().is_none_or(String::is_empty) {
-            cluster.proxy_url = Some(UNSET.to_owned());
-        }
-    }
+    let mut file = given.map_or_else(|| kubeconfig::read(std::env::var_os("KUBECONFIG").as_deref()), Ok)?;
+    kubeconfig::normalize(&mut file);
     let mut config = Config::from_custom_kubeconfig(file, options).await?;
-    config.proxy_url.take_if(|url| *url == UNSET);
+    config.proxy_url.take_if(|url| *url == kubeconfig::NO_PROXY_URL);
+    kubeconfig::complete_server(&mut config);
     Ok(config)
 }
 
@@ -48,31 +45,36 @@ pub async fn infer() -> anyhow::Result<Config> {
     Ok(config)
 }
 
-pub fn builder(mut config: Config) -> anyhow::Result<Builder> {
-    let explicit = config.proxy_url.take();
-    let builder = match explicit.or_else(|| Proxies::from_env().select(&config.cluster_url).cloned()) {
-        Some(url) => through_proxy(&config, &url),
-        None => ClientBuilder::try_from(config).map_err(Into::into),
+pub fn builder(config: Config) -> anyhow::Result<Builder> {
+    let of_environment = || Proxies::from_env().select(&config.cluster_url).cloned();
+    let build = || {
+        let tls = security::client_config(&config)?;
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        match config.proxy_url.clone().or_else(of_environment) {
+            Some(url) => through_proxy(&config, tls, tcp, &url),
+            None => with_connector(&config, tls, tcp),
+        }
     };
-    builder.context("creating the Kubernetes client")
+    build().context("creating the Kubernetes client")
 }
 
-fn through_proxy(config: &Config, url: &Uri) -> anyhow::Result<Builder> {
+fn through_proxy(config: &Config, tls: ClientConfig, tcp: HttpConnector, url: &Uri) -> anyhow::Result<Builder> {
     let shown = proxy::without_credentials(url);
     // The matcher decodes the credentials.
     let proxy = Matcher::builder()
         .all(url.to_string())
         .build()
         .intercept(&config.cluster_url);
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
+    let context = format!("connecting through proxy {shown}");
+    let named = move |error: BoxError| anyhow::Error::from_boxed(error).context(context);
     match (url.scheme_str(), proxy) {
         (Some("http" | "https"), Some(proxy)) => {
-            let mut tunnel = Tunnel::new(proxy.uri().clone(), config.rustls_https_connector_with_connector(tcp)?);
+            let mut tunnel = Tunnel::new(proxy.uri().clone(), security::wrap(tcp, tls.clone(), None)?);
             if let Some(credentials) = proxy.basic_auth() {
                 tunnel = tunnel.with_auth(credentials.clone());
             }
-            with_connector(config, tunnel, shown)
+            with_connector(config, tls, tunnel.map_err(|error| named(error.into())))
         }
         (Some("socks5" | "socks5h"), Some(proxy)) => {
             let address = format!(
@@ -84,31 +86,23 @@ fn through_proxy(config: &Config, url: &Uri) -> anyhow::Result<Builder> {
             if let Some((user, password)) = proxy.raw_auth() {
                 socks = socks.with_auth(user.to_owned(), password.to_owned());
             }
-            with_connector(config, socks, shown)
+            with_connector(config, tls, socks.map_err(|error| named(error.into())))
         }
         _ => anyhow::bail!("proxy {shown} is not supported: use http://, https:// or socks5://"),
     }
 }
 
-/// Builds kube's default layers on top of a connector. `proxy` is named in its errors.
-fn with_connector<C>(config: &Config, connector: C, proxy: String) -> anyhow::Result<Builder>
+/// Builds kube's default layers on top of a connector.
+fn with_connector<C>(config: &Config, tls: ClientConfig, connector: C) -> anyhow::Result<Builder>
 where
     C: Service<Uri, Future: Send, Error: Into<BoxError>> + Clone + Send + Sync + 'static,
     C::Response: Connection + hyper::rt::Read + hyper::rt::Write + Send + Unpin + 'static,
 {
-    let timeout = config.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
-    let connector = tower::service_fn(move |target: Uri| {
-        let (connecting, proxy) = (connector.clone().oneshot(target), proxy.clone());
-        async move {
-            let error: BoxError = match tokio::time::timeout(timeout, connecting).await {
-                Ok(Ok(stream)) => return Ok(stream),
-                Ok(Err(error)) => error.into(),
-                Err(elapsed) => elapsed.into(),
-            };
-            Err(anyhow::Error::from_boxed(error).context(format!("connecting through proxy {proxy}")))
-        }
-    });
-    let connector = config.rustls_https_connector_with_connector(connector)?;
+    let mut connector = TimeoutConnector::new(security::wrap(connector, tls, config.tls_server_name.as_deref())?);
+    connector.set_connect_timeout(config.connect_timeout);
+    connector.set_read_timeout(config.read_timeout);
+    connector.set_write_timeout(config.write_timeout);
+    connector.set_reset_reader_on_write(config.reset_reader_on_write);
     let client = hyper_util::client::legacy::Builder::new(TokioExecutor::new()).build::<_, Body>(connector);
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())

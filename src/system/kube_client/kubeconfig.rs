@@ -1,0 +1,76 @@
+//! Reads kubeconfigs as kubectl does. kube rejects or misreads some that client-go accepts.
+
+use kube::config::{Kubeconfig, KubeconfigError};
+use secrecy::ExposeSecret;
+use std::ffi::OsStr;
+use std::path::PathBuf;
+
+/// A placeholder for `proxy-url`, which keeps kube from reading `HTTPS_PROXY`.
+pub(super) const NO_PROXY_URL: &str = "/unset";
+
+/// Merges the files in `KUBECONFIG`, or reads the default file.
+pub(super) fn read(variable: Option<&OsStr>) -> Result<Kubeconfig, KubeconfigError> {
+    // Files that do not exist are skipped. If none does, kube reports the first.
+    let listed = std::env::split_paths(variable.unwrap_or_default());
+    let files: Vec<PathBuf> = listed.filter(|file| file.exists()).collect();
+    if files.is_empty() {
+        return Kubeconfig::read();
+    }
+    files.iter().try_fold(Kubeconfig::default(), |merged, file| {
+        let mut next = Kubeconfig::read_from(file)?;
+        next.current_context.take_if(|name| name.is_empty());
+        merged.merge(next)
+    })
+}
+
+/// In Go, an empty string is the same as a field that is not set.
+pub(super) fn normalize(file: &mut Kubeconfig) {
+    let drop_if_empty = |text: &mut Option<String>| drop(text.take_if(|text| text.is_empty()));
+    // kube has already made an empty path absolute, which gives the kubeconfig's directory.
+    let drop_if_no_file = |path: &mut Option<String>| {
+        path.take_if(|path| path.is_empty() || std::path::Path::new(path).is_dir());
+    };
+    for cluster in file.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
+        drop_if_no_file(&mut cluster.certificate_authority);
+        drop_if_empty(&mut cluster.certificate_authority_data);
+        drop_if_empty(&mut cluster.tls_server_name);
+        drop_if_empty(&mut cluster.proxy_url);
+        cluster.proxy_url.get_or_insert_with(|| NO_PROXY_URL.to_owned());
+        // Go's decoder ignores line breaks.
+        if let Some(data) = &mut cluster.certificate_authority_data {
+            data.retain(|letter| !letter.is_ascii_whitespace());
+        }
+    }
+    for context in file.contexts.iter_mut().filter_map(|named| named.context.as_mut()) {
+        drop_if_empty(&mut context.namespace);
+        drop_if_empty(&mut context.user);
+    }
+    for user in file.auth_infos.iter_mut().filter_map(|named| named.auth_info.as_mut()) {
+        for path in [&mut user.client_certificate, &mut user.client_key, &mut user.token_file] {
+            drop_if_no_file(path);
+        }
+        for text in [
+            &mut user.client_certificate_data,
+            &mut user.username,
+            &mut user.impersonate,
+        ] {
+            drop_if_empty(text);
+        }
+        for secret in [&mut user.client_key_data, &mut user.token, &mut user.password] {
+            secret.take_if(|secret| secret.expose_secret().is_empty());
+        }
+    }
+}
+
+/// Adds the scheme to a `server` that has none: https if there are TLS settings.
+pub(super) fn complete_server(config: &mut kube::Config) {
+    let user = &config.auth_info;
+    let uses_tls = config.root_cert.is_some()
+        || config.accept_invalid_certs
+        || user.client_certificate.is_some()
+        || user.client_certificate_data.is_some();
+    let completed = format!("{}://{}", if uses_tls { "https" } else { "http" }, config.cluster_url);
+    if let (None, Ok(url)) = (config.cluster_url.scheme(), completed.parse()) {
+        config.cluster_url = url;
+    }
+}
