@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::{IsTerminal, stderr};
 use tracing::field::Field;
 use tracing::{Event, Level};
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent};
 use tracing_subscriber::{EnvFilter, Registry};
@@ -26,8 +27,11 @@ pub fn init(cli: &Cli) {
         // Libraries log errors that the command also returns.
         _ => "quorate=info",
     };
+    let written = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default();
+    let filter = parse_filter(&written);
+    let is_ignored = filter.is_none() && !written.trim().is_empty();
     let log = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::try_from_default_env().unwrap_or_else(|_| default.into()))
+        .with_env_filter(filter.unwrap_or_else(|| default.into()))
         .with_ansi(stderr().is_terminal())
         .with_writer(stderr);
     match cli.log_format {
@@ -35,6 +39,35 @@ pub fn init(cli: &Cli) {
         LogFormat::Text if is_in_pod => log.init(),
         LogFormat::Text => log.event_format(PlainMessage).init(),
     }
+    if is_ignored {
+        tracing::warn!(
+            "RUST_LOG {written:?} is ignored: use error, warn, info, debug, trace, or a filter such as info,quorate=debug"
+        );
+    }
+}
+
+/// `EnvFilter` takes an unknown level for the name of a module, and would then log nothing.
+fn parse_filter(text: &str) -> Option<EnvFilter> {
+    let directive = |text: &str| {
+        let (target, level) = text.trim().rsplit_once('=').unwrap_or(("", text.trim()));
+        let level = match level.to_lowercase().as_str() {
+            "warning" => "warn",
+            "fatal" | "panic" | "critical" => "error",
+            _ => level,
+        };
+        let is_module = level.starts_with("quorate") || level.contains("::");
+        match target {
+            "" if is_module || level.parse::<LevelFilter>().is_ok() => Some(level.to_owned()),
+            // Beside other directives, a bare word enables a library's log.
+            "" => None,
+            _ => Some(format!("{target}={level}")),
+        }
+    };
+    let written = text.split(',').filter(|part| !part.trim().is_empty());
+    let directives: Vec<(Option<String>, &str)> = written.map(|part| (directive(part), part.trim())).collect();
+    directives.iter().find(|(known, _)| known.is_some())?;
+    let directives = directives.iter().map(|(known, word)| known.as_deref().unwrap_or(word));
+    EnvFilter::try_new(directives.collect::<Vec<_>>().join(",")).ok()
 }
 
 struct PlainMessage;
@@ -58,5 +91,17 @@ impl FormatEvent<Registry, DefaultFields> for PlainMessage {
             };
         });
         writeln!(writer, "{line}")
+    }
+}
+
+#[test]
+fn a_filter_never_turns_the_log_off_by_mistake() {
+    let level = |text| parse_filter(text).and_then(|filter| filter.max_level_hint());
+    assert_eq!(level("Warning"), Some(LevelFilter::WARN));
+    assert_eq!(level("error, quorate=warning"), Some(LevelFilter::WARN));
+    assert_eq!(level("info,hyper"), Some(LevelFilter::TRACE));
+    assert_eq!(level("off"), Some(LevelFilter::OFF));
+    for ignored in ["", "verbose", "quorate=loud"] {
+        assert_eq!(level(ignored), None, "{ignored}");
     }
 }
