@@ -10,6 +10,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Istio's ambient mode tunnels the traffic for all ports of a pod through this one.
+const HBONE_PORT: i32 = 15008;
+
 impl Render {
     /// Who may connect to members. `external_peers`: external members, whose addresses are unknown.
     pub fn network_policy(&self, external_peers: bool) -> NetworkPolicy {
@@ -67,16 +70,20 @@ impl Render {
             pod_selector: client.pod_selector.clone(),
             ip_block: None,
         }));
+        // The clients include the members and the operator.
+        let tunnel = rule(vec![port(HBONE_PORT)], Some(clients.clone()));
+        let mut ingress = vec![
+            rule(vec![port(CLIENT_PORT)], inside.then_some(clients)),
+            rule(vec![port(PEER_PORT)], (!external_peers).then_some(peers)),
+            rule(vec![port(METRICS_PORT)], None),
+        ];
+        ingress.extend(self.spec().network_policy.istio_ambient.then_some(tunnel));
         NetworkPolicy {
             metadata: self.meta(self.names.own()),
             spec: Some(NetworkPolicySpec {
                 pod_selector: Some(self.selector()),
                 policy_types: Some(vec!["Ingress".into()]),
-                ingress: Some(vec![
-                    rule(vec![port(CLIENT_PORT)], inside.then_some(clients)),
-                    rule(vec![port(PEER_PORT)], (!external_peers).then_some(peers)),
-                    rule(vec![port(METRICS_PORT)], None),
-                ]),
+                ingress: Some(ingress),
                 ..NetworkPolicySpec::default()
             }),
         }
@@ -114,14 +121,24 @@ mod tests {
     use crate::planner::Timestamp;
     use std::sync::Arc;
 
-    /// The peers that may connect to the client port. `None`: all.
-    fn clients(spec: &str) -> Option<Vec<NetworkPolicyPeer>> {
+    fn rules(spec: &str) -> Vec<NetworkPolicyIngressRule> {
         let object = EtcdCluster::new("c", serde_yaml::from_str(spec).expect("a spec"));
         let desired = convert::cluster_spec(&object, &[], Timestamp::default()).expect("is valid");
         let render = Render::new(desired, Arc::new(object), Arc::default());
-        render.network_policy(false).spec.unwrap().ingress.unwrap()[0]
-            .from
-            .clone()
+        render.network_policy(false).spec.unwrap().ingress.unwrap()
+    }
+
+    /// The peers that may connect to the client port. `None`: all.
+    fn clients(spec: &str) -> Option<Vec<NetworkPolicyPeer>> {
+        rules(spec).remove(0).from
+    }
+
+    #[test]
+    fn the_port_of_istio_is_opened_only_on_request_and_only_for_clients() {
+        let (plain, mut ambient) = (rules("{}"), rules("{networkPolicy: {istioAmbient: true}}"));
+        let tunnel = ambient.pop().unwrap();
+        assert_eq!(tunnel.ports.unwrap()[0].port, Some(IntOrString::Int(15008)));
+        assert_eq!((&tunnel.from, &ambient), (&plain[0].from, &plain));
     }
 
     fn labels(peer: &NetworkPolicyPeer) -> BTreeMap<String, String> {
