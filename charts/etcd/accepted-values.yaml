@@ -83,6 +83,94 @@ renamed:
   statefulset.replicaCount: {to: [replicaCount], default: 1}
   statefulset.updateStrategy: {to: [updateStrategy.type]}
 
+# The types of `typed` and `variables`: the kinds of YAML values that they accept, and a pattern for their text.
+types:
+  duration: {name: a duration such as 30s, kinds: [string], pattern: '^([0-9.]+(ms|s|m|h|d|w|y))+$'}
+  integer: {name: a whole number without a unit or separators, kinds: [string, float64, int64, int], pattern: '^[0-9]{1,18}$'}
+  list: {name: a list, kinds: [slice]}
+  map: {name: a map, kinds: [map]}
+  password: {name: a string in quotes, kinds: [string, float64, int64, int]}
+  retention: {name: a number or a duration such as 30m, kinds: [string, float64, int64, int], pattern: '^([0-9]+|([0-9.]+(ms|s|m|h))+)$'}
+  scalar: {name: a string or a number, kinds: [string, float64, int64, int, bool]}
+  size: {name: a size such as 8Gi, kinds: [string, float64, int64, int], pattern: '^[0-9]+([.][0-9]+)?([kMGTP]|[KMGTP]i)?$'}
+  string: {name: a string, kinds: [string]}
+  switch: {name: true or false, kinds: [string, bool], pattern: '^(?i)(true|false)$'}
+
+# Values with a type. One that is null or empty gets its default. It is an error instead if the value is `required`, because a release
+# that is upgraded with the default could lose members, data or protection.
+typed:
+  auth.client.enableAuthentication: {type: switch, default: false}
+  auth.client.secureTransport: {type: switch, default: false}
+  auth.peer.secureTransport: {type: switch}
+  auth.rbac.create: {type: switch, required: true}
+  auth.rbac.enabled: {type: switch}
+  auth.rbac.existingSecret: {type: string}
+  auth.rbac.existingSecretPasswordKey: {type: string}
+  auth.rbac.rootPassword: {type: password}
+  auth.token.enabled: {type: switch, required: true}
+  auth.token.privateKey.existingSecret: {type: string}
+  auth.token.privateKey.filename: {type: string, default: jwt-token.pem}
+  auth.token.signMethod: {type: string, default: RS256}
+  auth.token.ttl: {type: duration, default: 10m}
+  auth.token.type: {type: string, default: jwt}
+  autoCompactionRetention: {type: retention}
+  backup: {type: map}
+  cluster: {type: map}
+  clusterDomain: {type: string, default: cluster.local}
+  containerSecurityContext.enabled: {type: switch}
+  containerSecurityContext.runAsGroup: {type: integer}
+  containerSecurityContext.runAsUser: {type: integer}
+  defrag.cronjob.schedule: {type: string}
+  defrag.enabled: {type: switch}
+  extraDeploy: {type: list}
+  fullnameOverride: {type: string}
+  global.defaultStorageClass: {type: string}
+  global.imagePullSecrets: {type: list}
+  global.storageClass: {type: string}
+  image.pullPolicy: {type: string}
+  image.pullSecrets: {type: list}
+  image.repository: {type: string}
+  logLevel: {type: string, default: info}
+  metrics.enabled: {type: switch}
+  metrics.podMonitor.enabled: {type: switch}
+  metrics.podMonitor.interval: {type: duration}
+  metrics.podMonitor.namespace: {type: string}
+  metrics.podMonitor.scrapeTimeout: {type: duration}
+  metrics.prometheusRule.enabled: {type: switch}
+  metrics.prometheusRule.namespace: {type: string}
+  nameOverride: {type: string}
+  networkPolicy.enabled: {type: switch, required: true}
+  pdb.create: {type: switch, required: true}
+  persistence.ignoreRetainedVolumes: {type: switch}
+  persistence.size: {type: size, required: true}
+  persistence.storageClass: {type: string}
+  podAntiAffinityPreset: {type: string, default: soft}
+  podSecurityContext.enabled: {type: switch}
+  podSecurityContext.fsGroup: {type: integer}
+  priorityClassName: {type: string}
+  quorate.enabled: {type: switch, required: true}
+  quorate.watchReleaseNamespace: {type: switch, required: true}
+  readiness: {type: map}
+  readiness.enabled: {type: switch, default: true}
+  readiness.image: {type: string}
+  replicaCount: {type: integer, required: true}
+  runtimeClassName: {type: string}
+  service.type: {type: string, default: ClusterIP}
+  startFromSnapshot.enabled: {type: switch}
+  startFromSnapshot.existingClaim: {type: string}
+  startFromSnapshot.snapshotFilename: {type: string}
+  terminationGracePeriodSeconds: {type: integer}
+
+# The types of the variables in extraEnvVars that the chart converts.
+variables:
+  auto-compaction-retention: retention
+  election-timeout: integer
+  heartbeat-interval: integer
+  max-concurrent-streams: integer
+  max-request-bytes: size
+  quota-backend-bytes: size
+  snapshot-count: integer
+
 # Values that may contain templates, or be a string that expands to YAML, with their types. `strings` is a map of strings.
 templated:
   affinity: map

@@ -12,7 +12,7 @@
 {{- define "quorate.etcd.spec" -}}
 {{- $values := .Values }}
 {{- $global := $values.global | default dict -}}
-replicas: {{ int $values.replicaCount }}
+replicas: {{ $values.replicaCount }}
 {{- if ne $values.clusterDomain "cluster.local" }}
 clusterDomain: {{ $values.clusterDomain | quote }}
 {{- end }}
@@ -26,12 +26,12 @@ imagePullSecrets:
 {{- end }}
 {{- end }}
 storage:
-  size: {{ include "quorate.etcd.text" $values.persistence.size | quote }}
-  {{- with coalesce $values.persistence.storageClass $global.defaultStorageClass $global.storageClass }}
+  size: {{ $values.persistence.size | quote }}
+  {{- with include "quorate.etcd.storageClass" . }}
   storageClassName: {{ . | quote }}
   {{- end }}
 {{- if $values.auth.client.secureTransport }}
-tls: {client: {clientCertAuth: {{ not (not $values.auth.client.enableAuthentication) }}}}
+tls: {client: {clientCertAuth: {{ $values.auth.client.enableAuthentication }}}}
 {{- else }}
 tls: {insecure: true}
 {{- end }}
@@ -55,7 +55,7 @@ service:
     {{- with $values.commonLabels }}
     labels: {{ toJson . }}
     {{- end }}
-podDisruptionBudget: {enabled: {{ not (not $values.pdb.create) }}}
+podDisruptionBudget: {enabled: {{ $values.pdb.create }}}
 {{- if $values.networkPolicy.enabled }}
 networkPolicy: {enabled: true, clientSelectors: [{namespaceSelector: {}}]}
 {{- else }}
@@ -77,6 +77,19 @@ bootstrap:
 {{- else if and (dig "schedule" "" ($values.backup | default dict)) (not (hasKey ($values.cluster | default dict) "bootstrap")) }}
 bootstrap:
   restore: {backupRef: {name: {{ include "quorate.etcd.name" . | quote }}}, optional: true}
+{{- end }}
+{{- end }}
+
+{{- /* A cluster's class cannot change, so this order must stay, although Bitnami's chart prefers global.storageClass. */ -}}
+{{- define "quorate.etcd.storageClass" -}}
+{{ coalesce .Values.persistence.storageClass .Values.global.defaultStorageClass .Values.global.storageClass "" | default "" }}
+{{- end }}
+
+{{- define "quorate.etcd.storageClassWarning" -}}
+{{- $used := include "quorate.etcd.storageClass" . }}
+{{- $other := .Values.global.storageClass }}
+{{- if and $other (ne $other $used) (not (dig "storage" "storageClassName" "" (.Values.cluster | default dict))) -}}
+WARNING: the volumes use the storage class {{ $used }}. Bitnami's chart would use {{ $other }} from global.storageClass. To use that in a new release, set it in persistence.storageClass.
 {{- end }}
 {{- end }}
 
@@ -104,10 +117,18 @@ token:
   "auto-compaction-mode" .Values.autoCompactionMode
   "auto-compaction-retention" (include "quorate.etcd.text" .Values.autoCompactionRetention) }}
 {{- range .Values.extraEnvVars }}
+  {{- if not (and (kindIs "map" .) (kindIs "string" .name)) }}{{ fail "extraEnvVars: each entry must have a name and a value" }}{{ end }}
   {{- if or (not (hasPrefix "ETCD_" .name)) .valueFrom }}
     {{- fail (printf "extraEnvVars: %s is not supported: members take only ETCD_* variables with a value" .name) }}
   {{- end }}
-  {{- $_ := set $settings (trimPrefix "ETCD_" .name | lower | replace "_" "-") (include "quorate.etcd.text" .value) }}
+  {{- $flag := trimPrefix "ETCD_" .name | lower | replace "_" "-" }}
+  {{- $text := include "quorate.etcd.text" .value }}
+  {{- $type := get $.Accepted.types (get $.Accepted.variables $flag | default "scalar") }}
+  {{- if and $text (not (and (has (kindOf .value) $type.kinds) (regexMatch ($type.pattern | default "") $text))) }}
+    {{- fail (printf "extraEnvVars: %s must be %s" .name $type.name) }}
+  {{- end }}
+  {{- /* etcd ignores a variable that is empty. */}}
+  {{- if $text }}{{ $_ := set $settings $flag $text }}{{ else }}{{ $_ := unset $settings $flag }}{{ end }}
 {{- end }}
 {{- $mode := get $settings "auto-compaction-mode" | default "periodic" }}
 {{- $retention := get $settings "auto-compaction-retention" }}
@@ -123,7 +144,7 @@ token:
 {{- $args := dict }}
 {{- range $flag, $value := omit $settings "auto-compaction-mode" "auto-compaction-retention" }}
   {{- if hasKey $texts $flag }}{{ $_ := set $options (get $texts $flag) $value }}
-  {{- else if hasKey $numbers $flag }}{{ $_ := set $options (get $numbers $flag) (int64 $value) }}
+  {{- else if hasKey $numbers $flag }}{{ $_ := set $options (get $numbers $flag) (atoi $value) }}
   {{- else if hasKey $milliseconds $flag }}{{ $_ := set $options (get $milliseconds $flag) (print $value "ms") }}
   {{- else if has $flag $flags }}{{ $_ := set $args $flag $value }}
   {{- else }}
@@ -151,11 +172,11 @@ extraArgs: {{ toJson . }}
 {{- end }}
 {{- $spec := pick $values "nodeSelector" "tolerations" "topologySpreadConstraints" "priorityClassName" "runtimeClassName" }}
 {{- $_ := set $spec "affinity" $affinity }}
-{{- $_ = set $spec "terminationGracePeriodSeconds" (int $values.terminationGracePeriodSeconds) }}
+{{- $_ = set $spec "terminationGracePeriodSeconds" $values.terminationGracePeriodSeconds }}
 {{- $_ = set $spec "securityContext" (include "quorate.etcd.securityContext" . | fromYaml) }}
 {{- range $section, $fields := dict "metadata" (dict "labels" $labels "annotations" $annotations) "spec" $spec }}
   {{- $set := dict }}
-  {{- range $field, $value := $fields }}{{ if $value }}{{ $_ := set $set $field $value }}{{ end }}{{ end }}
+  {{- range $field, $value := $fields }}{{ if or $value (kindIs "int" $value) }}{{ $_ := set $set $field $value }}{{ end }}{{ end }}
   {{- with $set }}
 {{ $section }}: {{ toJson . }}
   {{- end }}

@@ -4,9 +4,7 @@
 {{- $state := dict "accepted" $accepted "free" (concat $accepted.used $accepted.ignored) "problems" list }}
 {{- include "quorate.etcd.validateSection" (dict "state" $state "prefix" "" "values" (omit .Values "Chart")) }}
 {{- $problems := concat $state.problems (include "quorate.etcd.otherProblems" . | splitList "\n" | compact) }}
-{{- if $problems }}
-{{- fail (printf "\nThe etcd chart cannot honour these values:\n- %s" (join "\n- " $problems)) }}
-{{- end }}
+{{- include "quorate.etcd.failWith" $problems }}
 {{- end }}
 
 {{- /* Checks a map of values against accepted-values.yaml, and adds to state.problems. It never prints a value that may be secret. */ -}}
@@ -71,8 +69,8 @@ auth.peer.secureTransport needs auth.client.secureTransport: TLS applies to both
 {{- if and $values.auth.client.enableAuthentication (not $values.auth.client.secureTransport) }}
 auth.client.enableAuthentication needs auth.client.secureTransport: set both
 {{- end }}
-{{- if eq (toString $values.persistence.storageClass) "-" }}
-persistence.storageClass cannot be "-": name a storage class, because members get new volumes when they are replaced
+{{- if eq (include "quorate.etcd.storageClass" .) "-" }}
+persistence.storageClass and its global defaults cannot be "-": name a storage class, because members get new volumes when they are replaced
 {{- end }}
 {{- if and (not (hasKey ($values.cluster | default dict) "bootstrap")) (not (dig "startFromSnapshot" "enabled" false $values)) }}
   {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}

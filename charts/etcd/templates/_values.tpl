@@ -1,12 +1,13 @@
 {{- /*
-Replaces .Values with a normalized copy, in which old names are translated, templates are expanded, and labels are strings. Every template
-file includes it first. A parent chart still sees the original values.
+Replaces .Values with a normalized copy, in which old names are translated, values have their types, templates are expanded, and labels
+are strings. Every template file includes it first. A parent chart still sees the original values.
 */ -}}
 {{- define "quorate.etcd.normalize" -}}
 {{- if not (hasKey . "Accepted") }}
   {{- $_ := set . "Accepted" (.Files.Get "accepted-values.yaml" | fromYaml) }}
   {{- $_ = set . "Values" (deepCopy .Values.AsMap) }}
   {{- include "quorate.etcd.translateNames" . }}
+  {{- include "quorate.etcd.convertTypes" . }}
   {{- /* This annotation refers to the port of Bitnami's container. */}}
   {{- if kindIs "map" .Values.metrics.podAnnotations }}{{ $_ = unset .Values.metrics.podAnnotations "prometheus.io/port" }}{{ end }}
   {{- if not .Values.pdb.create }}{{ $_ = unset (unset .Values.pdb "minAvailable") "maxUnavailable" }}{{ end }}

@@ -6,6 +6,9 @@
 {{- if and .Values.quorate.enabled .Values.quorate.leaderElection }}
   {{- $_ := set $annotations "quorate.dev/operator-lease" (include "quorate.name" .Subcharts.quorate) }}
 {{- end }}
+{{- with include "quorate.etcd.storageClassWarning" . }}
+# {{ . }}
+{{- end }}
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata: {{- include "quorate.etcd.metadata" (dict "root" . "name" $name "annotations" $annotations) | nindent 2 }}

@@ -32,5 +32,6 @@ metadata: {{- include "quorate.etcd.metadata" (dict "root" . "name" $name "names
 spec:
   groups:
   - name: {{ $name }}
-    rules: {{- tpl (kindIs "string" $rule.rules | ternary $rule.rules (toYaml $rule.rules)) . | nindent 4 }}
+    {{- if not (has (kindOf $rule.rules) (list "slice" "string" "invalid")) }}{{ fail "metrics.prometheusRule.rules must be a list" }}{{ end }}
+    rules: {{- tpl (kindIs "string" $rule.rules | ternary ($rule.rules | default "[]") (toYaml ($rule.rules | default list))) . | nindent 4 }}
 {{- end }}

@@ -1,7 +1,6 @@
 {{- include "quorate.etcd.normalize" . }}
-{{- /* With --reuse-values, an upgrade from an earlier chart has no such section. */}}
-{{- $readiness := .Values.readiness | default dict }}
-{{- if and (dig "enabled" true $readiness) (or .Values.quorate.enabled $readiness.image) }}
+{{- $readiness := .Values.readiness }}
+{{- if and $readiness.enabled (or .Values.quorate.enabled $readiness.image) }}
 {{- $cluster := include "quorate.etcd.name" . }}
 {{- $name := printf "%s-readiness" $cluster }}
 {{- $labels := dict "app.kubernetes.io/name" "etcd-readiness" "app.kubernetes.io/instance" $cluster }}

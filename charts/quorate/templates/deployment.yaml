@@ -27,7 +27,7 @@ spec:
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
+      priorityClassName: {{ . | quote }}
       {{- end }}
       terminationGracePeriodSeconds: 30
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
@@ -50,7 +50,7 @@ spec:
         {{- /* With --reuse-values, an upgrade from an earlier chart has no such value. */}}
         {{- if hasKey .Values "maxConcurrentBackups" }}
         - name: QUORATE_MAX_CONCURRENT_BACKUPS
-          value: {{ .Values.maxConcurrentBackups | quote }}
+          value: {{ .Values.maxConcurrentBackups | int | quote }}
         {{- end }}
         {{- if hasKey .Values "updateSoakSeconds" }}
         - name: QUORATE_UPDATE_SOAK_SECONDS
@@ -64,9 +64,9 @@ spec:
         - name: QUORATE_NAMESPACES
           value: {{ join "," . | quote }}
         {{- end }}
-        {{- if .Values.statusPage.enabled }}
+        {{- if (.Values.statusPage).enabled }}
         - name: QUORATE_STATUS_PAGE_PORT
-          value: {{ .Values.statusPage.port | quote }}
+          value: {{ .Values.statusPage.port | default 8082 | quote }}
         {{- end }}
         {{- with .Values.clientNamespaces }}
         - name: QUORATE_CLIENT_NAMESPACES

@@ -1,5 +1,5 @@
 {{- $watched := include "quorate.watchNamespaces" . | fromJsonArray -}}
-{{- if .Values.podMonitor.enabled }}
+{{- if (.Values.podMonitor).enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -12,11 +12,11 @@ spec:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
   podMetricsEndpoints:
   - port: metrics
-    interval: {{ .Values.podMonitor.interval }}
+    interval: {{ .Values.podMonitor.interval | default "30s" }}
     # The operator says itself which object a series speaks of.
     honorLabels: true
 {{- end }}
-{{- if .Values.memberPodMonitor.enabled }}
+{{- if (.Values.memberPodMonitor).enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -36,7 +36,7 @@ spec:
     matchLabels: {quorate.dev/role: member}
   podMetricsEndpoints:
   - port: http-metrics
-    interval: {{ .Values.memberPodMonitor.interval }}
+    interval: {{ .Values.memberPodMonitor.interval | default "30s" }}
     relabelings:
     - sourceLabels: [__meta_kubernetes_pod_label_quorate_dev_cluster]
       targetLabel: etcd_cluster

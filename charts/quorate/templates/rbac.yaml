@@ -43,7 +43,7 @@ rules:
 {{ .Files.Get "rules/cluster.yaml" }}
 {{- if not $watched }}
 {{ .Files.Get "rules/managed.yaml" }}
-{{- if .Values.statusPage.enabled }}
+{{- if (.Values.statusPage).enabled }}
 {{ .Files.Get "rules/status-page.yaml" }}
 {{- end }}
 {{- else if has "*" .Values.clientNamespaces }}
@@ -67,7 +67,7 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 rules:
 {{ $.Files.Get "rules/managed.yaml" }}
-{{- if $.Values.statusPage.enabled }}
+{{- if ($.Values.statusPage).enabled }}
 {{ $.Files.Get "rules/status-page.yaml" }}
 {{- end }}
 ---
@@ -81,7 +81,7 @@ roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-{{
 subjects: [{{ toJson $subject }}]
 {{- end }}
 {{- if and $watched (not (has "*" .Values.clientNamespaces)) }}
-{{- range without .Values.clientNamespaces $watched }}
+{{- range without (.Values.clientNamespaces | default list) $watched }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
