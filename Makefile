@@ -15,10 +15,10 @@ FIRST_SEED = $(or $(SEED),$(shell date +%s))
 
 # The main job: install, create, lose a volume, scale, lose quorum, back up continuously to S3, restore.
 KUBE_SHORT = install quick-start volume-deleted scale acknowledged quorum-lost continuous rbac
-SUITES ?= ci simulate-operator simulate-accidents schema-edits mutants fuzz powercuts e2e-local e2e-stores e2e-kube e2e-gitops e2e-kubernetes-store e2e-dockerfile \
-  e2e-install life life-kube life-model overload chaos bad-days conformance
+SUITES ?= ci simulate-operator simulate-accidents schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
+  e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model overload chaos bad-days conformance
 
-.PHONY: ci test-all list-suites schema-edits e2e-dockerfile e2e-install \
+.PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
   help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model overload chaos bad-days bench bench-size large conformance
 
@@ -105,6 +105,17 @@ e2e-local: release tools ## run the functional suites that need only local proce
 	$(E2E) rotation
 	$(E2E) bad-input
 	$(E2E) chaos --kills 10 --stalls 3 --blackouts 3
+
+store-contract: ## test the contract of stores on versitygw, MinIO, SeaweedFS and two emulators (needs micromamba, Node.js and curl)
+	e2e/tools/build.sh $(TOOLS) s3 stores clouds
+	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) cargo test --test store_contract -- --include-ignored
+
+chart-values: ## render both charts with every mistyped value
+	e2e/tools/build.sh $(TOOLS) helm
+	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) CASES=100000 cargo test --test chart_values -- --ignored
+
+plugin-only: ## lint the binary without the local runtime, as it is released for macOS
+	cargo clippy -p quorate --no-default-features -- -D warnings
 
 e2e-stores: release ## back up to and restore from S3, Azure and Google servers of others (needs Node.js and curl)
 	e2e/tools/build.sh $(TOOLS) s3 clouds

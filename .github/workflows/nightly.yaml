@@ -21,6 +21,10 @@ jobs:
       matrix: {suite: "${{ fromJSON(needs.list.outputs.suites) }}"}
     steps:
     - uses: actions/checkout@v7
+    - uses: ./.github/actions/rust
+    # MinIO and SeaweedFS come from conda-forge.
+    - uses: mamba-org/setup-micromamba@v2
+      if: matrix.suite == 'store-contract'
     - uses: actions/setup-go@v7
       with: {go-version: stable, cache: false}
     - run: sudo env "PATH=$PATH" "HOME=$HOME" make test-all SUITES=${{ matrix.suite }}

@@ -18,6 +18,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     steps:
     - uses: actions/checkout@v7
+    - uses: ./.github/actions/rust
     - uses: azure/setup-helm@v5
     - name: The tag is the version of the workspace
       run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
@@ -33,6 +34,7 @@ jobs:
     runs-on: macos-15
     steps:
     - uses: actions/checkout@v7
+    - uses: ./.github/actions/rust
     - run: release/plugin.sh files ${{ matrix.arch }}
     - name: The plugin starts
       if: matrix.arch == 'arm64'
