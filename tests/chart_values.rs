@@ -170,6 +170,13 @@ impl Case<'_> {
     fn check(&self) -> Result<(), String> {
         let objects = match self.chart.render(self.path, Some(&self.typed)) {
             Err(error) if self.is_named_in(&error) => return Ok(()),
+            // What the value means may need another value.
+            Err(error)
+                if let Expected::Like(Some(meant)) = &self.expected
+                    && self.chart.render(self.path, Some(meant)).as_ref() == Err(&error) =>
+            {
+                return Ok(());
+            }
             Err(error) => return Err(format!("the error does not name it: {error}")),
             Ok(objects) => objects,
         };
@@ -213,6 +220,9 @@ fn mistyped_values_give_the_default_their_meaning_or_a_named_error() {
     let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let (seed, count) = (setting("SEED", 1), setting("CASES", 60));
     let charts = [etcd_chart(), operator_chart()];
+    for chart in &charts {
+        chart.render("global", None).expect("the base of the cases renders");
+    }
     let mut cases: Vec<Case<'_>> = charts.iter().flat_map(Chart::cases).collect();
     cases.shuffle(&mut StdRng::seed_from_u64(seed));
     cases.truncate(count as usize);

@@ -59,6 +59,8 @@ are strings. Every template file includes it first. A parent chart still sees th
     {{- end }}
     {{- if eq $type "strings" }}{{ include "quorate.etcd.stringify" $parsed.value }}{{ end }}
     {{- $_ := set $place.section $place.key $parsed.value }}
+  {{- else }}
+    {{- $_ := unset $place.section $place.key }}
   {{- end }}
 {{- end }}
 {{- end }}

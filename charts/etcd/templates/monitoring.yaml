@@ -33,5 +33,5 @@ spec:
   groups:
   - name: {{ $name }}
     {{- if not (has (kindOf $rule.rules) (list "slice" "string" "invalid")) }}{{ fail "metrics.prometheusRule.rules must be a list" }}{{ end }}
-    rules: {{- tpl (kindIs "string" $rule.rules | ternary ($rule.rules | default "[]") (toYaml ($rule.rules | default list))) . | nindent 4 }}
+    rules: {{- tpl (kindIs "string" $rule.rules | ternary ($rule.rules | default "[]") (toYaml ($rule.rules | default list))) . | nindent 6 }}
 {{- end }}

@@ -44,7 +44,7 @@ spec:
         - name: QUORATE_ETCD_REPOSITORY
           value: {{ .Values.etcdRepository | quote }}
         - name: QUORATE_CLUSTER_DOMAIN
-          value: {{ .Values.clusterDomain | quote }}
+          value: {{ .Values.clusterDomain | default "" | quote }}
         - name: QUORATE_RESYNC_SECONDS
           value: {{ .Values.resyncSeconds | quote }}
         {{- /* With --reuse-values, an upgrade from an earlier chart has no such value. */}}
