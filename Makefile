@@ -16,11 +16,11 @@ FIRST_SEED = $(or $(SEED),$(shell date +%s))
 # The main job: install, create, lose a volume, scale, lose quorum, back up continuously to S3, restore.
 KUBE_SHORT = install quick-start volume-deleted scale acknowledged quorum-lost continuous rbac
 SUITES ?= ci simulate-operator simulate-accidents schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
-  e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model overload chaos bad-days conformance
+  e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days conformance
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
   help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-fleet simulate-upgrade mutants fuzz powercuts \
-  e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model overload chaos bad-days bench bench-size large conformance
+  e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days bench bench-size large conformance
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:[^#]*## /\t/' | expand -t 24
@@ -151,6 +151,9 @@ life: release ## take clusters through random losses, rollbacks and drills, and 
 life-kube: kube-tools test-images ## the same on a local three-node Kubernetes (needs root; LIVES=5, SEED=)
 	$(KUBE) kube --images target/test-images --seed $(FIRST_SEED) --seeds $(or $(LIVES),5) life
 
+soak: kube-tools test-images ## run three clusters under checked clients and random accidents on a local Kubernetes (needs root; MINUTES=60, SEED=)
+	$(KUBE) kube --images target/test-images --seed $(FIRST_SEED) --minutes $(or $(MINUTES),60) soak
+
 life-model: ## the same with simulated members and stores (SEEDS=2000, SEED=)
 	QUORATE_SEED=$(FIRST_SEED) QUORATE_SEEDS=$(SEEDS) cargo test --profile explore --test life -- --nocapture every_life
 
@@ -165,9 +168,9 @@ bad-days: release ## count what clients notice on etcd and on our server when di
 	$(E2E) bad-days
 
 bench: ## benchmark etcd and our server in turn, fully optimised
-	e2e/tools/build.sh $(TOOLS) etcd benchmark
+	e2e/tools/build.sh $(TOOLS) etcd benchmark kube newest
 	cargo build --profile dist -p quorate -p quorate-server -p e2e --bins
-	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench
+	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) QUORATE_KUBE_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench
 
 bench-size: ## lists, watchers, defragmentation, restarts and new members with 2 GiB, etcd and our server in turn
 	e2e/tools/build.sh $(TOOLS) etcd

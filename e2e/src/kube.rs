@@ -47,6 +47,7 @@ mod rollout;
 mod s3;
 mod scale;
 mod second_failure;
+mod soak;
 mod stateful_set;
 mod tenants;
 mod undelete;
@@ -84,6 +85,9 @@ pub struct Options {
     /// Kill the operator during each repetition
     #[arg(long)]
     kill_operator: bool,
+    /// Duration of the accidents of the case soak, which also takes --seed
+    #[arg(long, default_value_t = 10)]
+    minutes: u64,
     /// Comma-separated cases to leave out
     #[arg(long, value_enum, value_delimiter = ',')]
     without: Vec<Case>,
@@ -234,6 +238,8 @@ enum Case {
     Rebuild,
     /// The random lives of the suite `life`
     Life,
+    /// Three clusters serve checked clients during random accidents, and are restored. Runs only if it is named
+    Soak,
     /// A cluster is deleted under load, and the volume that its successor offers has every acknowledged write
     RetainedVolumes,
     /// A namespace of this Kubernetes is deleted, its history compacted, and one command brings it back
@@ -268,6 +274,7 @@ struct Suite {
     times: usize,
     kill_operator: bool,
     lives: crate::life::Lives,
+    soak_duration: Duration,
 }
 
 impl Suite {
@@ -370,6 +377,7 @@ impl Suite {
             Case::Continuous => continuous::restores(k8s).await,
             Case::Rebuild => rebuild::same_manifests(k8s).await,
             Case::Life => crate::life::run(k8s, &self.lives).await,
+            Case::Soak => soak::run(k8s, self.lives.seed, self.soak_duration).await,
             Case::RetainedVolumes => rebuild::retained_volumes(k8s).await,
             Case::Upgrade => upgrade::default_images(k8s).await,
             Case::Undelete => undelete::namespace(k8s).await,
@@ -473,6 +481,7 @@ pub async fn suite(options: &Options) -> anyhow::Result<bool> {
     if options.kill_operator {
         arguments.push("--kill-operator".to_owned());
     }
+    arguments.push(format!("--minutes={}", options.minutes));
     arguments.extend(options.lives.arguments());
     arguments.extend(options.selected_cases().map(case_name));
     let passed = k8s.run_inside(&arguments).await;
@@ -497,8 +506,8 @@ impl Options {
         };
         let cases = Case::value_variants().iter().copied();
         cases.filter(move |case| {
-            let is_default =
-                self.cases.is_empty() && !matches!(case, Case::Gitops | Case::NodeUpgrade | Case::ManyAtRest);
+            let is_default = self.cases.is_empty()
+                && !matches!(case, Case::Gitops | Case::NodeUpgrade | Case::Soak | Case::ManyAtRest);
             (is_default || self.cases.contains(case) || is_required(case)) && !self.without.contains(case)
         })
     }
@@ -549,6 +558,7 @@ async fn run_inside(k8s: Kubernetes, options: &Options) -> anyhow::Result<bool> 
         times: options.times,
         kill_operator: options.kill_operator,
         lives: options.lives.clone(),
+        soak_duration: Duration::from_secs(options.minutes.saturating_mul(60)),
     };
     let cases: Vec<Case> = options.selected_cases().collect();
     let mut rows = Vec::new();

@@ -27,7 +27,7 @@ use steps::{Life, Step};
 pub struct Lives {
     /// The first seed
     #[arg(long, default_value_t = 1)]
-    seed: u64,
+    pub seed: u64,
     /// The number of lives
     #[arg(long, default_value_t = 2)]
     seeds: u64,

@@ -233,6 +233,13 @@ impl Drop for Load {
 }
 
 impl Summary {
+    pub fn acknowledged_revisions(&self) -> impl Iterator<Item = i64> {
+        self.attempts.iter().filter_map(|attempt| match attempt.outcome {
+            Outcome::Acked(revision) => Some(revision),
+            Outcome::Unknown => None,
+        })
+    }
+
     /// Compares the writes with the cluster's history.
     pub async fn history_report(&self, access: &Access) -> anyhow::Result<HistoryReport> {
         let (history, compacted) = access.history(&self.prefix).await?;

@@ -29,7 +29,7 @@ impl Platform for Kubernetes {
 }
 
 /// The process of a member. Its name has random parts, so no other process has this argument.
-fn process(member: &str) -> anyhow::Result<Pid> {
+pub(super) fn process(member: &str) -> anyhow::Result<Pid> {
     let argument = format!("--name={member}");
     let has_argument = |pid: &i32| {
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();

@@ -1,0 +1,161 @@
+//! Several clusters serve checked clients and record a continuous backup, while rounds of random accidents happen.
+//!
+//! Invariants:
+//! 1. After the causes of a round have ended, every cluster becomes `Ready` without help.
+//! 2. A round destroys at most one copy of a cluster's data, so no acknowledged write may be lost.
+
+mod accidents;
+mod clients;
+
+use super::backup::delete_all_members;
+use super::cluster::Cluster;
+use super::continuous::{start_recording, wait_for_archive};
+use super::kubernetes::Kubernetes;
+use super::operator;
+use super::s3::S3Server;
+use crate::harness::load::Summary;
+use crate::harness::process::own_memory_mib;
+use crate::harness::report::summarize;
+use accidents::Round;
+use anyhow::{Context, ensure};
+use clients::Clients;
+use futures_util::future::try_join_all;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use std::time::{Duration, Instant};
+
+const CLUSTERS: usize = 3;
+const HEAL_TIMEOUT: Duration = Duration::from_secs(600);
+const MANIFEST: &str = "apiVersion: quorate.dev/v1alpha1
+kind: EtcdCluster
+metadata: {name: db}
+spec:
+  replicas: 3
+  recovery: {fromBackup: Automatic}
+  repair: {after: 60s}
+  resources: {requests: {cpu: 20m, memory: 64Mi}}
+  updateStrategy: {minReadySeconds: 2}
+";
+/// Of one cluster: its members, and as many retained volumes.
+const VOLUMES_MAX: usize = 6;
+
+pub async fn run(k8s: &Kubernetes, seed: u64, duration: Duration) -> anyhow::Result<String> {
+    let s3 = S3Server::start(k8s).await?;
+    let clusters = try_join_all((1..=CLUSTERS).map(|number| create(k8s, &s3, number))).await?;
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut writes: Vec<Vec<Summary>> = clusters.iter().map(|_| Vec::new()).collect();
+    let (mut heal_times, mut downtime) = (Vec::new(), Duration::ZERO);
+    let start = Instant::now();
+    while start.elapsed() < duration {
+        let number = heal_times.len() + 1;
+        let prefix = format!("soak/{number}/");
+        let clients = try_join_all(clusters.iter().map(|cluster| Clients::start(cluster, &prefix))).await?;
+        let round = Round::choose(&mut random, clusters.len());
+        println!("    round {number} of seed {seed}: {round}");
+        round.happen(&clusters).await?;
+        let ended = Instant::now();
+        try_join_all(clusters.iter().map(wait_ready)).await?;
+        heal_times.push(ended.elapsed());
+        let mut round_downtime = Duration::ZERO;
+        for (clients, writes) in clients.into_iter().zip(&mut writes) {
+            let outcome = clients.check().await?;
+            round_downtime += outcome.downtime;
+            writes.push(outcome.writes);
+        }
+        downtime += round_downtime;
+        println!(
+            "      healed in {:.0?}; {round_downtime:.0?} without quorum; {}",
+            ended.elapsed(),
+            footprint(&clusters).await?
+        );
+    }
+    let footprint = footprint(&clusters).await?;
+    try_join_all(
+        clusters
+            .iter()
+            .zip(&writes)
+            .map(|(cluster, writes)| restore(cluster, writes)),
+    )
+    .await?;
+    for cluster in &clusters {
+        k8s.delete_namespace(&cluster.namespace).await?;
+    }
+    s3.stop().await?;
+    let acknowledged = writes
+        .iter()
+        .flatten()
+        .flat_map(Summary::acknowledged_revisions)
+        .count();
+    Ok(format!(
+        "0 of {acknowledged} acknowledged writes lost; {downtime:.0?} without quorum in {CLUSTERS} clusters; time to heal: {}; \
+         at the end: {footprint}",
+        summarize(&heal_times)
+    ))
+}
+
+async fn create(k8s: &Kubernetes, s3: &S3Server, number: usize) -> anyhow::Result<Cluster> {
+    let cluster = Cluster::create(k8s, &format!("e2e-soak-{number}"), "db", MANIFEST, 3).await?;
+    start_recording(&cluster, s3).await?;
+    Ok(cluster)
+}
+
+async fn wait_ready(cluster: &Cluster) -> anyhow::Result<()> {
+    let is_ready = || async {
+        cluster.wait_settled(3, Duration::ZERO).await?;
+        let object = cluster.object().await?;
+        let is_ready = Cluster::condition(&object, "Ready").as_deref() == Some("True");
+        ensure!(is_ready, "{}", object["status"]["problem"]);
+        Ok(())
+    };
+    let description = format!("{} heals", cluster.namespace);
+    cluster.k8s.wait_until(HEAL_TIMEOUT, &description, is_ready).await
+}
+
+/// Describes what must not grow from round to round.
+async fn footprint(clusters: &[Cluster]) -> anyhow::Result<String> {
+    let (mut objects, mut volumes, mut member_memory) = (0, 0, 0.0_f64);
+    for cluster in clusters {
+        let kinds = "pods,pvc,secrets,configmaps,services,pdb,etcdbackups";
+        let all = cluster.k8s.list(&["-n", &cluster.namespace, kinds]).await?;
+        let is_volume = |object: &&serde_json::Value| {
+            object["kind"] == "PersistentVolumeClaim" && object["metadata"]["deletionTimestamp"].is_null()
+        };
+        let claims = all.iter().filter(is_volume).count();
+        // The surplus is deleted just after the cluster has healed.
+        ensure!(claims <= 2 * VOLUMES_MAX, "{} has {claims} volumes", cluster.namespace);
+        objects += all.len();
+        volumes += claims;
+        for pod in cluster.pods().await? {
+            let pid = super::life::process(&pod.name).ok();
+            let memory = pid.and_then(|pid| own_memory_mib(pid.as_raw()));
+            member_memory = member_memory.max(memory.unwrap_or_default());
+        }
+    }
+    let operator_memory = own_memory_mib(operator::pid()?).context("the operator has exited")?;
+    Ok(format!(
+        "operator {operator_memory:.0} MiB, largest member {member_memory:.0} MiB, {objects} objects with {volumes} volumes"
+    ))
+}
+
+/// Destroys all volumes once everything is archived, and compares the restored data with the writes.
+async fn restore(cluster: &Cluster, writes: &[Summary]) -> anyhow::Result<()> {
+    let access = cluster.access().await?;
+    wait_for_archive(cluster, access.revision().await?).await?;
+    let before = cluster.object().await?["status"]["clusterID"].take();
+    delete_all_members(cluster).await?;
+    let is_recovered = || async {
+        let status = cluster.object().await?["status"].take();
+        ensure!(status["clusterID"] != before, "{}", status["problem"]);
+        Ok(())
+    };
+    cluster
+        .k8s
+        .wait_until(HEAL_TIMEOUT, "the cluster is restored", is_recovered)
+        .await?;
+    wait_ready(cluster).await?;
+    for round in writes {
+        let result = round.check_latest_values(&access).await;
+        result.with_context(|| format!("after the restore of {}", cluster.namespace))?;
+    }
+    Ok(())
+}
