@@ -95,6 +95,7 @@ async fn serve(objects: Objects) -> (StoreLocation, Arc<AtomicUsize>) {
         allow_http: true,
         ca_pem: None,
         credentials: static_credentials("access", "secret", None),
+        credentials_origin: "the test",
         sse: None,
         kms_key_id: None,
         refuse_node_addresses: false,
