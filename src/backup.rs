@@ -28,6 +28,7 @@ pub mod mounts;
 mod pack;
 pub mod pod;
 mod probe;
+mod progress;
 pub mod restore;
 pub mod run;
 pub mod s3;

@@ -7,12 +7,10 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
-use futures_util::StreamExt;
 use tokio::fs;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio_util::io::StreamReader;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
+use super::progress::Watched;
 use super::store::{CLEANUP_TIMEOUT, Error, Reader, STALL_TIMEOUT, Stalled, in_time};
 
 const CHUNK: usize = 256 * 1024;
@@ -120,16 +118,11 @@ async fn publish(partial: &Path, path: &Path) -> io::Result<()> {
 
 pub async fn read(root: &Path, key: &str) -> Result<Option<Reader>, Error> {
     let path = locate(root, key)?;
-    let next_chunk = |mut file: fs::File| async move {
-        let mut chunk = BytesMut::with_capacity(CHUNK);
-        let length = step(file.read_buf(&mut chunk)).await?;
-        Ok::<_, io::Error>((length > 0).then(|| (chunk.freeze(), file)))
-    };
     match step(fs::File::open(&path)).await {
-        Ok(file) => {
-            let chunks = futures_util::stream::try_unfold(file, next_chunk);
-            Ok(Some(Box::pin(StreamReader::new(chunks.fuse()))))
-        }
+        Ok(file) => Ok(Some(Box::pin(BufReader::with_capacity(
+            CHUNK,
+            Watched::new(file, STALL_TIMEOUT),
+        )))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(failed("reading", &path, error)),
     }

@@ -1,8 +1,7 @@
 //! The HTTP client of all stores and of their credential providers.
 //!
 //! ```text
-//! connect   addresses, proxies and TLS       progress   ends connections that stall       trust   the trusted CAs
-//! sdk       the adapter for the AWS SDK
+//! connect   addresses, proxies and TLS       trust   the trusted CAs       sdk   the adapter for the AWS SDK
 //! ```
 //! Invariants:
 //! - Certificates are verified as Go verifies them.
@@ -10,7 +9,6 @@
 //! - A stalled request is not retried, so that a job reports it within two minutes.
 
 mod connect;
-mod progress;
 pub(super) mod sdk;
 mod trust;
 

@@ -3,8 +3,8 @@
 //! Invariant: if node addresses are refused, the check applies to the address that is actually connected to. Only a proxy may be
 //! on loopback, where sidecars listen.
 
-use super::progress::Watched;
 use super::trust::Trust;
+use crate::backup::progress::Watched;
 use crate::system::address;
 use crate::system::proxy::{self, Proxies};
 use futures_util::future::BoxFuture;
