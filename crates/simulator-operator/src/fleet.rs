@@ -144,6 +144,7 @@ pub fn share_schedule(clusters: usize) -> Result<usize, Vec<Violation>> {
                 let labels = &pod["metadata"]["labels"];
                 labels["quorate.dev/role"] != "member"
                     && labels[SURVEY].is_null()
+                    && !text(pod, "/metadata/name").ends_with("-probe")
                     && text(pod, "/status/phase") == "Pending"
             };
             let running = state

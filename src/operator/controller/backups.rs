@@ -87,12 +87,17 @@ pub fn cluster_of(object: &EtcdBackup) -> Option<Key> {
     Some(Key::new(&object.namespace().unwrap_or_default(), cluster_name(object)?))
 }
 
+/// At most this many probes start within [`REQUEUE_WAITING`].
+const PROBES_MAX: usize = 10;
+
 /// What the workers of all backups share.
 #[derive(Debug)]
 pub struct Shared {
     queue: Queue,
     /// Limits the pods that check stored backups: after a restart or a change of a Secret, all may be due at once.
     checks: Semaphore,
+    /// When the recent probes were started.
+    probes: Mutex<Vec<Instant>>,
     /// Resource versions of encryption Secrets, and when they were read. Many backups use the same Secret.
     key_versions: Mutex<BTreeMap<(String, String), (String, Instant)>>,
 }
@@ -102,6 +107,7 @@ impl Shared {
         Shared {
             queue: Queue::new(max_concurrent_backups),
             checks: Semaphore::new(4),
+            probes: Mutex::default(),
             key_versions: Mutex::default(),
         }
     }
@@ -639,6 +645,14 @@ impl BackupRuntime for KubernetesBackups<'_> {
         }
         let pod = self.pod(policy, Purpose::Probe).await?;
         Ok(pod.map(|pod| self.job_of(policy, &pod, Purpose::Probe)))
+    }
+
+    fn admit_probe(&self) -> bool {
+        let mut started = self.context.backup_workers.probes.lock();
+        started.retain(|at| clock::since(*at) < REQUEUE_WAITING);
+        let is_admitted = started.len() < PROBES_MAX;
+        started.extend(is_admitted.then(clock::now));
+        is_admitted
     }
 
     async fn obstacle(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Obstacle>, Error> {

@@ -193,6 +193,11 @@ pub trait BackupRuntime: Send + Sync {
     /// The job of a policy with [`Purpose::Probe`]. It is called for every reconciliation, so it must be cheap if there is none.
     fn probe_job(&self, policy: &EtcdBackup) -> impl Future<Output = Result<Option<Job>, Error>> + Send;
 
+    /// Whether a probe may start now, which then counts against the runtime's limit. Many policies can be due at once.
+    fn admit_probe(&self) -> bool {
+        true
+    }
+
     /// What prevents a job with this purpose now.
     fn obstacle(
         &self,

@@ -69,6 +69,7 @@ pub(super) async fn reconcile(
         None => {
             let (why, pause) = match runtime.obstacle(object, Purpose::Probe).await? {
                 Some(obstacle) => (obstacle.describe().1.to_owned(), REQUEUE_WAITING),
+                None if !runtime.admit_probe() => return Ok((REQUEUE_WAITING, None)),
                 None => match runtime.start_job(object, &attempt).await? {
                     Admission::Accepted => return Ok((REQUEUE_WAITING, None)),
                     Admission::Rejected(why) => (why, REQUEUE_REJECTED),
