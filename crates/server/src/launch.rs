@@ -19,7 +19,7 @@ use crate::start;
 pub fn run(arguments: &[String]) -> ExitCode {
     restart_with_few_malloc_arenas();
     let environment: Vec<(String, String)> = std::env::vars().collect();
-    match config::load(arguments, &environment) {
+    let code = match config::load(arguments, &environment) {
         Ok(Invocation::Help) => {
             eprintln!("{}", config::USAGE);
             print(&config::help());
@@ -39,7 +39,9 @@ pub fn run(arguments: &[String]) -> ExitCode {
             tracing::warn!(error, "failed to verify flags");
             ExitCode::FAILURE
         }
-    }
+    };
+    crate::logging::flush();
+    code
 }
 
 /// Executes this program again with one glibc malloc arena for every two cores, unless the user has configured the allocator.

@@ -2,19 +2,20 @@
 //! `{"level":"info","ts":"2026-01-02T03:04:05.678901Z","caller":"server/start.rs:10","msg":"…","field":…}`.
 //!
 //! Invariants:
-//! - Each event is one line, written unbuffered in a single call, so readers see it immediately.
+//! - Each event is one line, written in a single call.
 //! - Field names follow etcd's style: `remote_addr` in code is `remote-addr` in the log.
-//! - A failed write loses the line but never fails a request.
+//! - A failed write loses the line but never fails a request, and a blocked one does not stop the member.
 
+mod queue;
 mod rotating;
 
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use parking_lot::Mutex;
 use serde_json::Value;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -24,6 +25,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
+use self::queue::Queue;
 pub(crate) use self::rotating::RotatingFile;
 use crate::config::{Config, Rotation};
 
@@ -39,6 +41,8 @@ const OWN_CRATES: &[&str] = &[
     "quorate",
     "quorate_server",
 ];
+
+static QUEUE: LazyLock<Queue> = LazyLock::new(Queue::default);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Format {
@@ -86,16 +90,40 @@ pub fn init(config: &Config) -> Result<(), String> {
     let filter = OWN_CRATES
         .iter()
         .fold(filter, |filter, target| filter.with_target(*target, level));
-    let layer = LogLayer {
-        format,
-        targets: Mutex::new(targets),
-    };
+    let layer = LogLayer { format }.with_filter(filter);
     // Fails on later calls, when a test runs several members in one process.
-    tracing_subscriber::registry()
-        .with(layer.with_filter(filter))
-        .try_init()
-        .ok();
-    Ok(())
+    if tracing_subscriber::registry().with(layer).try_init().is_err() {
+        return Ok(());
+    }
+    let write_lines = move || {
+        loop {
+            QUEUE.write_next(|line| write(&mut targets, line));
+        }
+    };
+    let thread = std::thread::Builder::new().name("logging".into()).spawn(write_lines);
+    thread
+        .map(drop)
+        .map_err(|error| format!("cannot start the thread for logging: {error}"))
+}
+
+/// Writes the lines that are still queued. Call it before the process exits.
+pub fn flush() {
+    QUEUE.flush();
+}
+
+fn write(targets: &mut [Target], line: &str) {
+    for target in targets {
+        // There is nowhere to report a failure of the log itself.
+        let _ignored = match target {
+            Target::Stderr => io::stderr().write_all(line.as_bytes()),
+            Target::Stdout => {
+                let mut out = io::stdout().lock();
+                out.write_all(line.as_bytes()).and_then(|()| out.flush())
+            }
+            Target::File(file) => file.write_all(line.as_bytes()),
+            Target::Rotating(file) => file.write(line.as_bytes()),
+        };
+    }
 }
 
 fn open(path: &str, rotation: Option<Rotation>) -> io::Result<Target> {
@@ -117,24 +145,11 @@ pub fn json_fields(fields: &[(&str, Value)]) -> String {
 
 struct LogLayer {
     format: Format,
-    targets: Mutex<Vec<Target>>,
 }
 
 impl<S: Subscriber> Layer<S> for LogLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let line = line(self.format, event, Timestamp::now());
-        for target in self.targets.lock().iter_mut() {
-            // There is nowhere to report a failure of the log itself.
-            let _ignored = match target {
-                Target::Stderr => io::stderr().write_all(line.as_bytes()),
-                Target::Stdout => {
-                    let mut out = io::stdout().lock();
-                    out.write_all(line.as_bytes()).and_then(|()| out.flush())
-                }
-                Target::File(file) => file.write_all(line.as_bytes()),
-                Target::Rotating(file) => file.write(line.as_bytes()),
-            };
-        }
+        QUEUE.push(line(self.format, event, Timestamp::now()));
     }
 }
 
@@ -237,6 +252,8 @@ fn caller(file: &str) -> String {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
