@@ -52,8 +52,8 @@ struct InFlight {
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
     queued: VecDeque<Proposal>,
-    /// Membership changes and their deadlines. They are sent once.
-    changes: VecDeque<(ConfChange, Uptime)>,
+    /// Membership changes. They wait for a leader until they are cancelled, and are sent once.
+    changes: VecDeque<ConfChange>,
     /// By request id.
     in_flight: BTreeMap<u64, InFlight>,
     created: u64,
@@ -72,12 +72,12 @@ impl Proposals {
         });
     }
 
-    pub fn push_change(&mut self, change: ConfChange, deadline: Uptime) {
-        self.changes.push_back((change, deadline));
+    pub fn push_change(&mut self, change: ConfChange) {
+        self.changes.push_back(change);
     }
 
     pub fn next_change(&self) -> Option<&ConfChange> {
-        self.changes.front().map(|(change, _)| change)
+        self.changes.front()
     }
 
     pub fn mark_change_sent(&mut self) {
@@ -97,7 +97,6 @@ impl Proposals {
     /// Drops the queued proposals that must not be sent now. `leads` is the term that this member leads. Forwarded proposals are passed on
     /// only within `relay_time` of their arrival.
     pub fn drop_stale(&mut self, leads: Option<u64>, relay_time: Duration, now: Uptime) {
-        self.changes.retain(|(_, deadline)| now < *deadline);
         self.queued.retain(|proposal| {
             let is_in_scope = match proposal.scope {
                 Scope::Term(term) => leads == Some(term),
@@ -112,7 +111,7 @@ impl Proposals {
     pub fn cancel(&mut self, id: u64) {
         let was_sent = !mutant::planted(Bug::RetryCancelledProposals) && self.in_flight.remove(&id).is_some();
         if !was_sent {
-            self.changes.retain(|(change, _)| change.id != id);
+            self.changes.retain(|change| change.id != id);
             self.queued.retain(|proposal| proposal.scope != Scope::Awaited(id));
         }
     }

@@ -198,7 +198,7 @@ impl<D: Disk> Replica<D> {
             Input::Message(message) => self.receive(message, now)?,
             Input::Propose(proposal) => self.queue_own(proposal, now),
             Input::Cancel(id) => self.proposals.cancel(id),
-            Input::ProposeConfChange(change) => self.proposals.push_change(change, now + self.config.request_timeout()),
+            Input::ProposeConfChange(change) => self.proposals.push_change(change),
             Input::Read(number) => self.reads.add(number),
             Input::ConfirmLeadership(time) => self.evidence.request_confirmation(time),
             Input::Persisted(report) => self.persisted(report, now)?,

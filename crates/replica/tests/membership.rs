@@ -67,6 +67,8 @@ fn change_waits_for_a_leader_unless_it_is_cancelled() {
         world.ticks(25);
         assert_eq!(world.node(at).replica.leader(), 0);
         let id = remove(&mut world, at, victim);
+        // Longer than the timeout of other requests.
+        world.ticks(100);
         if is_cancelled {
             world.feed(at, Input::Cancel(id));
         }

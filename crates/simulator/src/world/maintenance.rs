@@ -93,6 +93,9 @@ impl World {
         if !is_done && self.now < since + CHANGE_TIMEOUT {
             return true;
         }
+        if !is_done {
+            self.feed(self.process_id(proposed_at), Input::Cancel(id));
+        }
         self.maintenance.change = None;
         false
     }
