@@ -86,7 +86,8 @@ impl PartialFile {
 
 impl Drop for PartialFile {
     fn drop(&mut self) {
-        // The path is empty after `persist`.
-        std::fs::remove_file(&self.0).ok();
+        // The path is empty after `persist`. The disk may be the reason for the failure, so no task waits for it.
+        let path = std::mem::take(&mut self.0);
+        tokio::task::spawn_blocking(move || std::fs::remove_file(path).ok());
     }
 }

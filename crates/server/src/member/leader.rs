@@ -56,6 +56,10 @@ impl Member {
             if let Some(member) = membership.members.iter().find(|member| member.id == leader) {
                 return Ok((leader, member.peer_ur_ls.clone()));
             }
+            // A member whose disk hangs has not applied the entry that added its leader.
+            if let Some(urls) = self.transport.urls_of_unknown_sender(leader) {
+                return Ok((leader, urls));
+            }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }

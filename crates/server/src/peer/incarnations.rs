@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use http::HeaderMap;
 use parking_lot::Mutex;
@@ -67,9 +68,10 @@ pub fn check_own(member_id: u64, own: Incarnation, expected_header: &str) -> Res
 /// The known incarnations of all peers.
 #[derive(Debug, Default)]
 pub struct Incarnations {
-    /// `None` in tests: nothing is saved.
-    path: Option<PathBuf>,
-    state: Mutex<State>,
+    /// Locked while the file is written. `None` in tests: nothing is saved.
+    path: Arc<tokio::sync::Mutex<Option<PathBuf>>>,
+    /// Never locked while waiting for the disk.
+    state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug, Default)]
@@ -94,6 +96,12 @@ impl State {
         }
     }
 
+    /// Whether this incarnation is saved already. Fails on a mismatch.
+    fn is_known(&mut self, member_id: u64, actual: Incarnation) -> Result<bool, String> {
+        self.check(member_id, actual)?;
+        Ok(self.known.get(&member_id) == Some(&actual.name))
+    }
+
     fn is_new(&mut self, member_id: u64, error: &str) -> bool {
         self.logged.insert(member_id, error.to_owned()).as_deref() != Some(error)
     }
@@ -114,28 +122,23 @@ impl Incarnations {
             Err(error) => return Err(failed(&error)),
         };
         Ok(Incarnations {
-            state: Mutex::new(State {
+            state: Arc::new(Mutex::new(State {
                 known,
                 ..State::default()
-            }),
-            path: Some(path),
+            })),
+            path: Arc::new(tokio::sync::Mutex::new(Some(path))),
         })
     }
 
     /// Checks a peer's incarnation and saves it if it is new.
-    pub fn register(&self, member_id: u64, header: &str) -> Result<(), String> {
+    pub async fn register(&self, member_id: u64, header: &str) -> Result<(), String> {
         let Some(actual) = parse(header) else { return Ok(()) };
-        let mut state = self.state.lock();
-        state.check(member_id, actual)?;
-        match state.known.insert(member_id, actual.name) {
-            Some(known) if known == actual.name => return Ok(()),
-            Some(_) => tracing::warn!(
-                peer = format!("{member_id:x}"),
-                "the peer's data directory has a new name: its data came from a copy or from etcd"
-            ),
-            None => {}
+        if self.state.lock().is_known(member_id, actual)? {
+            return Ok(());
         }
-        self.save(&state.known)
+        let (path, state) = (self.path.clone().lock_owned().await, self.state.clone());
+        let saved = tokio::task::spawn_blocking(move || save(&state, path.as_ref(), member_id, actual));
+        saved.await.map_err(|error| error.to_string())?
     }
 
     /// Like [`Incarnations::register`], for a member that does not use its directory yet: nothing is saved.
@@ -165,14 +168,30 @@ impl Incarnations {
         state.known.retain(|id, _| removed.binary_search(id).is_err());
         state.logged.retain(|id, _| removed.binary_search(id).is_err());
     }
+}
 
-    fn save(&self, known: &BTreeMap<u64, u128>) -> Result<(), String> {
-        let Some(path) = &self.path else { return Ok(()) };
-        let text: String = known.iter().map(|(id, name)| format!("{id:x} {name:032x}\n")).collect();
-        // Blocks an async thread, which is acceptable a few times in the life of a cluster.
-        crate::files::replace_file(path, text.as_bytes())
-            .map_err(|error| format!("saving peers to {}: {error}", path.display()))
+/// Writes the file with a new incarnation, which counts as known only then. Blocks.
+fn save(state: &Mutex<State>, path: Option<&PathBuf>, member_id: u64, actual: Incarnation) -> Result<(), String> {
+    let mut known = {
+        let mut state = state.lock();
+        if state.is_known(member_id, actual)? {
+            return Ok(());
+        }
+        state.known.clone()
+    };
+    if known.insert(member_id, actual.name).is_some() {
+        tracing::warn!(
+            peer = format!("{member_id:x}"),
+            "the peer's data directory has a new name: its data came from a copy or from etcd"
+        );
     }
+    if let Some(path) = path {
+        let text: String = known.iter().map(|(id, name)| format!("{id:x} {name:032x}\n")).collect();
+        crate::files::replace_file(path, text.as_bytes())
+            .map_err(|error| format!("saving peers to {}: {error}", path.display()))?;
+    }
+    state.lock().known.insert(member_id, actual.name);
+    Ok(())
 }
 
 fn parse_file(text: &str) -> Option<BTreeMap<u64, u128>> {
@@ -191,20 +210,20 @@ mod tests {
         format(Incarnation { name, adopted })
     }
 
-    #[test]
-    fn rejects_a_changed_incarnation_after_a_restart() {
+    #[tokio::test]
+    async fn rejects_a_changed_incarnation_after_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("peers");
         let peers = Incarnations::open(path.clone()).unwrap();
-        peers.register(7, &header(1, false)).unwrap();
-        peers.register(9, "no incarnation").unwrap();
+        peers.register(7, &header(1, false)).await.unwrap();
+        peers.register(9, "no incarnation").await.unwrap();
         drop(peers);
 
         let peers = Incarnations::open(path).unwrap();
-        peers.register(7, &header(1, false)).unwrap();
-        let error = peers.register(7, &header(3, false)).unwrap_err();
+        peers.register(7, &header(1, false)).await.unwrap();
+        let error = peers.register(7, &header(3, false)).await.unwrap_err();
         assert!(is_mismatch(&error) && error.contains("member 7"), "{error}");
-        peers.register(7, &header(1, false)).unwrap();
+        peers.register(7, &header(1, false)).await.unwrap();
 
         let mut headers = HeaderMap::new();
         peers.set_expected(9, &mut headers).unwrap();
@@ -213,22 +232,36 @@ mod tests {
         assert_eq!(headers[EXPECTED_INCARNATION_HEADER], format!("{:032x}", 1));
     }
 
-    #[test]
-    fn accepts_a_new_name_of_an_adopted_directory() {
+    #[tokio::test]
+    async fn accepts_a_new_name_of_an_adopted_directory() {
         let peers = Incarnations::default();
-        peers.register(8, &header(2, true)).unwrap();
-        peers.register(8, &header(4, true)).unwrap();
-        assert!(peers.register(8, &header(2, false)).is_err());
-        peers.register(8, &header(4, false)).unwrap();
+        peers.register(8, &header(2, true)).await.unwrap();
+        peers.register(8, &header(4, true)).await.unwrap();
+        assert!(peers.register(8, &header(2, false)).await.is_err());
+        peers.register(8, &header(4, false)).await.unwrap();
     }
 
-    #[test]
-    fn forgets_removed_members() {
+    #[tokio::test]
+    async fn forgets_removed_members() {
         let peers = Incarnations::default();
-        peers.register(7, &header(1, false)).unwrap();
+        peers.register(7, &header(1, false)).await.unwrap();
         peers.forget(&[7]);
         peers.check(7, &header(3, false)).unwrap();
-        peers.register(7, &header(3, false)).unwrap();
+        peers.register(7, &header(3, false)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn known_peers_do_not_wait_while_a_new_one_is_saved() {
+        let peers = Incarnations::default();
+        peers.register(7, &header(1, false)).await.unwrap();
+        let hanging_write = peers.path.lock().await;
+        let new_header = header(2, false);
+        let mut new = std::pin::pin!(peers.register(8, &new_header));
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(new.as_mut().poll(&mut context).is_pending());
+        peers.register(7, &header(1, false)).await.unwrap();
+        drop(hanging_write);
+        new.await.unwrap();
     }
 
     #[test]

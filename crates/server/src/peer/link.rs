@@ -94,6 +94,10 @@ impl Link {
         self.state.set_active();
     }
 
+    pub fn urls(&self) -> Vec<String> {
+        self.state.urls()
+    }
+
     pub fn set_urls(&self, urls: Vec<String>) {
         self.state.set_urls(urls);
     }

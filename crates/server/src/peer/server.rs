@@ -18,7 +18,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use hyper::body::Incoming;
 
 use self::response::{HttpError, Response};
-use super::incarnations::{self, Incarnations};
+use super::incarnations;
 use super::protocol::{
     CLUSTER_ID_HEADER, COMPRESSED_SNAPSHOT_PATH, CONSUMPTION_PATH, DRAIN_PATH, EXPECTED_INCARNATION_HEADER,
     FROM_HEADER, INCARNATION_HEADER, LEASE_RENEWALS_PATH, MIN_CLUSTER_VERSION, MIN_CLUSTER_VERSION_HEADER,
@@ -53,32 +53,34 @@ impl Transport {
         match path.as_str() {
             "/raft" => {
                 expect(Method::POST)?;
-                self.check_sender(request.headers())?;
+                self.check_sender(request.headers()).await?;
                 self.add_unknown_sender(request.headers());
                 self.receive_message(request).await
             }
             COMPRESSED_SNAPSHOT_PATH if request.method() == Method::GET => Ok(response::empty(StatusCode::NO_CONTENT)),
             "/raft/snapshot" | COMPRESSED_SNAPSHOT_PATH => {
                 expect(Method::POST)?;
-                self.check_sender(request.headers())?;
+                self.check_sender(request.headers()).await?;
                 self.add_unknown_sender(request.headers());
                 self.receive_snapshot(request, path == COMPRESSED_SNAPSHOT_PATH).await
             }
             CONSUMPTION_PATH => {
                 expect(Method::POST)?;
-                self.check_sender(request.headers())?;
+                self.check_sender(request.headers()).await?;
                 self.consumption(request).await
             }
             DRAIN_PATH => {
                 expect(Method::POST)?;
-                self.check_sender(request.headers())?;
+                self.check_sender(request.headers()).await?;
                 self.drain(request.headers()).await
             }
             "/raft/probing" => Ok(response::probing()),
             "/members" => {
                 expect(Method::GET)?;
                 // The sender may not use its data directory yet.
-                self.check_incarnation(request.headers(), Incarnations::check)?;
+                if let Some((from, incarnation)) = self.sender_to_check(request.headers())? {
+                    self.incarnations().check(from, incarnation).map_err(mismatch)?;
+                }
                 self.list_members()
             }
             "/members/hashkv" => {
@@ -97,7 +99,7 @@ impl Transport {
                     self.promote(id, request.headers()).await
                 } else if let Some(stream) = path.strip_prefix("/raft/stream/") {
                     expect(Method::GET)?;
-                    self.check_sender(request.headers())?;
+                    self.check_sender(request.headers()).await?;
                     self.attach_stream(stream, request.headers())
                 } else {
                     Err(HttpError(StatusCode::NOT_FOUND, "404 page not found".into()))
@@ -107,7 +109,7 @@ impl Transport {
     }
 
     /// Checks that a raft request comes from a compatible member of this cluster that has not lost its data.
-    fn check_sender(&self, headers: &HeaderMap) -> Result<(), HttpError> {
+    async fn check_sender(&self, headers: &HeaderMap) -> Result<(), HttpError> {
         let version = |name: &str| header(headers, name).and_then(major_minor);
         let (local, local_min) = (major_minor(VERSION), major_minor(MIN_CLUSTER_VERSION));
         // Members older than any supported version send no version.
@@ -124,37 +126,36 @@ impl Transport {
             tracing::warn!(remote, "request from a member of another cluster");
             return Err(HttpError(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch".into()));
         }
-        self.check_incarnation(headers, Incarnations::register)
+        if let Some((from, incarnation)) = self.sender_to_check(headers)? {
+            self.incarnations()
+                .register(from, incarnation)
+                .await
+                .map_err(mismatch)?;
+        }
+        Ok(())
     }
 
-    /// Rejects a known member whose data directory is another one than before: it has lost entries that it
-    /// acknowledged, and must not vote or be counted under its old ID. Go members send no incarnation and are not
-    /// checked.
-    fn check_incarnation(
-        &self,
-        headers: &HeaderMap,
-        check: fn(&Incarnations, u64, &str) -> Result<(), String>,
-    ) -> Result<(), HttpError> {
-        let mismatch = |error| HttpError(StatusCode::PRECONDITION_FAILED, error);
+    /// Checks the incarnation that the sender expects here, and returns its own ID and incarnation. A member whose data directory is
+    /// another one than before has lost entries that it acknowledged, and must not vote or be counted under its old ID. Go members send
+    /// no incarnation and are not checked.
+    fn sender_to_check<'a>(&self, headers: &'a HeaderMap) -> Result<Option<(u64, &'a str)>, HttpError> {
         if let Some(expected) = header(headers, EXPECTED_INCARNATION_HEADER) {
             let own = self.client().identity();
             incarnations::check_own(own.member_id, own.incarnation, expected).map_err(mismatch)?;
         }
-        let (Some(from), Some(incarnation)) = (id_header(headers, FROM_HEADER), header(headers, INCARNATION_HEADER))
-        else {
-            return Ok(());
-        };
         // Only members are registered, so that requests with invented IDs use no memory.
-        if self.link(from).is_none() {
-            return Ok(());
-        }
-        check(self.incarnations(), from, incarnation).map_err(mismatch)
+        let from = id_header(headers, FROM_HEADER).filter(|from| self.link(*from).is_some());
+        Ok(from.zip(header(headers, INCARNATION_HEADER)))
     }
 
     /// As it is written in headers.
     fn cluster_id(&self) -> String {
         format!("{:x}", self.client().identity().cluster_id)
     }
+}
+
+fn mismatch(error: String) -> HttpError {
+    HttpError(StatusCode::PRECONDITION_FAILED, error)
 }
 
 /// Parses a version such as `3.7.3`.

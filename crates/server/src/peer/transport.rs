@@ -93,6 +93,11 @@ impl Transport {
         peers.members.values().map(|link| link.statistics().clone()).collect()
     }
 
+    /// The peer URLs that a sender has named, if it is not known as a member.
+    pub fn urls_of_unknown_sender(&self, id: u64) -> Option<Vec<String>> {
+        self.read().unknown.get(&id).map(|link| link.urls())
+    }
+
     pub(super) fn incarnations(&self) -> &Incarnations {
         &self.shared.incarnations
     }

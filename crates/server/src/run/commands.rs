@@ -16,7 +16,8 @@ impl RunLoop {
                 reply,
                 ticket,
             } => {
-                let error = if self.replica.is_stalled() {
+                // Cleaning up after a client needs no result, and a follower can forward it without its disk.
+                let error = if self.replica.is_stalled() && proposal.is_awaited {
                     Error::Timeout
                 } else if self.replica.is_overloaded() {
                     Error::TooManyRequests

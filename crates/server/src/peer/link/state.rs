@@ -69,6 +69,10 @@ impl LinkState {
         (!urls.is_empty()).then(|| urls[index % urls.len()].clone())
     }
 
+    pub fn urls(&self) -> Vec<String> {
+        self.urls.read().to_vec()
+    }
+
     pub fn set_urls(&self, urls: Vec<String>) {
         let mut current = self.urls.write();
         if current.as_ref() != urls.as_slice() {
