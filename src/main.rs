@@ -4,6 +4,9 @@ use quorate::cli::{self, describe};
 use std::process::ExitCode;
 use std::time::Duration;
 
+/// Without optimization, a request of the AWS SDK inside a restore can exceed the default of 2 MiB. Unused stack costs no memory.
+const STACK_BYTES: usize = 8 << 20;
+
 fn main() -> ExitCode {
     // The local runtime runs this binary as server, etcdctl and etcdutl, with their command lines.
     #[cfg(feature = "local")]
@@ -28,7 +31,10 @@ fn main() -> ExitCode {
     };
     cli::log::init(&cli);
     let done = std::env::current_exe().map_err(anyhow::Error::from).and_then(|exe| {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .thread_stack_size(STACK_BYTES)
+            .enable_all()
+            .build()?;
         let done = runtime.block_on(cli::run(cli, &exe));
         // Blocked threads must not keep a process alive that has lost its lease.
         runtime.shutdown_timeout(Duration::from_secs(5));

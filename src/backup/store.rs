@@ -176,6 +176,7 @@ impl Error {
     }
 }
 
+/// The futures of the clients are large. They are boxed, because every caller's future and stack frame would contain them.
 #[derive(Debug, Clone)]
 pub enum Store {
     S3(s3::Bucket),
@@ -203,8 +204,8 @@ impl Store {
         };
         let file = fs::File::open(path).await.map_err(open)?;
         match self {
-            Store::S3(bucket) => bucket.put(key, file, limit).await,
-            Store::Cloud(container) => container.put(key, file, limit).await,
+            Store::S3(bucket) => Box::pin(bucket.put(key, file, limit)).await,
+            Store::Cloud(container) => Box::pin(container.put(key, file, limit)).await,
             Store::Directory(root) => directory::write(root, key, file, limit).await,
         }
     }
@@ -212,8 +213,8 @@ impl Store {
     /// Opens an object for reading; `None` if it does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Reader>, Error> {
         let opened = match self {
-            Store::S3(bucket) => bucket.get(key).await,
-            Store::Cloud(container) => container.get(key).await,
+            Store::S3(bucket) => Box::pin(bucket.get(key)).await,
+            Store::Cloud(container) => Box::pin(container.get(key)).await,
             Store::Directory(root) => return directory::read(root, key).await,
         };
         let mut denial = match opened {
@@ -266,8 +267,8 @@ impl Store {
     /// Deletes an object; succeeds if it does not exist.
     pub async fn delete(&self, key: &str) -> Result<(), Error> {
         match self {
-            Store::S3(bucket) => bucket.delete(key).await,
-            Store::Cloud(container) => container.delete(key).await,
+            Store::S3(bucket) => Box::pin(bucket.delete(key)).await,
+            Store::Cloud(container) => Box::pin(container.delete(key)).await,
             Store::Directory(root) => directory::remove(root, key).await,
         }
     }
@@ -275,8 +276,8 @@ impl Store {
     /// All keys with a prefix, sorted.
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, Error> {
         match self {
-            Store::S3(bucket) => bucket.list(prefix).await,
-            Store::Cloud(container) => container.list(prefix).await,
+            Store::S3(bucket) => Box::pin(bucket.list(prefix)).await,
+            Store::Cloud(container) => Box::pin(container.list(prefix)).await,
             Store::Directory(root) => directory::list(root, prefix).await,
         }
     }
