@@ -38,6 +38,13 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - jsonPath: .status.conditions[?(@.status=="False")].reason
+      name: Problem
+      type: string
+    - jsonPath: .status.conditions[?(@.status=="False")].message
+      name: Message
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -1573,6 +1580,10 @@ spec:
                     type: string
                   provenRevision:
                     description: The last revision at which a replay was compared with a snapshot and had its hash.
+                    format: int64
+                    type: integer
+                  queuedRevision:
+                    description: The last revision that the recorder holds, while it cannot upload it.
                     format: int64
                     type: integer
                   revision:

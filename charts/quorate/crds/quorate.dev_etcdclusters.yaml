@@ -38,6 +38,9 @@ spec:
     - jsonPath: .status.phase
       name: Status
       type: string
+    - jsonPath: .status.conditions[?(@.type=="BackupReady")].reason
+      name: Backups
+      type: string
     - jsonPath: .status.plan.nextAction
       name: Next
       priority: 1
@@ -49,6 +52,9 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - jsonPath: .status.problem
+      name: Problem
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -2078,7 +2084,7 @@ spec:
                 type: object
               progressDeadlineSeconds:
                 default: 600
-                description: 'Seconds after which a step is reported as stuck. Default: 600.'
+                description: 'Seconds without progress after which the cluster is reported as stalled. Default: 600.'
                 format: int32
                 maximum: 2147483647.0
                 minimum: 60.0
@@ -2162,6 +2168,7 @@ spec:
                   after: 5m
                   corrupt: 0s
                   mode: Auto
+                  onCordon: Replace
                 description: When members are replaced.
                 properties:
                   after:
@@ -2189,6 +2196,13 @@ spec:
                     - Automatic
                     - Manual
                     - Auto
+                    type: string
+                  onCordon:
+                    default: Replace
+                    description: 'What happens to a member whose volume is bound to a node that is cordoned. `Replace` replaces it with one on another node before it may be evicted, if a node has room. `Keep` is for nodes that only reboot: the member is evicted, and waits for its node. Default: Replace.'
+                    enum:
+                    - Replace
+                    - Keep
                     type: string
                 type: object
               replicas:
@@ -2340,7 +2354,7 @@ spec:
                     type: string
                   retainFor:
                     default: 24h
-                    description: 'With `Retain`, how long the volume is kept. It is deleted afterwards, once the cluster is healthy. Default: 24h.'
+                    description: 'With `Retain`, how long the volume is kept. It is deleted afterwards, once the cluster is healthy. Only the newest `replicas` volumes are kept, but at least 3. Those from before a recovery or a restore do not count. Default: 24h.'
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -2926,6 +2940,9 @@ spec:
                           type: integer
                         error:
                           type: string
+                        shortage:
+                          description: The quota that has rejected the step.
+                          type: string
                         step:
                           type: string
                       required:
@@ -3061,6 +3078,19 @@ spec:
                         type: string
                     required:
                     - engine
+                    type: object
+                  progress:
+                    description: The last progress toward the spec, while the cluster does not match it.
+                    properties:
+                      at:
+                        format: int64
+                        type: integer
+                      generation:
+                        format: int64
+                        type: integer
+                    required:
+                    - at
+                    - generation
                     type: object
                   provenance:
                     description: What the data was last restored from.
@@ -3525,6 +3555,9 @@ spec:
                 required:
                 - nextAction
                 type: object
+              problem:
+                description: The most urgent problem that a condition reports, shortened to one line. For people.
+                type: string
               quotaPercent:
                 description: Share of the quota in use, in percent.
                 format: int32

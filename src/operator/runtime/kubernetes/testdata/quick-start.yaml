@@ -283,6 +283,7 @@ spec:
     matchLabels:
       quorate.dev/cluster: db
       quorate.dev/role: member
+  unhealthyPodEvictionPolicy: AlwaysAllow
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
