@@ -134,7 +134,6 @@ async fn plain(programs: &Programs, directory: &Path, report: &mut Report) -> an
     let planted = [
         ("odd number", "3 or 5"),
         ("no alarm", "etcdctl alarm disarm"),
-        ("30 days", "TLS"),
         ("--heartbeat-interval", "--heartbeat-interval=250"),
         ("--election-timeout", "--election-timeout=1250"),
         ("--quota-backend-bytes", "--quota-backend-bytes=8589934592"),

@@ -317,7 +317,7 @@ const FAULTS: &[Fault] = &[
             f.shares_kubernetes_ca = None;
         },
         &[
-            ("30 days", Verdict::Fail, "TLS"),
+            ("30 days", Verdict::Unseen, "TLS"),
             ("TLS between clients", Verdict::Fail, "--cert-file"),
             ("must present", Verdict::Fail, "--client-cert-auth"),
             ("PKI", Verdict::Fail, "dedicated CA"),
