@@ -68,7 +68,10 @@ async fn assert_every_renewal_is_answered(mut cluster: Cluster, count: i64) {
     grant(&cluster.channel(1), 1).await;
     let ids: Vec<i64> = (0..count).map(|n| 1 + n % 2).collect();
     for (member, requires_leader) in [(0, false), (0, true), (1, false), (1, true)] {
-        let mut responses = renew(&cluster.channel(member), ids.clone(), requires_leader).await;
+        // The h2 library fails if more small frames are unread than its window suggests, and all responses may arrive at once.
+        let endpoint = Channel::from_shared(format!("http://{}", cluster.client_address(member))).unwrap();
+        let channel = endpoint.initial_connection_window_size(64 << 20).connect_lazy();
+        let mut responses = renew(&channel, ids.clone(), requires_leader).await;
         let mut received = Vec::new();
         while let Some(response) = next(&mut responses).await {
             received.push(response);

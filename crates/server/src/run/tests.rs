@@ -377,7 +377,7 @@ async fn deletes_incomplete_snapshots() {
     member.wait_until("a file", |_| received() == 1).await;
     receiving.abort();
     assert!(receiving.await.is_err());
-    assert_eq!(received(), 0);
+    member.wait_until("no file", |_| received() == 0).await;
     member.stop(&net).await;
 }
 
