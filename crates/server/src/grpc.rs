@@ -15,6 +15,7 @@ mod direct;
 mod election;
 mod generator;
 mod health;
+mod key_guard;
 mod kv;
 mod lease;
 mod limits;

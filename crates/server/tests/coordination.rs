@@ -313,3 +313,38 @@ async fn lease_is_not_renewed_after_another_member_confirmed_its_revocation() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lock_call_that_is_cancelled_without_a_leader_leaves_the_queue() {
+    let mut cluster = Cluster::new([quorate(), quorate(), quorate()]);
+    (0..3).for_each(|n| cluster.start(n, &[]));
+    for n in 0..3 {
+        cluster.put(n, "ready", b"").await.unwrap();
+    }
+    cluster.move_leader(0).await;
+    let channel = cluster.channel(1);
+    let wait_for_keys = async |count| {
+        eventually(&format!("the queue has {count} keys"), async || {
+            let request = RangeRequest {
+                key: "job/".into(),
+                range_end: "job0".into(),
+                serializable: true,
+                ..RangeRequest::default()
+            };
+            let found = KvClient::new(channel.clone()).range(request).await.ok()?;
+            (found.get_ref().count == count).then_some(())
+        })
+        .await;
+    };
+    let (owner, waiter) = (grant_lease(&channel).await, grant_lease(&channel).await);
+    let mut locks = LockClient::new(channel.clone());
+    locks.lock(lock_request(owner)).await.unwrap();
+    let waiting = tokio::spawn(async move { locks.lock(lock_request(waiter)).await });
+    wait_for_keys(2).await;
+    // The call has seen its key by the time that a later write on its member is confirmed.
+    cluster.put(1, "later", b"").await.unwrap();
+
+    cluster.freeze(0);
+    waiting.abort();
+    wait_for_keys(1).await;
+}

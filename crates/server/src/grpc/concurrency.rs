@@ -26,7 +26,7 @@ use super::Api;
 use super::watch::ClientWatchers;
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
-use crate::handle::{Error, unattended};
+use crate::handle::Error;
 use crate::metadata::Metadata;
 
 /// The TTL in seconds of a lease that is created because the request names none.
@@ -241,50 +241,6 @@ impl Watcher {
                 Delivery::Created { .. } | Delivery::Progress { .. } => {}
             }
         }
-    }
-}
-
-/// Deletes the caller's key if the request is cancelled before the lock or election is won.
-pub(super) struct KeyGuard {
-    client: LocalClient,
-    /// The key and its create revision; `None` after [`KeyGuard::disarm`].
-    key: Option<(Bytes, i64)>,
-}
-
-impl KeyGuard {
-    pub fn new(client: &LocalClient, key: &Bytes, revision: i64) -> KeyGuard {
-        KeyGuard {
-            client: client.clone(),
-            key: Some((key.clone(), revision)),
-        }
-    }
-
-    /// Keeps the key.
-    pub fn disarm(mut self) {
-        self.key = None;
-    }
-}
-
-impl Drop for KeyGuard {
-    fn drop(&mut self) {
-        let Some((key, revision)) = self.key.take() else {
-            return;
-        };
-        let client = self.client.clone();
-        tokio::spawn(async move {
-            let delete = op(Op::RequestDeleteRange(DeleteRangeRequest {
-                key: key.clone(),
-                ..DeleteRangeRequest::default()
-            }));
-            let request = TxnRequest {
-                compare: vec![was_created_at(&key, revision)],
-                success: vec![delete],
-                ..TxnRequest::default()
-            };
-            if let Err(error) = unattended(client.txn(request)).await {
-                tracing::debug!(%error, "failed to delete the key of a cancelled request; it expires with its lease");
-            }
-        });
     }
 }
 

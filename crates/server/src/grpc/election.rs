@@ -24,9 +24,10 @@ use tonic::{Code, Request, Response, Status};
 use super::Api;
 use super::call::{Call, close_reason, status};
 use super::concurrency::{
-    KeyGuard, LocalClient, client_error, first_key, get, header_revision, key_prefix, lease_key, oldest_key, op, put,
+    LocalClient, client_error, first_key, get, header_revision, key_prefix, lease_key, oldest_key, op, put,
     was_created_at,
 };
+use super::key_guard::KeyGuard;
 use super::method::Method;
 use crate::handle::Error;
 
@@ -151,7 +152,7 @@ async fn campaign(client: &LocalClient, request: CampaignRequest) -> Result<Camp
     if let Some(kv) = existing {
         leader.rev = kv.create_revision;
     }
-    let guard = KeyGuard::new(client, &key, leader.rev);
+    let guard = KeyGuard::new(client, &prefix, &key, leader.rev);
     if existing.is_some_and(|kv| kv.value != request.value) {
         proclaim(client, &leader, request.value).await?;
     }

@@ -10,9 +10,10 @@ use tonic::{Request, Response, Status};
 
 use super::Api;
 use super::concurrency::{
-    KeyGuard, LocalClient, client_error, first_key, get, header_revision, key_prefix, lease_key, oldest_key, op, put,
+    LocalClient, client_error, first_key, get, header_revision, key_prefix, lease_key, oldest_key, op, put,
     was_created_at,
 };
+use super::key_guard::KeyGuard;
 use super::method::Method;
 use crate::handle::Error;
 
@@ -61,7 +62,7 @@ async fn acquire(client: &LocalClient, request: LockRequest) -> Result<LockRespo
         let header = txn.header;
         return Ok(LockResponse { header, key });
     }
-    let guard = KeyGuard::new(client, &key, revision);
+    let guard = KeyGuard::new(client, &prefix, &key, revision);
     let current = client.wait_for_turn(&prefix, &key, revision).await?;
     guard.disarm();
     let current = current.ok_or_else(|| Error::Internal("mutex: session is expired".into()))?;
