@@ -64,7 +64,7 @@ pub(super) fn doubtful_tail(
 pub(super) fn confirmed(journal: &Journal, name: &str, revision: i64, tail: Option<DoubtfulTail>) -> Survivor {
     // It has committed nothing since it reported without a quorum.
     let known = journal.members.iter().find(|known| known.name == name);
-    let known = known.filter(|known| journal.quorum_lost_since.is_some() && known.seen >= journal.quorum_lost_since);
+    let known = known.filter(|known| journal.revision_seen.is_some() && known.seen > journal.revision_seen);
     let revision = tail.map_or(revision, |tail| {
         revision
             .saturating_sub_unsigned(tail.entries)
