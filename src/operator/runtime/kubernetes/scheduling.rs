@@ -16,6 +16,8 @@ const DRAIN_TAINTS: [&str; 3] = [
 ];
 /// Kubernetes sets and removes these taints with the conditions of a node.
 const CONDITION_TAINT_PREFIX: &str = "node.kubernetes.io/";
+/// Only repeats the condition `Ready`, with a delay.
+const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";
 
 pub(super) fn of_node(node: &Node, pod: &PodSpec) -> Scheduling {
     let is_lasting = |taint: &Taint| !taint.key.starts_with(CONDITION_TAINT_PREFIX) && !is_drain_taint(taint);
@@ -29,9 +31,9 @@ pub(super) fn of_node(node: &Node, pod: &PodSpec) -> Scheduling {
     }
 }
 
-/// Whether a node takes such a pod now, if it has room.
+/// Whether a node takes such a pod now, if it is ready and has room.
 pub(super) fn admits(node: &Node, pod: &PodSpec) -> bool {
-    of_node(node, pod) == Scheduling::Allowed && untolerated(node, pod).next().is_none()
+    of_node(node, pod) == Scheduling::Allowed && untolerated(node, pod).all(|taint| taint.key == NOT_READY_TAINT)
 }
 
 /// Whether a node without other pods would have room. It has to be read live, because the cache omits its size.
