@@ -99,19 +99,17 @@ impl Authentication {
     /// Identifies the caller by token, or else by certificate. The entry that created a simple token may not be applied
     /// here yet, so this waits for it.
     pub async fn caller(&self, credentials: &Credentials<'_>, handle: &Handle, now: Duration) -> Caller {
-        if let Some(index) = self.token_entry(credentials) {
+        if !self.table.is_enabled() {
+            return Caller::AuthDisabled;
+        }
+        if let (Tokens::Simple, Some(index)) = (
+            &self.tokens,
+            credentials.metadata.token_text().and_then(tokens::index_of),
+        ) {
             // After a timeout the lookup below rejects the token.
             handle.wait_applied(index).await.ok();
         }
         self.caller_without_wait(credentials, now)
-    }
-
-    /// The index of the entry that created the caller's simple token, if authentication is enabled.
-    pub fn token_entry(&self, credentials: &Credentials<'_>) -> Option<u64> {
-        if !self.table.is_enabled() || !matches!(self.tokens, Tokens::Simple) {
-            return None;
-        }
-        credentials.metadata.token_text().and_then(tokens::index_of)
     }
 
     /// As [`Authentication::caller`], but judges a simple token by the entries applied so far.

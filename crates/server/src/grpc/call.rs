@@ -356,19 +356,6 @@ impl Api {
         member.auth.caller(&credentials, &member.handle, member.uptime()).await
     }
 
-    /// Fails if this member lags so far that it does not apply the committed entry of the caller's token within an election timeout.
-    /// The client can then use another member.
-    pub(super) async fn wait_briefly_for_token(&self, metadata: &Metadata) -> Result<(), Error> {
-        let handle = &self.member.handle;
-        let index = self.member.auth.token_entry(&self.credentials(metadata));
-        // A later index may come from another cluster. Such a token must be rejected, so that the client gets a new one.
-        let Some(index) = index.filter(|index| *index <= handle.status().commit) else {
-            return Ok(());
-        };
-        let applied = tokio::time::timeout(handle.limits().election_timeout, handle.wait_applied(index)).await;
-        applied.unwrap_or(Err(Error::Timeout))
-    }
-
     /// `None` for a token that is invalid, or whose entry is not applied here yet.
     pub(super) fn caller_now(&self, metadata: &Metadata) -> Option<Caller> {
         let caller = self

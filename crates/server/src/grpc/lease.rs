@@ -60,9 +60,8 @@ impl Lease for Api {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let metadata = Metadata::from(request.metadata());
-        self.wait_briefly_for_token(&metadata).await.map_err(status)?;
         let (call, _) = self.stream(Method::LeaseKeepAlive, request.metadata()).await?;
+        let metadata = Metadata::from(request.metadata());
         let mut requests = request.into_inner();
         let api = Arc::new(self.clone());
         let stream = Generator::new(|responses| async move {
