@@ -125,6 +125,17 @@ impl Published {
                 condition.message.clone_from(&message);
             }
         }
+        let deadline = Duration::from_secs(object.spec.progress_deadline_seconds.unsigned_abs().into());
+        let stalled = status
+            .conditions
+            .iter_mut()
+            .find(|condition| condition.kind == "Stalled");
+        if let Some(stalled) = stalled.filter(|stalled| !stalled.is_true() && clock::since(since) >= deadline) {
+            stalled.status = ConditionStatus::True.to_string();
+            "ReconcileFailed".clone_into(&mut stalled.reason);
+            stalled.message = message;
+            stalled.last_transition_time = rfc3339(now);
+        }
         self.write_without_plan(client, object, &status).await
     }
 
