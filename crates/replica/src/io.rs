@@ -147,6 +147,9 @@ pub(crate) enum JobKind<D: Disk> {
     Commit(backend::CommitJob<D>),
     Load {
         job: Box<LoadJob<D>>,
+        disk: D,
+        /// Synced first, because the database has just got its name there.
+        directory: PathBuf,
         path: PathBuf,
         observer: Option<Arc<dyn Observer>>,
     },
@@ -172,7 +175,14 @@ impl<D: Disk> DatabaseJob<D> {
     pub fn run(&self) -> Result<DatabaseReport<D>, Fatal> {
         let result = match &self.kind {
             JobKind::Commit(job) => JobResult::Committed(job.run()?),
-            JobKind::Load { job, path, observer } => {
+            JobKind::Load {
+                job,
+                disk,
+                directory,
+                path,
+                observer,
+            } => {
+                disk.sync_dir(directory).map_err(Fatal::io("syncing", directory))?;
                 if let Some(observer) = observer {
                     observer.started(Work::Restore);
                 }

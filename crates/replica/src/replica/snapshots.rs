@@ -296,9 +296,8 @@ impl<D: Disk> Replica<D> {
             self.disk.remove(path).map_err(Fatal::io("removing", path))?;
         } else {
             let name = self.snapshotter.database_path(index);
+            // The log writer syncs this directory when it saves the `.snap` file, before it records the snapshot.
             self.disk.rename(path, &name).map_err(Fatal::io("renaming", path))?;
-            let dir = self.snapshotter.dir();
-            self.disk.sync_dir(dir).map_err(Fatal::io("syncing", dir))?;
         }
         self.step_raft(message)
     }
@@ -311,8 +310,6 @@ impl<D: Disk> Replica<D> {
         self.disk
             .rename(&received, &path)
             .map_err(Fatal::io("renaming", &received))?;
-        let dir = self.snapshotter.dir();
-        self.disk.sync_dir(dir).map_err(Fatal::io("syncing", dir))?;
         self.snapshots.generation += 1;
         // The old database needs no further commits.
         self.snapshots.committing = true;
@@ -323,6 +320,8 @@ impl<D: Disk> Replica<D> {
         });
         self.start_database_job(JobKind::Load {
             job: Box::new(self.state.load(self.disk.clone(), &path)),
+            disk: self.disk.clone(),
+            directory: self.snapshotter.dir().to_owned(),
             path,
             observer: self.config.observer.clone(),
         });
