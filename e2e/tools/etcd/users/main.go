@@ -80,10 +80,10 @@ func (w *world) random() *rand.Rand {
 	return rand.New(rand.NewPCG(w.seed, w.generators.Add(1)))
 }
 
-// retry repeats a call until it succeeds.
+// retry repeats a call until it succeeds. Its patience grows, or abandoned calls would keep a slow cluster overloaded.
 func retry[T any](w *world, call func(context.Context) (T, error)) T {
-	for {
-		ctx, cancel := context.WithTimeout(w.alive, attemptTimeout)
+	for attempt := 0; ; attempt++ {
+		ctx, cancel := context.WithTimeout(w.alive, attemptTimeout*time.Duration(1+attempt/3))
 		result, err := call(ctx)
 		cancel()
 		if err == nil {
