@@ -90,6 +90,21 @@ fn leader_stays_if_all_logs_hang() {
 }
 
 #[test]
+fn leader_stays_if_the_other_logs_hang_a_moment_later() {
+    let mut world = World::new(3, 33, defaults);
+    let leader = world.elect();
+    let term = world.node(leader).replica.term();
+    world.hung.insert(leader);
+    world.put(leader, "committed by the others", "v");
+    world.tick();
+    world.hung = world.ids().into_iter().collect();
+    world.put(leader, "k", "v");
+    world.ticks(5 * TIMEOUT);
+    assert!(world.node(leader).replica.is_leader());
+    assert_eq!(world.node(leader).replica.term(), term);
+}
+
+#[test]
 fn member_with_hanging_log_accepts_few_entries() {
     let mut world = World::new(3, 34, small_queues);
     let leader = world.elect();

@@ -32,6 +32,8 @@ pub(super) struct Overload {
     /// The same for applied entries that wait for the database.
     applied: u64,
     apply_hangs: u64,
+    /// The leader's last index halfway through the first election timeout of a hang.
+    last_index_in_hang: u64,
     /// The value of `log_hangs` when leadership was handed over.
     handed_over: Option<u64>,
     /// Leadership was handed over because the database hangs.
@@ -112,8 +114,12 @@ impl<D: Disk> Replica<D> {
         let Overload {
             log_hangs, apply_hangs, ..
         } = self.overload;
-        // Otherwise the others need this member, or their disks hang as well.
-        let others_commit = self.raft.committed() > self.durable_index();
+        if log_hangs <= timeout / 2 {
+            self.overload.last_index_in_hang = self.last_index();
+        }
+        // Otherwise the others need this member, or their disks hang as well, perhaps since a moment later. They could not elect a leader.
+        let committed = self.raft.committed();
+        let others_commit = committed > self.durable_index() && committed >= self.overload.last_index_in_hang;
         if log_hangs >= timeout && others_commit {
             match self.overload.handed_over {
                 None => {
