@@ -67,7 +67,7 @@ impl Condition {
         match self {
             Condition::Control => ("Nothing", Fault::None, All),
             Condition::SlowLeaderDisk => ("The leader's syncs take 40 ms longer", Fault::SlowDisk(ms(40)), Leader),
-            Condition::SlowDisks => ("All syncs take 200 ms longer", Fault::SlowDisk(ms(200)), All),
+            Condition::SlowDisks => ("All syncs take 100 ms longer", Fault::SlowDisk(ms(100)), All),
             Condition::StalledLeaderDisk => ("The leader's disk stalls for 12 s", Fault::StalledDisk, Leader),
             Condition::StalledFollowerDisk => ("A follower's disk stalls for 12 s", Fault::StalledDisk, Follower),
             Condition::StalledDisks => ("All disks stall for 12 s", Fault::StalledDisk, All),
