@@ -1,5 +1,5 @@
 # One of many small hosted control planes that share nodes. Node-local volumes do not count against a node's limit of attached volumes.
-# docs/production.md explains the requests.
+# The requests suit a control plane that is mostly at rest. Measure yours.
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:
