@@ -109,6 +109,9 @@ pub struct JournalRecord {
     /// Start of the last unfinished move of a member to another node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_started: Option<i64>,
+    /// Since when a member on a cordoned node has had no other node to move to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain_without_room: Option<i64>,
     /// Failed steps since the last success.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<FailureRecord>,
@@ -419,6 +422,7 @@ impl From<&Journal> for JournalRecord {
                 })
                 .collect(),
             move_started: j.move_started.map(millis),
+            drain_without_room: j.drain_without_room.map(millis),
             headway: j
                 .learner_progress
                 .iter()
@@ -528,6 +532,7 @@ impl From<&JournalRecord> for Journal {
                 })
                 .collect(),
             move_started: t.move_started.map(moment),
+            drain_without_room: t.drain_without_room.map(moment),
             learner_progress: t
                 .headway
                 .iter()
@@ -672,6 +677,7 @@ impl From<&RecoveryRecord> for RecoveryDecision {
             hung: t.hung.clone(),
             dropped_entries: t.dropped_entries.map(i64::cast_unsigned),
             doubtful_tail: None,
+            survivor_index: None,
             request: t.request.clone(),
         }
     }
@@ -707,6 +713,7 @@ mod tests {
             basis: "s".into(),
             hung: vec!["c".into()],
             dropped_entries: Some(2),
+            survivor_index: Some(90),
             doubtful_tail: Some(planner::journal::DoubtfulTail {
                 entries: 3,
                 applied_revision: 7,
@@ -819,6 +826,7 @@ mod tests {
                 at: Timestamp(3),
             }],
             move_started: Some(Timestamp(13)),
+            drain_without_room: Some(Timestamp(14)),
             learner_progress: vec![LearnerProgress {
                 member: "a".into(),
                 lag: 4000,

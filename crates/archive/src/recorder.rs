@@ -230,13 +230,18 @@ impl Recorder {
         self.newest.as_ref().map_or(self.anchor_after, Change::anchor)
     }
 
+    /// Whether the open segment has changes, and must end now. `interval` is in milliseconds.
+    pub fn has_due_changes(&self, now: u64, interval: u64) -> bool {
+        // A late segment ends as soon as the recorder has caught up, so that later times are exact.
+        let has_caught_up = self.open.kind == Kind::Late && now.saturating_sub(self.confirmed) <= TOLERANCE / 2;
+        let is_clock_set_back = now + interval < self.due;
+        self.newest.is_some() && (now >= self.due || is_clock_set_back || self.was_idle || has_caught_up)
+    }
+
     /// Ends the open segment if it is due. `interval` is in milliseconds.
     pub fn tick(&mut self, now: u64, interval: u64) -> Result<(), Error> {
         if self.newest.is_some() {
-            // A late segment ends as soon as the recorder has caught up, so that later times are exact.
-            let has_caught_up = self.open.kind == Kind::Late && now.saturating_sub(self.confirmed) <= TOLERANCE / 2;
-            // The second comparison notices a clock that was set back.
-            if now >= self.due || now + interval < self.due || self.was_idle || has_caught_up {
+            if self.has_due_changes(now, interval) {
                 self.due = now + interval;
                 return self.cut();
             }

@@ -210,6 +210,18 @@ impl Timeline {
         previous.map(|segment| segment.to).max()
     }
 
+    /// When users or roles last changed before this revision was written. A change that was noticed together with the revision counts,
+    /// because their order is unknown.
+    pub fn auth_changed_before(&self, revision: i64) -> Option<u64> {
+        let is_followed_by_change = |written: &&Segment| {
+            let mut next = self.segments.iter().filter(|segment| segment.from == written.to);
+            next.any(|segment| segment.auth != written.auth)
+        };
+        let written = self.segments.iter().filter(|segment| segment.after < revision && segment.last == revision);
+        let unordered = written.filter(is_followed_by_change).map(|segment| segment.to).max();
+        self.auth_changed(revision - 1).max(unordered)
+    }
+
     /// Whether the recorder noticed a change of users or roles after the time `from`, and up to `to`.
     pub fn auth_changed_between(&self, from: u64, to: u64) -> bool {
         let mut ends = Vec::from_iter(

@@ -70,6 +70,8 @@ pub struct Journal {
     pub learner_progress: Vec<LearnerProgress>,
     /// Start of the last move of a member to another node, unless it succeeded.
     pub move_started: Option<Timestamp>,
+    /// Since when a member on a cordoned node has had no other node to move to.
+    pub drain_without_room: Option<Timestamp>,
     /// Failed steps; cleared when a step succeeds.
     pub failures: Vec<Failure>,
     /// The current step or wait and its start.
@@ -178,6 +180,8 @@ pub struct RecoveryDecision {
     pub dropped_entries: Option<u64>,
     /// Read from the survivor's log before the recovery commits it.
     pub doubtful_tail: Option<DoubtfulTail>,
+    /// The last entry of the survivor's log that the recovery applies.
+    pub survivor_index: Option<u64>,
 }
 
 /// The uncommitted end of a survivor's log, if another leader may have given its revisions to other writes.

@@ -44,7 +44,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if !view.quorate || (view.verification.is_undecided() && !migration::is_undone(view)) {
         return None;
     }
-    placement::end_pause_without_room(view, journal);
+    placement::note_room(view, journal);
     let voter_set = VoterSet::new(view, journal);
     if mutant::planted(Bug::AddMemberBeforeLastJoined) {
         return unlisted(view, &voter_set).or_else(|| start_next_change(view, journal, &voter_set));

@@ -6,7 +6,7 @@
 //! - A move is carried out like any replacement. One that only spreads the voters starts only while all are healthy and caught up.
 //! - A move that finds no node is abandoned. While a node seems to have room, it is retried after [`RETRY_INTERVAL`] at the earliest.
 //! - A drain evicts pods at once, so evictions of members with such volumes are held in advance. They are allowed once it is known that
-//!   a member cannot be moved.
+//!   a member cannot be moved. A lack of room counts only after [`ROOM_WAIT`].
 
 use crate::prelude::*;
 use alloc::collections::BTreeMap;
@@ -22,6 +22,8 @@ use super::{journal::Journal, migration, safety};
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 /// A new member that does not run after this time is given up.
 const SCHEDULING_MAX: Duration = Duration::from_secs(300);
+/// A rolling upgrade drains the next node as soon as the previous one is back. Its taints are removed a little later.
+const ROOM_WAIT: Duration = Duration::from_secs(30);
 /// How long all members must have been healthy before one is moved.
 const SETTLED_FOR: Duration = Duration::from_secs(60);
 
@@ -167,7 +169,13 @@ pub(super) fn holds_evictions(view: &ClusterView<'_>) -> bool {
         return false;
     }
     match Move::next(view).filter(|next| next.is_cordoned) {
-        Some(next) => view.denying_members().next().is_none() && !view.verification.is_undecided() && next.is_on(view),
+        Some(next) => {
+            let since = view.state.journal.drain_without_room;
+            let awaits_room = view.quorate && !next.has_room(view) && since.is_none_or(|t| view.now.since(t) < ROOM_WAIT);
+            view.denying_members().next().is_none()
+                && !view.verification.is_undecided()
+                && (next.is_on(view) || awaits_room)
+        }
         None => true,
     }
 }
@@ -179,9 +187,17 @@ pub(super) fn note_start(view: &ClusterView<'_>, journal: &mut Journal, cause: O
     }
 }
 
-/// Ends the pause after a failed move once no node has room: the next one that has is worth an attempt.
-pub(super) fn end_pause_without_room(view: &ClusterView<'_>, journal: &mut Journal) {
-    if !Move::next(view).is_some_and(|next| next.has_room(view)) {
+/// Records since when a drain has found no room. A lack of room also ends the pause after a failed move, because the next node that has
+/// room is worth an attempt.
+pub(super) fn note_room(view: &ClusterView<'_>, journal: &mut Journal) {
+    let next = Move::next(view);
+    let has_room = next.as_ref().is_some_and(|next| next.has_room(view));
+    if !has_room {
         journal.move_started = None;
+    }
+    if !has_room && next.is_some_and(|next| next.is_cordoned && !next.is_on(view)) {
+        journal.drain_without_room.get_or_insert(view.now);
+    } else {
+        journal.drain_without_room = None;
     }
 }

@@ -29,7 +29,7 @@ impl<'a> Start<'a> {
         let leads_there = |base: &&&Base| base.revision <= revision && timeline.reach(base.revision) >= revision;
         let base = *own.iter().rfind(leads_there)?;
         let changed = timeline
-            .auth_changed(revision - 1)
+            .auth_changed_before(revision)
             .filter(|changed| *changed > base.started);
         Some(Start {
             base,
@@ -358,6 +358,36 @@ impl<'a> BranchObjects<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_user_change_that_is_noticed_with_the_last_write_is_reported() {
+        let has_note = |segments: &[(i64, i64, u64)]| {
+            let key = |(&(after, last, auth), from): (&(i64, i64, u64), u64)| {
+                let segment = Segment {
+                    after,
+                    last,
+                    from,
+                    to: from + 20,
+                    auth,
+                    ..Segment::default()
+                };
+                format!("db/p.archive/1-0/{}", segment.name())
+            };
+            let keys = Vec::from_iter(segments.iter().zip((0..).step_by(20)).map(key));
+            let timeline = Timeline::parse(keys.iter().map(String::as_str)).remove(0);
+            let bases = [Base {
+                cluster_id: 1,
+                revision: 5,
+                started: 5,
+                taken: 6,
+                ..Base::default()
+            }];
+            Start::at_revision(&timeline, &bases, 6).unwrap().note.is_some()
+        };
+        assert!(has_note(&[(5, 5, 1), (5, 6, 2)]));
+        assert!(has_note(&[(5, 5, 1), (5, 6, 1), (6, 6, 2)]));
+        assert!(!has_note(&[(5, 5, 1), (5, 6, 1), (6, 6, 1), (6, 6, 2)]));
+    }
 
     #[test]
     fn a_time_gets_the_snapshot_with_its_users() {

@@ -33,6 +33,7 @@ const TICK: Duration = Duration::from_millis(100);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// etcd serves `AuthStatus` through its log, so only every fifth probe of an idle cluster calls it.
 const AUTH_PROBES: u32 = 5;
+const USERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A watch that is behind and sends nothing for this long is replaced.
 const STALL: Duration = Duration::from_secs(30);
 const RETRY: Backoff = Backoff {
@@ -345,6 +346,7 @@ impl Watcher<'_> {
         let (mut ticks, mut received, mut known) = (tokio::time::interval(TICK), Instant::now(), Known::default());
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let interval = u64::try_from((self.recording.interval() - TICK).as_millis()).unwrap_or(u64::MAX);
+        let mut last_probe = first;
         while let Some(recorder) = &mut self.recorder {
             tokio::select! {
                 response = watch.next() => {
@@ -357,12 +359,19 @@ impl Watcher<'_> {
                     if !recorder.is_behind() {
                         received = Instant::now();
                     }
-                    recorder.probe(probe?)?;
+                    last_probe = probe?;
+                    recorder.probe(last_probe)?;
                     self.recording.state().watch_problem = None;
                 }
                 _ = ticks.tick() => {
                     if received.elapsed() > STALL {
                         return Err(Interruption::Other(format!("the watch has stalled for {STALL:?}")));
+                    }
+                    if recorder.has_due_changes(now(), interval)
+                        && let Some(probe) = probe_changed_users(&keys, cluster_id, last_probe).await
+                    {
+                        last_probe = probe;
+                        recorder.probe(probe)?;
                     }
                     let (is_disproved, latest) = {
                         let state = self.recording.state();
@@ -414,24 +423,40 @@ fn probes(keys: KeySpace, cluster_id: u64) -> impl Stream<Item = Result<Probe, I
             if number > 0 {
                 tokio::time::sleep(PROBE_INTERVAL).await;
             }
-            // A change of users is noticed before the writes after it are archived.
             let is_due = number % AUTH_PROBES == 0 || keys.head(&ALL_KEYS).await?.1 != before.revision;
             let auth = if is_due { keys.auth_state().await? } else { before.auth };
-            let time = now();
-            let (found, revision) = keys.head(&ALL_KEYS).await?;
-            if found != cluster_id {
-                return Err(Interruption::Other(format!(
-                    "the endpoint now belongs to cluster {found:x}"
-                )));
-            }
-            let compacted = keys.oldest(&ALL_KEYS, before.compacted, revision).await?;
-            let probe = Probe {
-                time,
-                revision,
-                auth,
-                compacted,
-            };
+            let probe = probe(&keys, cluster_id, auth, before.compacted).await?;
             Ok(Some((probe, (keys, number.wrapping_add(1), probe))))
         },
     )
+}
+
+/// Completes a probe whose `auth` has been read. `compacted` is that of the previous probe.
+async fn probe(keys: &KeySpace, cluster_id: u64, auth: u64, compacted: i64) -> Result<Probe, Interruption> {
+    let time = now();
+    let (found, revision) = keys.head(&ALL_KEYS).await?;
+    if found != cluster_id {
+        return Err(Interruption::Other(format!(
+            "the endpoint now belongs to cluster {found:x}"
+        )));
+    }
+    Ok(Probe {
+        time,
+        revision,
+        auth,
+        compacted: keys.oldest(&ALL_KEYS, compacted, revision).await?,
+    })
+}
+
+/// A probe, if users or roles have changed since the `previous` one. Without it, writes would be archived before an earlier change of
+/// users is noticed. A cluster that does not respond must not delay them.
+async fn probe_changed_users(keys: &KeySpace, cluster_id: u64, previous: Probe) -> Option<Probe> {
+    let changed = async {
+        let auth = keys.auth_state().await.ok()?;
+        if auth == previous.auth {
+            return None;
+        }
+        probe(keys, cluster_id, auth, previous.compacted).await.ok()
+    };
+    tokio::time::timeout(USERS_TIMEOUT, changed).await.ok()?
 }

@@ -28,6 +28,8 @@ pub struct ResolverRecord {
     store_check: Option<StoreCheck>,
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     doubtful_tail: Option<DoubtfulTail>,
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
+    survivor_index: Option<u64>,
 }
 
 fn or_default<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(deserializer: D) -> Result<T, D::Error> {
@@ -53,6 +55,7 @@ impl ResolverRecord {
             replacement,
             store_check,
             doubtful_tail: journal.recovery.as_ref().and_then(|decision| decision.doubtful_tail),
+            survivor_index: journal.recovery.as_ref().and_then(|decision| decision.survivor_index),
         }
     }
 
@@ -66,6 +69,7 @@ impl ResolverRecord {
         }
         if let Some(decision) = &mut journal.recovery {
             decision.doubtful_tail = self.doubtful_tail;
+            decision.survivor_index = self.survivor_index;
         }
         match journal.recovery.as_mut().map(|decision| &mut decision.from) {
             Some(RecoverySource::Replacement(new)) => new.data = self.replacement.clone().or(new.data.take()),

@@ -60,8 +60,19 @@ pub(super) fn doubtful_tail(
     })
 }
 
-/// The part of a survivor at `revision` that is known to be the cluster's history. An entry adds at most one revision.
-pub(super) fn confirmed(journal: &Journal, name: &str, revision: i64, tail: Option<DoubtfulTail>) -> Survivor {
+/// The index up to which the recovery applies the log of a survivor, if there are stores to compare it with.
+pub(super) fn applied_index(view: &ClusterView<'_>, survivor: &Member) -> Option<u64> {
+    if view.state.stores.known.is_empty() {
+        return None;
+    }
+    let log = survivor.log?;
+    Some(if view.spec.engine == Engine::Etcd { log.commit } else { log.index })
+}
+
+/// The part of a survivor at `revision` that is known to be the cluster's history. An entry adds at most one revision. Only a `decision`
+/// has facts from the survivor's log.
+pub(super) fn confirmed(journal: &Journal, name: &str, revision: i64, decision: Option<&RecoveryDecision>) -> Survivor {
+    let tail = decision.and_then(|decision| decision.doubtful_tail);
     // It has committed nothing since it reported without a quorum.
     let known = journal.members.iter().find(|known| known.name == name);
     let known = known.filter(|known| journal.revision_seen.is_some() && known.seen > journal.revision_seen);
@@ -72,7 +83,7 @@ pub(super) fn confirmed(journal: &Journal, name: &str, revision: i64, tail: Opti
     });
     Survivor::Intact {
         revision,
-        index: known.map(|known| known.index),
+        index: decision.and_then(|decision| decision.survivor_index).or(known.map(|known| known.index)),
     }
 }
 
@@ -82,9 +93,10 @@ pub(super) fn addition(
     journal: &Journal,
     name: &str,
     revision: i64,
-    tail: Option<DoubtfulTail>,
+    decision: Option<&RecoveryDecision>,
 ) -> Result<Addition, Vec<String>> {
-    let resolution = match stores::resolve(view, journal, Some(confirmed(journal, name, revision, tail))) {
+    let tail = decision.and_then(|decision| decision.doubtful_tail);
+    let resolution = match stores::resolve(view, journal, Some(confirmed(journal, name, revision, decision))) {
         Some(Answer::Waiting(pending)) => return Err(pending),
         Some(Answer::Resolved(resolution)) => resolution,
         Some(Answer::Refused(_)) | None => {
@@ -181,7 +193,7 @@ pub(super) fn compare(
     if view.spec.recovery.from != RecoveryPreference::Survivor {
         return Some(withdraw(journal, decision, "recovery.from has changed"));
     }
-    let addition = match addition(view, journal, &recovered.name, revision, decision.doubtful_tail) {
+    let addition = match addition(view, journal, &recovered.name, revision, Some(decision)) {
         Ok(addition) => addition,
         Err(pending) => return Some(survey::wait(pending)),
     };

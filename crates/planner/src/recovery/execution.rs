@@ -103,9 +103,11 @@ fn resume_with_survivor(
         return Some(take(Step::Record { what }, &updated));
     }
     let doubtful_tail = archived::doubtful_tail(view, journal, listed, survivor);
-    if doubtful_tail != decision.doubtful_tail {
+    let survivor_index = archived::applied_index(view, survivor);
+    if doubtful_tail != decision.doubtful_tail || survivor_index != decision.survivor_index {
         journal.recovery = Some(RecoveryDecision {
             doubtful_tail,
+            survivor_index,
             ..decision.clone()
         });
         let what = format!(
@@ -137,7 +139,7 @@ fn resume_recovered(
             .unwrap_or_else(|| start_alone(view, journal, decision, recovered)),
         StoreCheck::Newer(new) => {
             let survivor = archived::recovered_revision(view, recovered)
-                .map(|revision| archived::confirmed(journal, &recovered.name, revision, decision.doubtful_tail));
+                .map(|revision| archived::confirmed(journal, &recovered.name, revision, Some(decision)));
             match view.member(&new.member) {
                 None if view.spec.recovery.acknowledged.contains(&archived::waiver(decision)) => {
                     let what = format!("{} continues without the later writes, as approved", recovered.name);

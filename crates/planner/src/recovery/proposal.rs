@@ -112,6 +112,7 @@ impl Proposal {
             hung: Vec::new(),
             dropped_entries: None,
             doubtful_tail: None,
+            survivor_index: None,
             request: None,
         };
         Proposal {

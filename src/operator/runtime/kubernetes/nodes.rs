@@ -158,8 +158,10 @@ impl KubernetesObserver {
             let usable = self.watched.nodes.filter(None, is_usable);
             return usable.iter().map(|node| node.name_any()).collect();
         }
+        // A drain waits only briefly for room.
+        let max_age = if should_leave { NODE_INTERVAL } else { USABLE_INTERVAL };
         if let Some(usable) = &self.nodes.usable
-            && clock::since(usable.listed) < USABLE_INTERVAL
+            && clock::since(usable.listed) < max_age
             && usable.occupied == occupied
         {
             return usable.names.clone();
