@@ -78,12 +78,12 @@ simulate-upgrade: ## run the operator simulator with 1,000 clusters that get thr
 schema-edits: ## set, change and remove every field of both CRDs on the oldest supported API server (SEED=1, VALUES=2 per field)
 	e2e/tools/build.sh $(TOOLS) kube
 	QUORATE_KUBE_BIN_DIR=$(abspath $(TOOLS)/bin) QUORATE_SEED=$(or $(SEED),1) QUORATE_VALUES=$(or $(VALUES),2) \
-	  cargo test --test api_servers -- --ignored --nocapture edits_of_every_field
+	  cargo test --test integration edits_of_every_field -- --ignored --nocapture
 
 mutants: ## measure how soon the simulators find planted bugs
 	cargo run --profile simulate -p simulator --bin simulate --features mutants --target-dir target/mutants -- mutants
 	CARGO_TARGET_DIR=target/mutants crates/simulator/check-tests-with-mutants
-	cargo test --profile simulate -p simulator-operator --features mutants --target-dir target/mutants --test mutants -- --nocapture
+	cargo test --profile simulate -p simulator-operator --features mutants --target-dir target/mutants --test integration mutants:: -- --nocapture
 
 fuzz: ## fuzz every decoder of external input (SECONDS=60 for each, TARGETS= selects; needs a C++ compiler)
 	fuzz/run $(SECONDS) $(TARGETS)
@@ -108,11 +108,11 @@ e2e-local: release tools ## run the functional suites that need only local proce
 
 store-contract: ## test the contract of stores on versitygw, MinIO, SeaweedFS and two emulators (needs micromamba, Node.js and curl)
 	e2e/tools/build.sh $(TOOLS) s3 stores clouds
-	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) cargo test --test store_contract -- --include-ignored
+	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) cargo test --test integration store_contract:: -- --include-ignored
 
 chart-values: ## render both charts with every mistyped value
 	e2e/tools/build.sh $(TOOLS) helm
-	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) CASES=100000 cargo test --test chart_values -- --ignored
+	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) CASES=100000 cargo test --test integration chart_values:: -- --ignored
 
 plugin-only: ## lint the binary without the local runtime, as it is released for macOS
 	cargo clippy -p quorate --no-default-features -- -D warnings

@@ -180,6 +180,6 @@ fn api_reference_is_up_to_date() {
     let committed = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         committed == text,
-        "docs/api.md is stale: run UPDATE=1 cargo test --test api_reference"
+        "docs/api.md is stale: run UPDATE=1 cargo test --test integration api_reference::"
     );
 }

@@ -1,7 +1,5 @@
 //! `quorate backup` and `quorate restore` as they run in a pod, with a real member and mounted directories.
 
-#![cfg(feature = "local")]
-
 use quorate::api::EtcdBackup;
 use quorate::api::etcd_backup::BackupPhase;
 use quorate::backup::pod::Outcome;

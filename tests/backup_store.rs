@@ -1,7 +1,5 @@
 //! The settings, certificates and credentials of S3 stores. tests/store_contract tests their objects.
 
-#![cfg(feature = "local")]
-
 use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::mpsc;

@@ -1,9 +1,7 @@
 //! Credentials and errors of Google Cloud Storage and Azure Blob Storage, against a small server that speaks the parts of both
 //! protocols that the stores use. tests/store_contract tests their objects.
 
-mod cloud_server;
-
-use cloud_server::CloudServer;
+use crate::cloud_server::CloudServer;
 use quorate::api::parts::{Azure, Gcs};
 use quorate::backup::cloud::location::CloudContext;
 use quorate::backup::location::Secrets;

@@ -1,11 +1,6 @@
 //! The operator finds a flipped bit in the database of upstream etcd, which has no checksums.
 
-#![cfg(feature = "local")]
-
-mod local_cluster;
-
 use etcd_client::{Client, GetOptions, Txn, TxnOp};
-use local_cluster::LocalCluster;
 use quorate::api::status::EtcdClusterStatus;
 use quorate::operator::runtime::local::arguments::member_process;
 use quorate::operator::runtime::local::records::Layout;
@@ -25,6 +20,8 @@ fn manifest(annotations: &str, spec: &str) -> String {
          spec: {{tls: {{insecure: true}}, options: {{snapshotCount: 100}}, extraArgs: {EXTRA_ARGS}, {spec}}}\n"
     )
 }
+
+crate::local_cluster::define!();
 
 impl LocalCluster {
     /// Starts a cluster with more keys than a comparison reads at once. New members need a snapshot to catch up.

@@ -2,12 +2,7 @@
 //!
 //! `QUORATE_RESTORES` sets how many random revisions are restored and compared with the live hash.
 
-#![cfg(feature = "local")]
-
-mod local_cluster;
-
 use etcd_client::{Client, Compare, CompareOp, DeleteOptions, GetOptions, PutOptions, Txn, TxnOp};
-use local_cluster::LocalCluster;
 use nix::fcntl::{AT_FDCWD, RenameFlags};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -57,6 +52,8 @@ fn segments(directory: &Path) -> Vec<PathBuf> {
 fn list_backups(store: &Path, format: &str) -> String {
     test_support::run(Command::new(QUORATE).args(["backups", "-o", format]).arg(store))
 }
+
+crate::local_cluster::define!();
 
 impl LocalCluster {
     async fn recording(fields: &str, server: Option<PathBuf>) -> LocalCluster {

@@ -3,12 +3,7 @@
 //! One cluster goes through all steps, because its creation takes seconds: bootstrap, an invalid edit, a killed operator, a
 //! killed member, a deleted directory, down and up again. All acknowledged writes must survive.
 
-#![cfg(feature = "local")]
-
-mod local_cluster;
-
 use etcd_client::{Client, GetOptions};
-use local_cluster::LocalCluster;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use quorate::api::status::EtcdClusterStatus;
@@ -17,6 +12,8 @@ use quorate::etcd_client::{Access, connect};
 use quorate::system::process::Process;
 use std::path::Path;
 use test_support::{eventually, wait_for};
+
+crate::local_cluster::define!();
 
 impl LocalCluster {
     fn write_replicas(&self, replicas: &str) {

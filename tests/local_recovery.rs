@@ -1,11 +1,6 @@
 //! Backups and recoveries on the local platform when one more thing is wrong, with a member of our own server.
 
-#![cfg(feature = "local")]
-
-mod local_cluster;
-
 use etcd_client::{Client, GetOptions};
-use local_cluster::LocalCluster;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,6 +18,8 @@ fn manifest(fields: &str) -> String {
     let policy = format!("clusterRef: {{name: db}}, schedule: '0 3 29 2 *', {DESTINATION}");
     object("EtcdCluster", "db", &cluster) + &object("EtcdBackup", "policy", &policy)
 }
+
+crate::local_cluster::define!();
 
 impl LocalCluster {
     fn start(manifest: &str) -> LocalCluster {

@@ -25,7 +25,7 @@ fn committed_crds_are_up_to_date() {
             let committed = std::fs::read_to_string(&path).unwrap_or_default();
             assert!(
                 committed == text,
-                "{} is stale: run UPDATE=1 cargo test --test manifests",
+                "{} is stale: run UPDATE=1 cargo test --test integration manifests::",
                 path.display()
             );
         }

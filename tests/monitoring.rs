@@ -1,8 +1,6 @@
 //! Alert rules and dashboard: all metrics that they use are exposed by real members or by the operator, and promtool
 //! tests the rules.
 
-#![cfg(feature = "local")]
-
 use prometheus_client::encoding::text::encode;
 use quorate::api::{EtcdBackup, EtcdCluster};
 use quorate::operator::controller::metrics::{Metrics, Objects};

@@ -1,11 +1,6 @@
 //! Clusters whose users log in with passwords: managed, external and adopted ones. With our server and with upstream etcd.
 
-#![cfg(feature = "local")]
-
-mod local_cluster;
-
 use etcd_client::Client;
-use local_cluster::LocalCluster;
 use quorate::api::status::EtcdClusterStatus;
 use quorate::etcd_client::login::{Login, Password};
 use quorate::etcd_client::{Access, Connections, Error, Member};
@@ -42,6 +37,8 @@ fn has_condition(status: &EtcdClusterStatus, kind: &str, value: &str) -> bool {
 fn is_running(status: &EtcdClusterStatus, replicas: i32) -> bool {
     status.phase.as_deref() == Some("Running") && (status.replicas, status.ready_replicas) == (replicas, replicas)
 }
+
+crate::local_cluster::define!();
 
 impl LocalCluster {
     /// Writes the cluster `db`, the Secret `s` with the root password, and `others`.

@@ -1,14 +1,11 @@
 //! All commands of `kubectl quorate`, on one cluster of the local backend.
 
-#![cfg(feature = "local")]
-
-mod local_cluster;
-
-use local_cluster::LocalCluster;
 use serde_json::Value;
 use std::process::Command;
 use std::time::Instant;
 use test_support::wait_for;
+
+crate::local_cluster::define!();
 
 impl LocalCluster {
     /// Writes a manifest with a cluster and a backup schedule; `options` are further lines of the cluster's spec.

@@ -1,7 +1,5 @@
 //! The binary's Kubernetes and store clients behind a proxy on loopback. The proxy also plays the servers, whose name does not resolve.
 
-#![cfg(feature = "local")]
-
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use serde_json::{Value, json};
 use std::net::SocketAddr;

@@ -1,13 +1,9 @@
 //! `kubectl quorate report` on a local cluster: its content, and what must not be in it.
 
-#![cfg(feature = "local")]
-
-mod local_cluster;
-
 use flate2::read::GzDecoder;
-use local_cluster::LocalCluster;
 use std::collections::BTreeMap;
 use std::io::Read;
+use test_support::LocalCluster;
 
 const VALUE: &str = "value-that-nobody-may-see";
 const SECRET: &str = "secret-that-nobody-may-see";
@@ -26,7 +22,7 @@ fn manifest() -> String {
 
 #[test]
 fn has_everything_but_secrets_and_values() {
-    let mut cluster = LocalCluster::new();
+    let mut cluster = LocalCluster::new(env!("CARGO_BIN_EXE_quorate"));
     cluster.write_manifest(&manifest());
     cluster.start_operator();
     cluster.wait_for_log("the cluster is ready");

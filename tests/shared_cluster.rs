@@ -1,12 +1,7 @@
 //! Several control planes on one cluster: each has a certificate and a prefix of its own, and the operator keeps working with etcd's
 //! authentication enabled. With our server and with upstream etcd.
 
-#![cfg(feature = "local")]
-
-mod local_cluster;
-
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp, WatchOptions};
-use local_cluster::LocalCluster;
 use quorate::api::status::EtcdClusterStatus;
 use quorate::certificates::Identity;
 use quorate::etcd_client::{Access, Connections, connect};
@@ -31,6 +26,8 @@ fn read_access(directory: &Path, [ca, certificate, key]: [&str; 3]) -> Access {
         },
     }
 }
+
+crate::local_cluster::define!();
 
 impl LocalCluster {
     fn status(&self) -> Option<EtcdClusterStatus> {

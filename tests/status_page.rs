@@ -1,13 +1,9 @@
 //! The status page of `quorate local up` in a headless Chromium.
 
-#![cfg(feature = "local")]
-
-mod local_cluster;
-
-use local_cluster::LocalCluster;
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
+use test_support::LocalCluster;
 use test_support::wait_for;
 
 const MANIFEST: &str = "apiVersion: quorate.dev/v1alpha1
@@ -73,7 +69,7 @@ fn requested(log: &Value, origin: &str) -> Vec<String> {
 #[ignore = "needs Chromium"]
 fn shows_a_cluster_and_requests_nothing_from_elsewhere() {
     let chromium = test_support::any_tool(&["chromium", "chromium-browser", "google-chrome"]);
-    let mut cluster = LocalCluster::new();
+    let mut cluster = LocalCluster::new(env!("CARGO_BIN_EXE_quorate"));
     cluster.write_manifest(MANIFEST);
     cluster.start_operator();
     cluster.wait_for_log("the cluster is ready");

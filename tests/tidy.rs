@@ -150,6 +150,23 @@ fn tests_do_not_skip_themselves() {
     );
 }
 
+/// A package's `tests/main.rs` replaces cargo's discovery of test files.
+#[test]
+fn test_files_are_declared() {
+    let mut missing = Vec::new();
+    for main in all_sources().iter().filter(|path| path.ends_with("tests/main.rs")) {
+        let modules = std::fs::read_to_string(main).unwrap();
+        for entry in std::fs::read_dir(main.parent().unwrap()).unwrap() {
+            let path = entry.unwrap().path();
+            let name = path.file_stem().unwrap().to_string_lossy();
+            if !["main", "life"].contains(&&*name) && !modules.contains(&format!("mod {name};")) {
+                missing.push(format!("{}: mod {name};", main.display()));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "add these lines:\n{}", missing.join("\n"));
+}
+
 /// The name by which code uses a package.
 fn short_name(package: &serde_json::Value) -> &str {
     package["name"].as_str().unwrap().trim_start_matches("quorate-")

@@ -1,13 +1,9 @@
 //! `undelete` against real members: limits, keys that fail, leases, and the Kubernetes garbage collector.
 
-#![cfg(feature = "local")]
-
-mod local_cluster;
-
-use local_cluster::LocalCluster;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::Command;
+use test_support::LocalCluster;
 use test_support::{ApiServer, Etcd, Process, output_text, tool, try_run, wait_for};
 
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
@@ -41,7 +37,7 @@ fn expect(command: &mut Command, succeeds: bool, texts: &[&str]) {
 
 /// Starts a cluster with the client `t`, which may use `/t/` and `/kubernetes.io/`. Returns it with its endpoints.
 fn start(limits: &str) -> (LocalCluster, String) {
-    let mut cluster = LocalCluster::new();
+    let mut cluster = LocalCluster::new(env!("CARGO_BIN_EXE_quorate"));
     let permissions = "[{prefix: /t/}, {prefix: /kubernetes.io/}]";
     let client = format!("{{name: t, password: {{}}, permissions: {permissions}, limits: {limits}}}");
     cluster.write_manifest(&format!(

@@ -1,7 +1,5 @@
 //! Deletion in an S3 bucket with versioning and Object Lock: no data stays, except while it is locked.
 
-#![cfg(feature = "local")]
-
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use quorate::backup::s3::{Location, static_credentials};

@@ -2,13 +2,8 @@
 //!
 //! Every command has an empty environment, and can reach only the servers of its test.
 
-#![cfg(feature = "local")]
-
-#[expect(dead_code, reason = "tests/cloud_stores.rs uses the rest")]
-mod cloud_server;
-
+use crate::cloud_server::CloudServer;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use cloud_server::CloudServer;
 use quorate::cli::s3_server::{ACCESS_KEY, ObjectStore, SECRET_KEY};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};

@@ -1,6 +1,6 @@
 //! The command line against an API server with RBAC.
 
-use crate::control_plane::{ControlPlane, OLDEST, QUORATE};
+use super::control_plane::{ControlPlane, OLDEST, QUORATE};
 use quorate::api::crds;
 use serde_json::{Value, json};
 use std::process::Command;

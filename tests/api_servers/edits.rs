@@ -4,8 +4,8 @@
 //! spec. QUORATE_SEED selects other values, QUORATE_VALUES sets their number per field, and QUORATE_FIELD selects fields by their JSON
 //! pointer.
 
-use crate::control_plane::{API_VERSION, ControlPlane, OLDEST, documents, http_get, manifests};
-use crate::schema_values::{Field, fields};
+use super::control_plane::{API_VERSION, ControlPlane, OLDEST, documents, http_get, manifests};
+use super::schema_values::{Field, fields};
 use futures_util::{FutureExt, StreamExt, stream};
 use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};

@@ -1,6 +1,6 @@
 //! What users install is accepted, and invalid manifests are rejected with a remedy.
 
-use crate::control_plane::{ControlPlane, NEWEST, OLDEST, manifests};
+use super::control_plane::{ControlPlane, NEWEST, OLDEST, manifests};
 use test_support::{ApiServer, run, try_run};
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! An object that cannot be decoded affects no other, nor does a client that cannot be published, and a watch that keeps failing is visible.
 
-use crate::control_plane::{ControlPlane, OLDEST, QUORATE, documents, http_get, wait_for_output, wait_for_status};
+use super::control_plane::{ControlPlane, OLDEST, QUORATE, documents, http_get, wait_for_output, wait_for_status};
 use quorate::api::crds;
 use serde_json::json;
 use std::process::Command;

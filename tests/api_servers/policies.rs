@@ -1,6 +1,6 @@
 //! A policy that cannot produce backups reports why, and recovers once the cause is fixed.
 
-use crate::control_plane::{API_VERSION, ControlPlane, OLDEST, wait_for_status};
+use super::control_plane::{API_VERSION, ControlPlane, OLDEST, wait_for_status};
 use kube::api::{ListParams, PostParams};
 use quorate::api::convert::SCHEDULED_BY_LABEL;
 use quorate::api::crds;

@@ -1,6 +1,6 @@
 //! Kubernetes 1.37 lists with `RangeStream`. It falls back to `Range` silently, so only the store's metrics show which one it uses.
 
-use crate::control_plane::{ControlPlane, NEWEST, http_get};
+use super::control_plane::{ControlPlane, NEWEST, http_get};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{DeleteParams, ListParams, PostParams, VersionMatch};
 use kube::{Api, ResourceExt};

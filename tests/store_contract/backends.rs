@@ -1,7 +1,7 @@
 //! Starts the stores that the contract is tested on, each with an empty bucket.
 
+use super::proxy::{Proxy, Upstream};
 use crate::cloud_server::CloudServer;
-use crate::proxy::{Proxy, Upstream};
 use quorate::backup::location::{Entries, Secrets, StoreContext, StoreLocation};
 use quorate::cli::s3_server::{ACCESS_KEY, ObjectStore, SECRET_KEY};
 use rustls::pki_types::CertificateDer;

@@ -1,7 +1,7 @@
 //! What a policy of `quorate local` reports about a store that it cannot be restored from.
 
-use crate::backends::{BUCKET, Backend};
-use crate::proxy::Quirk;
+use super::backends::{BUCKET, Backend};
+use super::proxy::Quirk;
 use quorate::api::EtcdBackup;
 use quorate::api::status::Condition;
 use quorate::cli::s3_server::{ACCESS_KEY, SECRET_KEY};

@@ -217,7 +217,10 @@ impl Timeline {
             let mut next = self.segments.iter().filter(|segment| segment.from == written.to);
             next.any(|segment| segment.auth != written.auth)
         };
-        let written = self.segments.iter().filter(|segment| segment.after < revision && segment.last == revision);
+        let written = self
+            .segments
+            .iter()
+            .filter(|segment| segment.after < revision && segment.last == revision);
         let unordered = written.filter(is_followed_by_change).map(|segment| segment.to).max();
         self.auth_changed(revision - 1).max(unordered)
     }

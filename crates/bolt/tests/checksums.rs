@@ -1,12 +1,10 @@
 //! Damage to any page in use is found by every kind of read, and intact files never count as damaged.
 
-mod support;
-
 use std::path::Path;
 
+use crate::support::{Model, Random, assert_consistent, change, contents, read_file, remove_checksums, write_file};
 use bolt::{Db, Error, OnDamage, Options, Scrub};
 use disk::{Disk, File, MemoryDisk, Open};
-use support::{Model, Random, assert_consistent, change, contents, read_file, remove_checksums, write_file};
 
 const PAGE: usize = 512;
 

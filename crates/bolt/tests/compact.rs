@@ -1,12 +1,10 @@
 //! Tests of online compaction, also with concurrent readers and writers.
 
-mod support;
-
 use std::path::Path;
 
+use crate::support::{Model, Random, assert_consistent, contents, file_len};
 use bolt::{Db, Options, Progress, WriteTx};
 use disk::{Disk, MemoryDisk};
-use support::{Model, Random, assert_consistent, contents, file_len};
 
 fn open(disk: &MemoryDisk) -> Db<MemoryDisk> {
     Db::open(disk.clone(), Path::new("/db"), Options::default()).unwrap()

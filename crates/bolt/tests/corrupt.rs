@@ -1,12 +1,11 @@
 //! Corrupt files: opening, checking, reading and writing them must return errors without panics or endless loops.
 
-mod support;
-
+use crate::support;
 use std::path::Path;
 
+use crate::support::{Model, Random, contents, read_file, write_file};
 use bolt::{Db, Error, Options};
 use disk::MemoryDisk;
-use support::{Model, Random, contents, read_file, write_file};
 
 const PAGE: usize = 512;
 

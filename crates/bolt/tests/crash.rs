@@ -1,14 +1,12 @@
 //! Power failures and I/O errors at every operation of a workload: committed data must survive, uncommitted data must
 //! not, and the database must remain usable.
 
-mod support;
-
 use std::io;
 use std::path::Path;
 
+use crate::support::{Model, Random, change, contents};
 use bolt::{Db, Error, Options};
 use disk::{Disk, MemoryDisk};
-use support::{Model, Random, change, contents};
 
 const COMMITS: usize = 6;
 

@@ -1,14 +1,12 @@
 //! Checks that etcd and its tools can use our files and vice versa.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
+use crate::support::{Model, assert_consistent, contents};
 use bolt::{Db, Options};
 use disk::RealDisk;
-use support::{Model, assert_consistent, contents};
 use test_support::{Etcd, run, tool};
 
 fn etcdutl(arguments: &[&str]) -> String {

@@ -1,13 +1,12 @@
 //! Compares random operations, commits and reopenings with a map of maps.
 
-mod support;
-
+use crate::support;
 use std::collections::BTreeMap;
 
+use crate::support::{Model, Random, assert_consistent, compare, contents};
 use bolt::{Db, Options};
 use bytes::Bytes;
 use disk::{MemoryDisk, RealDisk};
-use support::{Model, Random, assert_consistent, compare, contents};
 
 fn run(seed: u64, commits: usize, page_size: usize) {
     let (disk, path) = (MemoryDisk::new(seed), std::path::Path::new("/db"));

@@ -1,10 +1,8 @@
 //! A streamed snapshot must be a valid database with the same contents, even with concurrent commits.
 
-mod support;
-
+use crate::support::{Model, Random, change, contents};
 use bolt::{Db, Options};
 use disk::RealDisk;
-use support::{Model, Random, change, contents};
 
 #[test]
 fn streamed_file_matches_the_snapshot() {

@@ -1,13 +1,12 @@
 //! Concurrent writers, readers, compaction and snapshot streams: each reader must see exactly one commit.
 
-mod support;
-
+use crate::support;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::support::assert_consistent;
 use bolt::{Db, Options};
 use disk::MemoryDisk;
-use support::assert_consistent;
 
 const KEYS: u32 = 400;
 

@@ -154,6 +154,10 @@ impl Bug {
     }
 }
 
+// `--all-features` must not build a release that obeys QUORATE_MUTANT.
+#[cfg(all(feature = "mutants", not(debug_assertions)))]
+compile_error!("the feature `mutants` is only for tests: use the profile `dev` or `simulate`");
+
 #[cfg(feature = "mutants")]
 mod switch {
     use std::cell::Cell;

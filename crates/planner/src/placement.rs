@@ -171,7 +171,8 @@ pub(super) fn holds_evictions(view: &ClusterView<'_>) -> bool {
     match Move::next(view).filter(|next| next.is_cordoned) {
         Some(next) => {
             let since = view.state.journal.drain_without_room;
-            let awaits_room = view.quorate && !next.has_room(view) && since.is_none_or(|t| view.now.since(t) < ROOM_WAIT);
+            let awaits_room =
+                view.quorate && !next.has_room(view) && since.is_none_or(|t| view.now.since(t) < ROOM_WAIT);
             view.denying_members().next().is_none()
                 && !view.verification.is_undecided()
                 && (next.is_on(view) || awaits_room)

@@ -1,8 +1,6 @@
 //! Elections, leases and leadership transfers, for cases that etcd raft's scripts do not cover.
 
-mod network;
-
-use network::{Network, config, kind, storage};
+use crate::network::{Network, config, kind, storage};
 use proto::raftpb::{ConfChange, ConfChangeType, HardState, Message, MessageType};
 use raft::{Config, Error, LOCAL_APPEND_THREAD, MemoryStorage, RawNode, StateType};
 

@@ -1,9 +1,7 @@
 //! End-to-end tests of a group, with synchronous and asynchronous storage writes.
 
-mod network;
-
+use crate::network::{Network, storage};
 use bytes::Bytes;
-use network::{Network, storage};
 use proto::raftpb::{ConfChange, ConfChangeType};
 use raft::{MemoryStorage, SnapshotStatus, StateType, Storage};
 

@@ -1,10 +1,8 @@
 //! Invalid messages and inconsistent storage are rejected with a descriptive error. etcd raft panics in most of these
 //! cases.
 
-mod network;
-
+use crate::network::{Network, config, kind, storage};
 use bytes::Bytes;
-use network::{Network, config, kind, storage};
 use proto::raftpb::{
     ConfChange, ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType, HardState, Message,
     MessageType, Snapshot, SnapshotMetadata,

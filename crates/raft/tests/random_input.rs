@@ -1,9 +1,7 @@
 //! Fuzz test: random valid and invalid messages in every role may cause errors, but no panic and no corrupt log.
 
-mod network;
-
+use crate::network::{Random, config, storage};
 use bytes::Bytes;
-use network::{Random, config, storage};
 use prost::Message as _;
 use proto::raftpb::{ConfChange, ConfState, Entry, Message, Snapshot, SnapshotMetadata};
 use raft::{AnyConfChange, Config, LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, MemoryStorage, RawNode, Storage};

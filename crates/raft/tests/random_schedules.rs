@@ -8,12 +8,10 @@
 //! - A read returns an index at or above everything committed when it was requested.
 //! - The group recovers once the faults end.
 
-mod network;
-
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::network::{Random, config, storage};
 use bytes::Bytes;
-use network::{Random, config, storage};
 use proto::raftpb::{ConfChange, ConfState, Entry, HardState, Message, MessageType};
 use raft::{
     AnyConfChange, Config, LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, MemoryStorage, RawNode, StateType, Storage,

@@ -1,9 +1,7 @@
 //! Linearizable reads: etcd raft's test cases, and the schedules in which etcd served stale reads (issue 20418).
 
-mod network;
-
+use crate::network::{Network, kind, storage};
 use bytes::Bytes;
-use network::{Network, kind, storage};
 use proto::raftpb::{ConfChange, ConfChangeType, Entry, HardState, Message, MessageType};
 use raft::{ReadOnlyOption, StateType};
 

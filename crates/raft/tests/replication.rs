@@ -1,9 +1,7 @@
 //! Log replication: conflict resolution, flow control, limits and snapshots.
 
-mod network;
-
+use crate::network::{Network, config, kind, storage};
 use bytes::Bytes;
-use network::{Network, config, kind, storage};
 use prost::Message as _;
 use proto::raftpb::{
     ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot,

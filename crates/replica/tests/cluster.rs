@@ -1,10 +1,10 @@
 //! Replicas elect leaders, write, crash, catch up and change members, and end up in the same state.
 
-mod world;
-
+use crate::world;
 use std::collections::VecDeque;
 use std::path::Path;
 
+use crate::world::{World, step};
 use disk::{Disk, MemoryDisk, Open};
 use prost::Message as _;
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest};
@@ -14,7 +14,6 @@ use replica::state_machine::membership::Member;
 use replica::state_machine::quota::Quota;
 use replica::state_machine::{Error, Response};
 use replica::{Config, Identity, Input, LogWriter, OpenError, Output, Replica, Start};
-use world::{World, step};
 
 fn defaults(_: &mut Config) {}
 

@@ -1,14 +1,13 @@
 //! Members whose disks hang, are too slow or are full.
 
-mod world;
-
+use crate::world;
 use std::path::Path;
 
+use crate::world::World;
 use disk::MemoryDisk;
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use proto::raftpb::MessageType;
 use replica::{Config, Input, Replica, Start};
-use world::World;
 
 /// Ticks of an election timeout.
 const TIMEOUT: usize = 10;

@@ -1,12 +1,10 @@
 //! Writes during a leader change, and the replacement of a leader that is gone.
 
-mod world;
-
 use std::time::Duration;
 
+use crate::world::World;
 use proto::raftpb::{ConfChangeType, MessageType};
 use replica::{Config, Input, Proposal};
-use world::World;
 
 /// Ticks of an election timeout.
 const TIMEOUT: usize = 10;

@@ -1,12 +1,10 @@
 //! Lease renewals on a leader that lags behind its log, or may have been replaced.
 
-mod world;
-
+use crate::world::World;
 use proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest};
 use proto::raftpb::MessageType;
 use replica::state_machine::lease::Renewal;
 use replica::{Config, Input};
-use world::World;
 
 /// Ticks of an election timeout.
 const TIMEOUT: usize = 10;

@@ -1,11 +1,9 @@
 //! Membership changes around a power cut.
 
-mod world;
-
+use crate::world::World;
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use proto::raftpb::{ConfChange, ConfChangeType};
 use replica::Input;
-use world::World;
 
 /// Proposes a removal, and returns its id.
 fn remove(world: &mut World, at: u64, node_id: u64) -> u64 {

@@ -1,16 +1,14 @@
 //! Power cuts and failed writes at every disk operation of a member: acknowledged writes survive, and a member that could not store something
 //! stops.
 
-mod world;
-
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::world::step;
 use disk::{Disk, MemoryDisk};
 use prost::Message as _;
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
 use replica::{Config, Input, Output, Replica, Start};
-use world::step;
 
 const PUTS: usize = 20;
 

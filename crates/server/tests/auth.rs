@@ -1,11 +1,9 @@
 //! Users, roles, tokens and the permissions of every call over gRPC.
 
-mod fixture;
-
 use std::path::Path;
 use std::time::Duration;
 
-use fixture::member::{TestMember, assert_status, with_token};
+use crate::fixture::member::{TestMember, assert_status, with_token};
 use proto::authpb::{Permission, UserAddOptions, permission};
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::cluster_client::ClusterClient;

@@ -1,13 +1,12 @@
 //! Writes whose clients give up while the member has no leader, on every path, and the error of those that time out.
 
-mod fixture;
-
+use crate::fixture;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use fixture::cluster::Cluster;
-use fixture::member::http;
-use fixture::process::quorate;
+use crate::fixture::cluster::Cluster;
+use crate::fixture::member::http;
+use crate::fixture::process::quorate;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;

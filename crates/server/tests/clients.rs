@@ -1,12 +1,10 @@
 //! Statistics, limits and the audit log. Without TLS and users, all clients of a test have the name of their address.
 
-mod fixture;
-
 use std::time::{Duration, Instant};
 
-use fixture::cluster::Cluster;
-use fixture::member::{TestMember, assert_status, with_token};
-use fixture::process::quorate;
+use crate::fixture::cluster::Cluster;
+use crate::fixture::member::{TestMember, assert_status, with_token};
+use crate::fixture::process::quorate;
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;

@@ -1,11 +1,9 @@
 //! Requests that need values which are not cached, while reads from the disk hang.
 
-mod fixture;
-
 use std::process::Command;
 
-use fixture::cluster::Cluster;
-use fixture::process::quorate;
+use crate::fixture::cluster::Cluster;
+use crate::fixture::process::quorate;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;

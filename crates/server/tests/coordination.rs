@@ -1,10 +1,8 @@
 //! Locks, elections and downgrades over gRPC.
 
-mod fixture;
-
-use fixture::cluster::Cluster;
-use fixture::member::{TestMember, assert_status};
-use fixture::process::quorate;
+use crate::fixture::cluster::Cluster;
+use crate::fixture::member::{TestMember, assert_status};
+use crate::fixture::process::quorate;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;

@@ -1,13 +1,11 @@
 //! The leader finds a member whose data was modified on disk and raises the CORRUPT alarm for it, but not for members
 //! with equal data. Half of the tests require real etcd.
 
-mod fixture;
-
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use fixture::cluster::Cluster;
-use fixture::process::quorate;
+use crate::fixture::cluster::Cluster;
+use crate::fixture::process::quorate;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, CompactionRequest, RangeRequest};

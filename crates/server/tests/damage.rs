@@ -1,12 +1,10 @@
 //! The fatal log line of a member that ends classifies the damage of its data directory.
 
-mod fixture;
-
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use fixture::process::{quorate, start_member};
+use crate::fixture::process::{quorate, start_member};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, HashKvRequest, PutRequest, RangeRequest};

@@ -4,13 +4,11 @@
 //! commands can write. Random and time-dependent parts of the output (IDs, times, ports, durations) are replaced before
 //! the comparison. Requires real etcd.
 
-mod fixture;
-
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use fixture::process::{quorate, start_member};
+use crate::fixture::process::{quorate, start_member};
 use test_support::{Identity, Process, ReservedPort, initial_cluster, tool, wait_for};
 
 /// One command per line. `<<` is followed by stdin, in which `\n` is a newline. `$LEASE` is the last granted lease,

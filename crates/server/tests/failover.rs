@@ -1,9 +1,7 @@
 //! Clients of real processes while the leader is killed or a member is removed.
 
-mod fixture;
-
-use fixture::cluster::Cluster;
-use fixture::process::quorate;
+use crate::fixture::cluster::Cluster;
+use crate::fixture::process::quorate;
 use futures_util::future::join_all;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;

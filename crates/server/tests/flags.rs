@@ -1,14 +1,12 @@
 //! Runs this server and real etcd with the same invalid flags, environments and configuration files, and compares exit
 //! codes and errors. Requires real etcd.
 
-mod fixture;
-
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Mutex;
 
-use fixture::process::quorate;
+use crate::fixture::process::quorate;
 use test_support::{Process, tool, wait_for};
 
 /// Arguments separated by spaces, the exit code, and a text in the output of both servers. `ETCD_` arguments set the

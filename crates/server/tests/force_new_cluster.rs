@@ -1,12 +1,10 @@
 //! `--force-new-cluster` turns one member of a three-member cluster into a cluster of its own, with a separate
 //! `--wal-dir` and frequent snapshots. The other server then continues with its data. Requires real etcd.
 
-mod fixture;
-
 use std::path::{Path, PathBuf};
 
-use fixture::cluster::Cluster;
-use fixture::process::quorate;
+use crate::fixture::cluster::Cluster;
+use crate::fixture::process::quorate;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{MemberListRequest, RangeRequest};

@@ -1,8 +1,6 @@
 //! The JSON gateway, and other HTTP endpoints for clients.
 
-mod fixture;
-
-use fixture::member::{HttpResponse, TestMember};
+use crate::fixture::member::{HttpResponse, TestMember};
 use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use serde_json::{Value, json};

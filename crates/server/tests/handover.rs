@@ -1,10 +1,8 @@
 //! This server and real etcd use the same data directory in turns, also after a kill, and form a cluster together.
 
-mod fixture;
-
 use std::process::Command;
 
-use fixture::process::{quorate, start_member};
+use crate::fixture::process::{quorate, start_member};
 use test_support::{Identity, etcdctl, initial_cluster, tool, try_run, wait_for};
 
 /// Frequent snapshots.

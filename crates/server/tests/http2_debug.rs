@@ -1,11 +1,9 @@
 //! The log of Go's HTTP/2 server for `GODEBUG=http2debug=2`, as far as etcd's own tests read it.
 
-mod fixture;
-
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use fixture::process::quorate;
+use crate::fixture::process::quorate;
 use test_support::{Identity, initial_cluster};
 
 #[test]

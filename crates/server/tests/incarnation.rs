@@ -1,12 +1,10 @@
 //! Three members in this process. A member that restarts with another data directory is rejected, one that restarts
 //! with its own is not, and all can be replaced one after the other. Leases are renewed through every member.
 
-mod fixture;
-
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fixture::member::{HttpResponse, TestMember, http, urls};
+use crate::fixture::member::{HttpResponse, TestMember, http, urls};
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest};
 use server::config::Config;

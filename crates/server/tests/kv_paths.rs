@@ -1,11 +1,9 @@
 //! The direct path and the service give the same results. Two members get the same requests: one plain, the other compressed, which
 //! only the service decodes.
 
-mod fixture;
-
 use std::fmt::Debug;
 
-use fixture::member::TestMember;
+use crate::fixture::member::TestMember;
 use proto::authpb::{Permission, permission};
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::kv_client::KvClient;

@@ -1,10 +1,8 @@
 //! The gRPC and HTTP APIs of one member.
 
-mod fixture;
-
 use std::time::Duration;
 
-use fixture::member::{TestMember, assert_status, urls};
+use crate::fixture::member::{TestMember, assert_status, urls};
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::lease_client::LeaseClient;

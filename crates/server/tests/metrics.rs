@@ -1,12 +1,10 @@
 //! Compares `/metrics` with that of a real etcd in the same cluster: names, types, labels and buckets.
 
-mod fixture;
-
 use std::collections::{BTreeMap, BTreeSet};
 
-use fixture::cluster::Cluster;
-use fixture::member::http;
-use fixture::process::quorate;
+use crate::fixture::cluster::Cluster;
+use crate::fixture::member::http;
+use crate::fixture::process::quorate;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{DefragmentRequest, HashKvRequest, LeaseGrantRequest};

@@ -1,9 +1,7 @@
 //! The directories of a member may be relative to its working directory.
 
-mod fixture;
-
-use fixture::member::http;
-use fixture::process::quorate;
+use crate::fixture::member::http;
+use crate::fixture::process::quorate;
 use test_support::{Identity, eventually, initial_cluster};
 
 #[tokio::test]

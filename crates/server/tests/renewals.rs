@@ -1,10 +1,8 @@
 //! Several leases on one keep-alive stream.
 
-mod fixture;
-
-use fixture::cluster::Cluster;
-use fixture::member::TestMember;
-use fixture::process::quorate;
+use crate::fixture::cluster::Cluster;
+use crate::fixture::member::TestMember;
+use crate::fixture::process::quorate;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use replica::state_machine::lease::{LeaseEffect, LeaseEntry};

@@ -1,12 +1,10 @@
 //! Sessions of etcdctl end when their lease may have expired, so that a lock never has two holders.
 
-mod fixture;
-
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use fixture::process::{quorate, start_member};
+use crate::fixture::process::{quorate, start_member};
 use test_support::{Identity, initial_cluster};
 
 fn etcdctl(member: &Identity, arguments: &[&str]) -> Child {

@@ -1,8 +1,6 @@
 //! A member without connections stops without waiting for the end of its grace period.
 
-mod fixture;
-
-use fixture::process::{quorate, start_member};
+use crate::fixture::process::{quorate, start_member};
 use test_support::{Identity, initial_cluster};
 
 /// Starts and stops a member. Returns the number of tasks that were still running when the grace period ended.

@@ -1,6 +1,6 @@
 //! Checks that the simulator detects each bug planted in the operator.
 //!
-//! `cargo test -p simulator-operator --features mutants --test mutants -- --nocapture`
+//! `cargo test -p simulator-operator --features mutants --test integration mutants:: -- --nocapture`
 //!
 //! `QUORATE_SIM_ORDERS=5` searches in five orders and prints medians, `QUORATE_SIM_ONLY=AddMembersAsVoters` searches for one bug, and
 //! `QUORATE_SIM_IN=scale QUORATE_SIM_FAULTS=drop-event` searches in another scenario, and among other kinds of faults.

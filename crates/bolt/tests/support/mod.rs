@@ -1,5 +1,4 @@
 //! Shared test helpers: random numbers, a model database and random changes.
-#![allow(dead_code)] // Not every test uses all of it.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -66,7 +66,11 @@ pub(super) fn applied_index(view: &ClusterView<'_>, survivor: &Member) -> Option
         return None;
     }
     let log = survivor.log?;
-    Some(if view.spec.engine == Engine::Etcd { log.commit } else { log.index })
+    Some(if view.spec.engine == Engine::Etcd {
+        log.commit
+    } else {
+        log.index
+    })
 }
 
 /// The part of a survivor at `revision` that is known to be the cluster's history. An entry adds at most one revision. Only a `decision`
@@ -83,7 +87,9 @@ pub(super) fn confirmed(journal: &Journal, name: &str, revision: i64, decision: 
     });
     Survivor::Intact {
         revision,
-        index: decision.and_then(|decision| decision.survivor_index).or(known.map(|known| known.index)),
+        index: decision
+            .and_then(|decision| decision.survivor_index)
+            .or(known.map(|known| known.index)),
     }
 }
 

@@ -3,8 +3,8 @@
 use raft::confchange::Changer;
 use raft::tracker::ProgressTracker;
 
-use crate::datadriven::Directive;
-use crate::environment::parse_changes;
+use super::datadriven::Directive;
+use super::environment::parse_changes;
 
 pub struct State {
     tracker: ProgressTracker,

@@ -13,8 +13,8 @@ use raft::{
     ReadOnlyOption, Storage, StorageError, describe_entries, describe_message, describe_ready, is_local_target,
 };
 
-use crate::datadriven::Directive;
-use crate::output::{LEVELS, Output};
+use super::datadriven::Directive;
+use super::output::{LEVELS, Output};
 
 /// Errors are only printed, so a string is enough.
 type Outcome = Result<(), String>;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use raft::quorum::{Index, JointConfig, MajorityConfig};
 
-use crate::datadriven::Directive;
+use super::datadriven::Directive;
 
 /// Assigns the words of a script to the voters in the order given. `_` means no value.
 fn assign<'a>(ids: &[u64], words: &'a [String]) -> BTreeMap<u64, Option<&'a str>> {

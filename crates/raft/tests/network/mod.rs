@@ -1,7 +1,5 @@
 //! A single-threaded group of nodes. Messages stay in one queue until they are delivered, held or dropped.
 
-#![allow(dead_code, reason = "not every test file uses all of it")]
-
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;

@@ -1,7 +1,5 @@
 //! A cluster in one process, with disks in memory, a message queue as network and a manual clock.
 
-#![allow(dead_code)] // No test uses all of it.
-
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

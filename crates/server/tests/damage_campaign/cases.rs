@@ -6,11 +6,11 @@ use proto::etcdserverpb::DefragmentRequest;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use test_support::{eventually, tool};
 
+use super::group::{Group, read_used};
+use super::pages::{PAGE, overwrite};
+use super::{Outcome, SCRUB};
 use crate::fixture::member::http;
 use crate::fixture::process::quorate;
-use crate::group::{Group, read_used};
-use crate::pages::{PAGE, overwrite};
-use crate::{Outcome, SCRUB};
 
 /// Flips a bit in the last value of `key/14`, and in its copies in free pages.
 fn flip_value(group: &Group) {

@@ -12,10 +12,10 @@ use proto::etcdserverpb::{MoveLeaderRequest, RangeRequest, StatusRequest};
 use test_support::{Identity, Process, TIMEOUT, eventually, initial_cluster};
 use tonic::transport::Channel;
 
-use crate::Outcome;
+use super::Outcome;
+use super::pages::PAGE;
+use super::queries::{self, History, Query};
 use crate::fixture::process::{quorate, start_member};
-use crate::pages::PAGE;
-use crate::queries::{self, History, Query};
 
 const FLAGS: &[&str] = &["--heartbeat-interval=20", "--election-timeout=200", "--unsafe-no-fsync"];
 /// Files are preallocated far beyond this size, which the data does not reach.

@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use test_support::wait_for;
 
-use crate::group::read_used;
+use super::group::read_used;
 
 pub const PAGE: usize = 4096;
 

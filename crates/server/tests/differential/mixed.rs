@@ -14,12 +14,12 @@ use proto::etcdserverpb::{CompactionRequest, HashKvRequest, HashKvResponse, Hash
 use test_support::{TIMEOUT, tool};
 use tonic::transport::Channel;
 
-use crate::client::{Client, Response};
-use crate::env_number;
+use super::client::{Client, Response};
+use super::env_number;
+use super::generate::{Generator, Op, txn_of};
+use super::scramble::scramble;
 use crate::fixture::cluster::Cluster;
 use crate::fixture::process::quorate;
-use crate::generate::{Generator, Op, txn_of};
-use crate::scramble::scramble;
 
 struct Mixed {
     cluster: Cluster,
@@ -173,7 +173,7 @@ async fn members_of_both_servers_apply_random_requests_alike() {
         if txn_of(&op).is_some_and(|txn| deletes_without_end(&txn))
             && let Some(message) = response.messages.first()
         {
-            rewrites.extend(crate::pair::revision(&generator.output(method), message));
+            rewrites.extend(super::pair::revision(&generator.output(method), message));
         }
         if method.starts_with("Auth/") {
             // The next request may go to another member, which must know the users and tokens by then.

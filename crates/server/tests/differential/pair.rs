@@ -20,10 +20,10 @@ use proto::etcdserverpb::{
 use test_support::{ReservedPort, TIMEOUT};
 use tonic::Code;
 
-use crate::client::Response;
+use super::client::Response;
+use super::generate::{Generator, Op};
+use super::target::{HELPER_WATCH_IDS, Target};
 use crate::fixture::process::quorate;
-use crate::generate::{Generator, Op};
-use crate::target::{HELPER_WATCH_IDS, Target};
 
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(120);
 /// If the servers report no progress for this long, the comparison of events is postponed.

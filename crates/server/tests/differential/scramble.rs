@@ -4,7 +4,7 @@ use prost::Message as _;
 use prost::encoding::encode_varint;
 use prost_reflect::{DynamicMessage, Kind, ReflectMessage as _, Value};
 
-use crate::generate::Rng;
+use super::generate::Rng;
 
 /// Go reads the same request from the result.
 pub fn scramble(message: &DynamicMessage, rng: &mut Rng) -> Vec<u8> {

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::client::{Client, RawCodec};
+use super::client::{Client, RawCodec};
 use crate::fixture::process::start_member;
 
 /// IDs from here on belong to watchers that only show whether all events have arrived. Their events are not compared.

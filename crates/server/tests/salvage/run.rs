@@ -13,10 +13,10 @@ use serde_json::Value;
 use test_support::{Identity, Process, eventually, initial_cluster, tool};
 use tonic::transport::Channel;
 
-use crate::directory::Directory;
+use super::directory::Directory;
+use super::workload::{History, Keyspace, log_in};
 use crate::fixture::member::with_token;
 use crate::fixture::process::{quorate, start_member};
-use crate::workload::{History, Keyspace, log_in};
 
 /// A cluster of one member, which is killed when this is dropped.
 pub struct Member {

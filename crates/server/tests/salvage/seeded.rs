@@ -8,10 +8,10 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use test_support::{Identity, tool};
 
-use crate::directory::{Damage, Directory};
+use super::directory::{Damage, Directory};
+use super::run::{Member, Salvaged};
+use super::workload::{History, Workload};
 use crate::fixture::process::quorate;
-use crate::run::{Member, Salvaged};
-use crate::workload::{History, Workload};
 
 /// Runs a member with authentication, and kills it.
 async fn record(program: &Path, is_purged: bool) -> (Directory, History) {

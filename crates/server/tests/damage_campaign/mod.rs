@@ -3,8 +3,6 @@
 //! `QUORATE_DAMAGE_SEEDS` sets the number of seeds, and `--nocapture` shows their outcomes.
 
 mod cases;
-#[path = "../fixture/mod.rs"]
-mod fixture;
 mod group;
 mod pages;
 mod queries;
@@ -12,7 +10,7 @@ mod queries;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use fixture::process::quorate;
+use crate::fixture::process::quorate;
 use group::Group;
 use pages::Damage;
 use rand::SeedableRng;

@@ -5,8 +5,6 @@
 //! operations that led to the last difference are minimized.
 
 mod client;
-#[path = "../fixture/mod.rs"]
-mod fixture;
 mod generate;
 mod mixed;
 mod pair;

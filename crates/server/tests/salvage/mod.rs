@@ -1,8 +1,6 @@
 //! `etcdutl salvage` on the directories of real members: particular cases here, and seeded damages in `seeded`.
 
 mod directory;
-#[path = "../fixture/mod.rs"]
-mod fixture;
 mod run;
 mod seeded;
 mod workload;
@@ -10,8 +8,8 @@ mod workload;
 use std::fs;
 use std::path::Path;
 
+use crate::fixture::process::quorate;
 use directory::{Damage, Directory, PAGE};
-use fixture::process::quorate;
 use proto::etcdserverpb::PutRequest;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

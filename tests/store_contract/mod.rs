@@ -2,12 +2,7 @@
 //!
 //! `make store-contract` also runs the module `nightly`, whose servers take long to install.
 
-#![cfg(feature = "local")]
-
 mod backends;
-#[path = "../cloud_server/mod.rs"]
-#[expect(dead_code, reason = "tests/cloud_stores.rs uses the rest")]
-mod cloud_server;
 mod policy;
 mod proxy;
 

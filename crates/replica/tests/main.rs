@@ -1,0 +1,10 @@
+//! The integration tests of the replica. They share one binary, so that it is linked once and they run side by side.
+
+mod world;
+
+mod cluster;
+mod disks;
+mod failover;
+mod leases;
+mod membership;
+mod power;

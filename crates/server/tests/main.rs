@@ -1,0 +1,29 @@
+//! The integration tests of the server. They share one binary, so that it is linked once and they run side by side.
+
+mod fixture;
+
+mod auth;
+mod cancellation;
+mod clients;
+mod cold_reads;
+mod coordination;
+mod corruption;
+mod damage;
+mod damage_campaign;
+mod differential;
+mod etcdctl;
+mod failover;
+mod flags;
+mod force_new_cluster;
+mod gateway;
+mod handover;
+mod http2_debug;
+mod incarnation;
+mod kv_paths;
+mod member;
+mod metrics;
+mod relative_paths;
+mod renewals;
+mod salvage;
+mod sessions;
+mod shutdown;

@@ -1,0 +1,5 @@
+//! The integration tests of the write-ahead log. They share one binary, so that it is linked once and they run side by side.
+
+mod etcd;
+mod log;
+mod salvage;
