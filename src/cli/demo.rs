@@ -29,6 +29,9 @@ pub struct Options {
     /// Keep the directory with all data, logs and events
     #[arg(long)]
     pub keep: bool,
+    /// Also print the operator's events and the output of commands
+    #[arg(short, long)]
+    pub verbose: bool,
     /// Working directory [default: a new directory in the system's temporary directory]
     #[arg(long)]
     pub dir: Option<PathBuf>,
@@ -36,6 +39,12 @@ pub struct Options {
 
 /// Exit code after Ctrl-C, as in shells.
 const INTERRUPTED: u8 = 130;
+
+const NEXT_STEPS: &str = "
+What to try next:
+  quorate demo --verbose                                 shows what the operator does at each step
+  quorate local up -f config/samples/quick-start.yaml    runs your own cluster on this machine, with a status page
+  docs/tutorial.md                                       takes you through a repair and an undelete on Kubernetes";
 
 /// Fails at the first check that does not pass.
 pub async fn run(options: &Options, exe: &Path) -> anyhow::Result<ExitCode> {
@@ -45,10 +54,10 @@ pub async fn run(options: &Options, exe: &Path) -> anyhow::Result<ExitCode> {
         .clone()
         .unwrap_or_else(|| std::env::temp_dir().join(format!("quorate-demo-{}", std::process::id())));
     print_line(format_args!(
-        "quorate demo: etcd clusters on this machine, in {}",
+        "quorate demo: etcd clusters on this machine, in {}\n",
         directory.display()
     ));
-    let mut stage = Stage::open(&directory, exe).await?;
+    let mut stage = Stage::open(&directory, exe, options.verbose).await?;
     let result = tokio::select! {
         result = run_steps(&mut stage) => Some(result),
         _ = tokio::signal::ctrl_c() => None,
@@ -59,11 +68,10 @@ pub async fn run(options: &Options, exe: &Path) -> anyhow::Result<ExitCode> {
         Some(Ok(_)) => {}
     }
     stage.close().await;
-    match options.keep {
-        true => print_line(format_args!("\nkept {}", directory.display())),
-        false => {
-            std::fs::remove_dir_all(&directory).with_context(|| format!("cannot remove {}", directory.display()))?
-        }
+    if options.keep {
+        print_line(format_args!("\nkept {}", directory.display()));
+    } else {
+        std::fs::remove_dir_all(&directory).with_context(|| format!("cannot remove {}", directory.display()))?;
     }
     let Some(result) = result else {
         return Ok(ExitCode::from(INTERRUPTED));
@@ -73,6 +81,7 @@ pub async fn run(options: &Options, exe: &Path) -> anyhow::Result<ExitCode> {
         "\nall {checks} checks passed in {:.0} s",
         started.elapsed().as_secs_f64()
     ));
+    print_line(NEXT_STEPS);
     Ok(ExitCode::SUCCESS)
 }
 

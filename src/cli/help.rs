@@ -47,7 +47,7 @@ const TASKS: &[(&str, &[&str])] = &[
     (
         "Run and install",
         &[
-            "demo --keep",
+            "demo --verbose",
             "local up -f cluster.yaml",
             "operator --status-page-port 8081",
             "crds",

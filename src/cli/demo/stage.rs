@@ -48,6 +48,10 @@ pub struct Stage {
     checks: usize,
     /// Number of events printed for each cluster.
     printed: [usize; 2],
+    /// Otherwise events are printed only for a step that has failed.
+    verbose: bool,
+    /// The details of the current step that were not printed.
+    details: Vec<String>,
 }
 
 /// Whether all members are healthy voters and the operator has nothing left to do.
@@ -64,7 +68,7 @@ pub fn ready(members: i32) -> impl Fn(&EtcdClusterStatus) -> bool {
 }
 
 impl Stage {
-    pub async fn open(directory: &Path, exe: &Path) -> anyhow::Result<Stage> {
+    pub async fn open(directory: &Path, exe: &Path, verbose: bool) -> anyhow::Result<Stage> {
         ensure!(
             !directory.exists(),
             "{} exists: choose another --dir, or remove it",
@@ -92,6 +96,8 @@ impl Stage {
             started: Instant::now(),
             checks: 0,
             printed: [0, 0],
+            verbose,
+            details: Vec::new(),
         })
     }
 
@@ -107,16 +113,23 @@ impl Stage {
         arguments::member_process(&self.layout(), member)
     }
 
-    pub fn step(&self, title: &str) {
-        print_line(format_args!(
-            "\n[{:>5.1} s] {title}",
-            self.started.elapsed().as_secs_f64()
-        ));
+    pub fn step(&mut self, title: &str) {
+        self.details.clear();
+        print_line(format_args!("[{:>3} s] {title}", self.started.elapsed().as_secs()));
     }
 
     pub fn passed(&mut self, what: String) {
         self.checks += 1;
-        print_line(format_args!("  ok: {what}"));
+        print_line(format_args!("        ok: {what}"));
+    }
+
+    fn detail(&mut self, line: &str) {
+        let line = format!("          {line}");
+        if self.verbose {
+            print_line(line);
+        } else {
+            self.details.push(line);
+        }
     }
 
     pub fn checks(&self) -> usize {
@@ -226,9 +239,9 @@ impl Stage {
         // The first status.yaml may be older than the change that is waited for.
         tokio::time::sleep(Duration::from_millis(700)).await;
         loop {
-            self.print_events(&layout, cluster);
+            self.read_events(&layout, cluster);
             if read_status(&layout).is_some_and(|status| done(&status)) {
-                self.print_events(&layout, cluster);
+                self.read_events(&layout, cluster);
                 return Ok(());
             }
             self.check_operator().await?;
@@ -252,20 +265,20 @@ impl Stage {
         Ok(())
     }
 
-    fn print_events(&mut self, layout: &Layout, which: usize) {
+    fn read_events(&mut self, layout: &Layout, which: usize) {
         let text = std::fs::read_to_string(layout.file("events.log")).unwrap_or_default();
         for line in text.lines().skip(self.printed[which]) {
             self.printed[which] += 1;
             // Without the date and the cluster name.
             let line = cause::truncate(line.splitn(3, ' ').nth(2).unwrap_or(line));
-            print_line(format_args!("    {line}"));
+            self.detail(&line);
         }
     }
 
     pub async fn wait_for_backup(&mut self, timeout: Duration) -> anyhow::Result<Backup> {
         let end = Instant::now() + timeout;
         loop {
-            self.print_events(&self.layout(), 0);
+            self.read_events(&self.layout(), 0);
             let objects: Vec<EtcdBackup> = backups::objects(&self.layout())?;
             let status = objects.into_iter().find_map(|object| object.status);
             if let Some(status) = status {
@@ -308,9 +321,9 @@ impl Stage {
             .await
     }
 
-    /// Runs a command of the plugin, and prints its output.
-    pub async fn plugin(&self, arguments: &[&str]) -> anyhow::Result<()> {
-        print_line(format_args!("    $ kubectl quorate {}", arguments.join(" ")));
+    /// Runs a command of the plugin.
+    pub async fn plugin(&mut self, arguments: &[&str]) -> anyhow::Result<()> {
+        print_line(format_args!("        $ kubectl quorate {}", arguments.join(" ")));
         let mut command = tokio::process::Command::new(&self.exe);
         command.args(arguments).arg("--dir").arg(&self.options.directory);
         let output = command
@@ -320,7 +333,7 @@ impl Stage {
             .await?;
         let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
         for line in text.lines().filter(|line| !line.starts_with("  ")) {
-            print_line(format_args!("    {line}"));
+            self.detail(line);
         }
         ensure!(output.status.success(), "the command failed");
         Ok(())
@@ -363,10 +376,12 @@ impl Stage {
         Ok(refused)
     }
 
-    /// Prints the members' status and the ends of their logs.
+    /// Prints the details of the current step, the members' status and the ends of their logs.
     pub fn print_diagnostics(&mut self) {
+        self.verbose = true;
+        self.details.drain(..).for_each(print_line);
         for (which, layout) in [(0, self.layout()), (1, self.restored_layout())] {
-            self.print_events(&layout, which);
+            self.read_events(&layout, which);
             let Some(status) = read_status(&layout) else { continue };
             for member in &status.members {
                 print_line(format_args!(
