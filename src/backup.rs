@@ -46,6 +46,7 @@ mod witnesses;
 mod worker;
 mod xml;
 
+use crate::api::status::ConditionReason;
 use jiff::Timestamp;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -131,14 +132,14 @@ impl Error {
     /// Why a stored backup cannot be restored, as a condition reason. `None` if the error proves nothing about the backup.
     pub fn defect(&self) -> Option<&'static str> {
         match self {
-            Error::Damaged { .. } | Error::Manifest { .. } => Some("Damaged"),
-            Error::Missing { .. } | Error::Search(_) => Some("Missing"),
-            Error::Replaced { .. } => Some("Replaced"),
+            Error::Damaged { .. } | Error::Manifest { .. } => Some(ConditionReason::Damaged.name()),
+            Error::Missing { .. } | Error::Search(_) => Some(ConditionReason::Missing.name()),
+            Error::Replaced { .. } => Some(ConditionReason::Replaced.name()),
             Error::Sealed { .. }
             | Error::Store(store::Error::Secret {
                 field: location::KEY_FIELD,
                 ..
-            }) => Some("KeyMissing"),
+            }) => Some(ConditionReason::KeyMissing.name()),
             Error::Member(_)
             | Error::Stream { .. }
             | Error::Store(_)

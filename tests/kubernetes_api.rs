@@ -138,7 +138,7 @@ async fn cache_follows_changes_and_repeated_events_are_merged() {
     for message in ["one", "one", "one", "two"] {
         let event = Event {
             normal: true,
-            reason: "Test".to_owned(),
+            reason: quorate::api::events::EventReason::Platform,
             message: message.to_owned(),
         };
         recorder.emit(&about, &event).await;

@@ -27,6 +27,7 @@ mod local_backend;
 mod local_recovery;
 mod manifests;
 mod manual;
+mod metadata_reference;
 #[cfg(feature = "local")]
 mod monitoring;
 #[cfg(feature = "local")]

@@ -50,6 +50,7 @@ mod second_failure;
 mod soak;
 mod stateful_set;
 mod tenants;
+mod tutorial;
 mod undelete;
 mod upgrade;
 
@@ -111,6 +112,8 @@ enum Case {
     Crds,
     /// The output of kustomize for config/ is accepted
     Kustomize,
+    /// The commands of docs/tutorial.md, from the installation on
+    Tutorial,
     /// helm install into a restricted namespace
     Install,
     /// The quick start in a restricted namespace, and the output of kubectl get
@@ -352,6 +355,7 @@ impl Suite {
         match case {
             Case::Crds => crds::install(k8s).await,
             Case::Kustomize => install::kustomize(k8s).await,
+            Case::Tutorial => tutorial::follow(k8s).await,
             Case::Install => install::chart(k8s).await,
             Case::Rbac => install::rbac(k8s).await,
             Case::EtcdChart => etcd_chart::install_and_use(k8s).await,

@@ -5,8 +5,9 @@
 use super::location::StoreLocation;
 use super::{Error, fetch};
 use crate::api::EtcdBackup;
-use crate::api::etcd_backup::{CHECKED_AT, RESTORABLE};
+use crate::api::etcd_backup::CHECKED_AT;
 use crate::api::schedule::parse_rfc3339;
+use crate::api::status::ConditionType;
 use crate::planner::Timestamp;
 use crate::planner::backup::Fingerprint;
 
@@ -22,7 +23,9 @@ pub(super) fn must_read_all(object: &EtcdBackup, now: Timestamp) -> bool {
     let completed = time(status.completed_at.as_ref()).unwrap_or_default();
     let week = |at: Timestamp| at.since(completed).as_secs() / WEEK_SECONDS;
     artifact.size_bytes.unsigned_abs() <= ALWAYS_READ_BYTES
-        || object.condition(RESTORABLE).is_some_and(|last| !last.is_true())
+        || object
+            .condition(ConditionType::Restorable)
+            .is_some_and(|last| !last.is_true())
         || week(now) > time(artifact.store.get(CHECKED_AT)).map_or(0, week)
 }
 
@@ -60,7 +63,7 @@ mod tests {
         let is_read = |mib: i64, checked: Option<(u8, &str)>, today: u8| {
             let mut object = EtcdBackup::new("one", serde_yaml::from_str("destination: {}").unwrap());
             let condition = |(_, status): (u8, &str)| Condition {
-                kind: RESTORABLE.into(),
+                kind: ConditionType::Restorable.into(),
                 status: status.into(),
                 reason: String::new(),
                 message: String::new(),

@@ -4,6 +4,7 @@
 //! once.
 
 use super::pod::{SECRETS, SPOOL, VOLUME};
+pub use crate::api::keys::{RECORDS_TO, RESTORES_FROM};
 use crate::api::parts::Store;
 use crate::planner::Timestamp;
 use crate::planner::resources::short_hash;
@@ -94,11 +95,6 @@ pub fn store_volumes(store: &Store, read_only: bool) -> (Vec<Volume>, Vec<Volume
     (volumes, mounts)
 }
 
-/// Label of a recorder that writes to a claim: the hash of the claim's name.
-pub const RECORDS_TO: &str = "quorate.dev/records-to";
-
-/// Label of a pod that reads a claim for a restore: the hash of the claim's name.
-pub const RESTORES_FROM: &str = "quorate.dev/restores-from";
 /// Attaching a volume that is free takes less than this.
 const ATTACH_TIME: Duration = Duration::from_secs(20);
 

@@ -8,6 +8,7 @@ use super::listing::Listing;
 use super::location::StoreLocation;
 use super::store::{self, CLEANUP_TIMEOUT, Cause, Store};
 use super::{Error, fetch};
+use crate::api::status::ConditionReason;
 use std::path::Path;
 use std::time::Duration;
 
@@ -26,11 +27,11 @@ pub(super) enum Failure {
 
 impl Failure {
     /// The reason of a condition. `None` after an outage, which proves nothing.
-    pub fn reason(&self) -> Option<&'static str> {
+    pub fn reason(&self) -> Option<ConditionReason> {
         let (reason, error) = match self {
-            Failure::Write(error) => ("WriteFailed", error),
-            Failure::List(error) => ("ListingFailed", error),
-            Failure::Read(error) => ("ReadFailed", error),
+            Failure::Write(error) => (ConditionReason::WriteFailed, error),
+            Failure::List(error) => (ConditionReason::ListingFailed, error),
+            Failure::Read(error) => (ConditionReason::ReadFailed, error),
         };
         let is_proven = !error.retryable() || error.defect().is_some() || error.cause() == Some(Cause::Forbidden);
         is_proven.then_some(reason)

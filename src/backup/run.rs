@@ -7,6 +7,9 @@
 use super::listing::Listing;
 use super::{catalog, check, fetch, probe, store};
 use crate::api::etcd_backup::BackupPhase;
+use crate::api::status::ConditionReason;
+use crate::api::status::ConditionStatus;
+use crate::api::status::ConditionType;
 use crate::etcd_client::Connections;
 use crate::system::clock::scaled_to_size;
 use crate::system::environment::{Environment, SystemEnvironment};
@@ -141,7 +144,8 @@ impl Outcome {
     fn not_opened(error: &store::Error) -> Outcome {
         Outcome {
             waits_for_secret: matches!(error, store::Error::Secret { .. }),
-            defect: matches!(error, store::Error::Secret { field: KEY_FIELD, .. }).then(|| "KeyMissing".to_owned()),
+            defect: matches!(error, store::Error::Secret { field: KEY_FIELD, .. })
+                .then(|| ConditionReason::KeyMissing.to_string()),
             ..Outcome::failure(&format!("spec.{error}"), error.retryable())
         }
     }
@@ -224,7 +228,7 @@ pub async fn probe(policy: &EtcdBackup, location: Result<StoreLocation, store::E
         Err(error) => return Outcome::not_opened(&error),
     };
     result.err().map_or_else(Outcome::default, |failure| Outcome {
-        defect: failure.reason().map(str::to_owned),
+        defect: failure.reason().map(|reason| reason.to_string()),
         ..Outcome::failure(&failure.to_string(), true)
     })
 }
@@ -237,13 +241,25 @@ async fn listed_condition(location: &StoreLocation, key: &str) -> Option<Conditi
     let found = tokio::time::timeout(SEARCH_TIMEOUT, probe::find(&location.store, key, key)).await;
     let now = Timestamp::now().to_string();
     let unknown = |why: &str| Condition {
-        status: "Unknown".into(),
-        ..condition(spec::LISTED, false, "StoreUnreachable", why, &now)
+        status: ConditionStatus::Unknown.to_string(),
+        ..condition(
+            ConditionType::Listed,
+            false,
+            ConditionReason::StoreUnreachable,
+            why,
+            &now,
+        )
     };
     Some(match found {
-        Ok(Ok(())) => condition(spec::LISTED, true, "Found", "a listing of the store has it", &now),
+        Ok(Ok(())) => condition(
+            ConditionType::Listed,
+            true,
+            ConditionReason::Found,
+            "a listing of the store has it",
+            &now,
+        ),
         Ok(Err(failure)) => match failure.reason() {
-            Some(reason) => condition(spec::LISTED, false, reason, &failure.to_string(), &now),
+            Some(reason) => condition(ConditionType::Listed, false, reason, &failure.to_string(), &now),
             None => unknown(&failure.to_string()),
         },
         Err(_) => unknown(&format!("the store did not respond within {SEARCH_TIMEOUT:?}")),
@@ -357,7 +373,13 @@ fn mark_completed(status: &mut EtcdBackupStatus, manifest: &Manifest, uri: Strin
     status.completed_at = Some(now.clone());
 
     let message = format!("stored as {uri}");
-    status.conditions = vec![condition("Ready", true, "Stored", &message, &now)];
+    status.conditions = vec![condition(
+        ConditionType::Ready,
+        true,
+        ConditionReason::Stored,
+        &message,
+        &now,
+    )];
     status.conditions.extend(verified_condition(manifest, &now));
     if let Some(time) = manifest.verified {
         status.verified = Some(VerificationResult {
@@ -382,12 +404,24 @@ fn verified_condition(manifest: &Manifest, now: &str) -> Option<Condition> {
     }
     match (manifest.verified, manifest.disputed_by.is_empty()) {
         (None, true) => None,
-        (None, false) => Some(condition("Verified", false, "MembersDisagree", &text, now)),
+        (None, false) => Some(condition(
+            ConditionType::Verified,
+            false,
+            ConditionReason::MembersDisagree,
+            &text,
+            now,
+        )),
         (Some(_), _) => {
             if manifest.confirmed_by.is_empty() {
                 text += "; no other member could confirm it";
             }
-            Some(condition("Verified", true, "HashMatches", &text, now))
+            Some(condition(
+                ConditionType::Verified,
+                true,
+                ConditionReason::HashMatches,
+                &text,
+                now,
+            ))
         }
     }
 }
@@ -396,6 +430,7 @@ fn artifact(manifest: &Manifest, uri: String) -> Artifact {
     Artifact {
         uri,
         size_bytes: signed(manifest.artifact_bytes),
+        size: Some(crate::api::quantity::format_bytes(manifest.artifact_bytes)),
         checksum: format!("sha256:{}", manifest.artifact_sha256),
         revision: manifest.revision,
         raft_term: signed(manifest.raft_term),
@@ -427,11 +462,16 @@ fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-fn condition(kind: &str, status: bool, reason: &str, message: &str, now: &str) -> Condition {
+fn condition(kind: ConditionType, is_true: bool, reason: ConditionReason, message: &str, now: &str) -> Condition {
+    let status = if is_true {
+        ConditionStatus::True
+    } else {
+        ConditionStatus::False
+    };
     Condition {
-        kind: kind.into(),
-        status: if status { "True" } else { "False" }.into(),
-        reason: reason.into(),
+        kind: kind.to_string(),
+        status: status.to_string(),
+        reason: reason.to_string(),
         message: message.into(),
         last_transition_time: now.into(),
         observed_generation: None,

@@ -4,10 +4,10 @@
 //! Invariant: a store is opened with the newest settings that name it. The spec of a backup is immutable, but its Secret, ServiceAccount
 //! or node pool may be gone.
 
-use crate::api::continuous::ARCHIVING;
 use crate::api::etcd_backup::CHECK;
 use crate::api::etcd_cluster::{EtcdClusterSpec, Restore};
 use crate::api::parts::Store;
+use crate::api::status::ConditionType;
 use crate::api::{EtcdBackup, convert};
 use crate::planner::Timestamp;
 use crate::planner::backup::Phase;
@@ -185,7 +185,9 @@ impl ClusterStores {
             });
         let store = &mut self.stores.known[index];
         if is_policy {
-            let is_archiving = object.condition(ARCHIVING).is_some_and(|condition| condition.is_true());
+            let is_archiving = object
+                .condition(ConditionType::Archiving)
+                .is_some_and(|condition| condition.is_true());
             let queued = object.archive().and_then(|archive| archive.queued_revision);
             store.queued_revision = store.queued_revision.max(queued.filter(|_| is_own));
             store.version = short_hash(&format!(

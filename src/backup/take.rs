@@ -21,7 +21,7 @@ use super::location::StoreLocation;
 use super::manifest::{Encryption, FORMAT, SCHEME, SUFFIX};
 use super::pack::{self, Received};
 use super::store::{CLEANUP_TIMEOUT, Cause};
-use super::witnesses::{self, Testimony, Voter};
+use super::witnesses::{self, HashVotes, Voter};
 use super::{Compression, Error, Etcdutl, Manifest, Progress, Verification};
 use super::{examine, store, trial};
 use crate::etcd_client::{HashKv, Member};
@@ -165,7 +165,7 @@ impl BackupJob {
         deleted.unwrap_or(Err(Error::Timeout(CLEANUP_TIMEOUT)))
     }
 
-    /// Receives and checks the snapshot, and describes it. Also returns [`Testimony::support`].
+    /// Receives and checks the snapshot, and describes it. Also returns [`HashVotes::support`].
     async fn prepare(
         &self,
         member: &Member,
@@ -212,15 +212,15 @@ impl BackupJob {
             revision,
             compact_revision: compacted,
         };
-        let mut testimony = Testimony::weigh(own, &responses);
-        testimony.add_undecided(stated.member_id, &self.undecided);
+        let mut hash_votes = HashVotes::weigh(own, &responses);
+        hash_votes.add_undecided(stated.member_id, &self.undecided);
         let hexadecimal = |ids: &[u64]| ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>();
-        if testimony.support == Ordering::Less {
+        if hash_votes.support == Ordering::Less {
             return Err(Error::Stream {
                 endpoint: member.endpoint().into(),
                 what: format!(
                     "different from the data of the members {} at revision {revision}",
-                    hexadecimal(&testimony.disagreeing).join(", ")
+                    hexadecimal(&hash_votes.disagreeing).join(", ")
                 ),
             });
         }
@@ -253,11 +253,11 @@ impl BackupJob {
             }),
             started_at,
             taken_at: Timestamp::now(),
-            confirmed_by: hexadecimal(&testimony.agreeing),
-            disputed_by: hexadecimal(&testimony.disagreeing),
+            confirmed_by: hexadecimal(&hash_votes.agreeing),
+            disputed_by: hexadecimal(&hash_votes.disagreeing),
             verified: None,
         };
-        Ok((manifest, files, testimony.support))
+        Ok((manifest, files, hash_votes.support))
     }
 
     /// Verifies the stored artifact, then writes the manifest.

@@ -14,22 +14,22 @@ pub struct Voter {
 
 /// The ids of the members that have responded with a comparable hash.
 #[derive(Debug)]
-pub(super) struct Testimony {
+pub(super) struct HashVotes {
     pub agreeing: Vec<u64>,
     pub disagreeing: Vec<u64>,
     /// How many members have the hash of the snapshot, including its source, against the most that have any other hash.
     pub support: Ordering,
 }
 
-impl Testimony {
+impl HashVotes {
     /// A hash is comparable only if it covers the same revisions.
-    pub fn weigh(snapshot: HashKv, responses: &[(u64, HashKv)]) -> Testimony {
+    pub fn weigh(snapshot: HashKv, responses: &[(u64, HashKv)]) -> HashVotes {
         let comparable = responses.iter().filter(|(_, found)| snapshot.is_comparable(*found));
         let (agreeing, disagreeing): (Vec<_>, Vec<_>) = comparable.partition(|(_, found)| found.hash == snapshot.hash);
         let votes = |hash| disagreeing.iter().filter(|(_, found)| found.hash == hash).count();
         let rivals = disagreeing.iter().map(|(_, found)| votes(found.hash)).max();
         let ids = |members: &[(u64, HashKv)]| members.iter().map(|(id, _)| *id).collect();
-        Testimony {
+        HashVotes {
             support: (agreeing.len() + 1).cmp(&rivals.unwrap_or(0)),
             agreeing: ids(&agreeing),
             disagreeing: ids(&disagreeing),
@@ -82,10 +82,10 @@ mod tests {
             (vec![(2, hash)], Ordering::Equal),
             (vec![(2, hash), (3, hash)], Ordering::Greater),
         ] {
-            let mut testimony = Testimony::weigh(hash, &responses);
-            testimony.add_undecided(1, &[1, 2, 3]);
+            let mut hash_votes = HashVotes::weigh(hash, &responses);
+            hash_votes.add_undecided(1, &[1, 2, 3]);
             assert_eq!(
-                (testimony.support, testimony.disagreeing.len()),
+                (hash_votes.support, hash_votes.disagreeing.len()),
                 (support, 2 - responses.len())
             );
         }
@@ -100,8 +100,8 @@ mod tests {
         };
         let weigh = |hashes: &[HashKv]| {
             let responses: Vec<_> = (1..).zip(hashes.iter().copied()).collect();
-            let testimony = Testimony::weigh(at(7, 2), &responses);
-            (testimony.agreeing, testimony.disagreeing, testimony.support)
+            let hash_votes = HashVotes::weigh(at(7, 2), &responses);
+            (hash_votes.agreeing, hash_votes.disagreeing, hash_votes.support)
         };
         let (same, other, third, compacted) = (at(7, 2), at(8, 2), at(9, 2), at(8, 5));
         assert_eq!(weigh(&[same, other]), (vec![1], vec![2], Ordering::Greater));

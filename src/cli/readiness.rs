@@ -5,6 +5,8 @@
 //! 2. After its first success, the probe always succeeds and no longer calls the API server.
 
 use crate::api::EtcdCluster;
+use crate::api::keys::SPEC_HASH;
+use crate::api::status::ConditionType;
 use crate::system::{http_server, kube_client};
 use anyhow::{Context, ensure};
 use clap::Args;
@@ -13,9 +15,6 @@ use kube::{Api, ResourceExt};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
-
-/// Annotation of a cluster: the hash of the spec that the chart has rendered.
-const SPEC_HASH: &str = "quorate.dev/spec-hash";
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -50,7 +49,7 @@ impl Probe {
             .status
             .filter(|status| status.observed_generation == cluster.metadata.generation);
         let mut conditions = status.iter().flat_map(|status| &status.conditions);
-        let ready = conditions.find(|condition| condition.kind == "Ready");
+        let ready = conditions.find(|condition| condition.kind == ConditionType::Ready);
         let ready = ready.context("the operator has not observed the current spec yet")?;
         ensure!(ready.is_true(), "the cluster is not ready: {}", ready.message);
         Ok(())

@@ -39,11 +39,13 @@ pub mod runtime;
 pub mod steps;
 pub mod volume;
 
+use crate::api::events::EventReason;
+use crate::api::status::ConditionReason;
 use crate::api::status::ConditionStatus;
+use crate::api::status::ConditionType;
 use crate::etcd_client::usage::{self, Usage};
 use crate::planner::Timestamp;
 use crate::planner::state::AlarmKind;
-use crate::planner::status::{DATA_VERIFIED, VOLUMES_LEFT};
 use crate::planner::step::{CreateMode, RestoreData};
 use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Reason, Step, forecast, plan};
 use pace::Pace;
@@ -154,10 +156,10 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
             .status
             .conditions
             .iter()
-            .find(|c| c.kind == DATA_VERIFIED && c.status == ConditionStatus::False)
+            .find(|c| c.kind == ConditionType::DataVerified && c.status == ConditionStatus::False)
     {
         runtime
-            .emit(&Event::warning("DataDiffers", found.message.clone()))
+            .emit(&Event::warning(EventReason::DataDiffers, found.message.clone()))
             .await;
     }
     if let Some(spec) = &plan.effective {
@@ -218,7 +220,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
             reason: why,
             requeue_after,
         } => {
-            let failed = Some(why).filter(|why| why.name() == "StepFailed");
+            let failed = Some(why).filter(|why| why.code() == ConditionReason::StepFailed);
             memory.blocked(runtime, failed).await;
             Ok(waiting(
                 false,
@@ -237,9 +239,15 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
         Next::Take { step, reason: why } => {
             if *why == Reason::Bootstrap
                 && matches!(step, Step::Record { .. })
-                && let Some(left) = plan.status.conditions.iter().find(|known| known.kind == VOLUMES_LEFT)
+                && let Some(left) = plan
+                    .status
+                    .conditions
+                    .iter()
+                    .find(|known| known.kind == ConditionType::VolumesLeft)
             {
-                runtime.emit(&Event::warning(VOLUMES_LEFT, left.message.clone())).await;
+                runtime
+                    .emit(&Event::warning(EventReason::VolumesLeft, left.message.clone()))
+                    .await;
             }
             let result = steps::execute(runtime, step).await;
             if let Err(Error::InProgress(_)) = &result {
@@ -275,7 +283,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
             }
             Ok(Outcome {
                 step: Some(ExecutedStep {
-                    kind: step.kind(),
+                    kind: step.kind().name(),
                     succeeded: result.is_ok(),
                 }),
                 released,
@@ -300,7 +308,7 @@ impl Memory {
                 (self.failed, self.blocked) = (None, None);
                 Event {
                     normal: !matches!(why, Reason::ProcessDied { .. } | Reason::Replace { .. }),
-                    ..Event::normal(step.kind(), format!("{step}: {why}"))
+                    ..Event::normal(EventReason::Step(step.kind()), format!("{step}: {why}"))
                 }
             }
             Err(error) => {
@@ -308,7 +316,7 @@ impl Memory {
                 if self.failed.replace(message.clone()).as_ref() == Some(&message) {
                     return;
                 }
-                Event::warning(step.kind(), message)
+                Event::warning(EventReason::Step(step.kind()), message)
             }
         };
         runtime.emit(&event).await;
@@ -319,7 +327,7 @@ impl Memory {
         if self.blocked != identity
             && let Some(why) = why
         {
-            let event = Event::warning("Blocked", format!("{}: {why}", why.name()));
+            let event = Event::warning(EventReason::Blocked, format!("{}: {why}", why.name()));
             runtime.emit(&event).await;
         }
         self.blocked = identity;
@@ -346,7 +354,9 @@ impl Memory {
         {
             self.space = SpaceReport::Emitted;
             if let Some(usage) = usage.ok().flatten() {
-                runtime.emit(&Event::warning("SpaceUsed", usage.summary())).await;
+                runtime
+                    .emit(&Event::warning(EventReason::SpaceUsed, usage.summary()))
+                    .await;
             }
         }
     }
@@ -361,14 +371,16 @@ impl Memory {
                     "{} was restarted after crash {}: {}",
                     member.name, crash.count, crash.message
                 );
-                runtime.emit(&Event::warning("MemberCrashed", message)).await;
+                runtime.emit(&Event::warning(EventReason::MemberCrashed, message)).await;
             }
         }
     }
 
     async fn complaints<R: Runtime>(&mut self, runtime: &mut R, complaints: BTreeSet<String>) {
         for message in complaints.difference(&self.complaints) {
-            runtime.emit(&Event::warning("Platform", message.clone())).await;
+            runtime
+                .emit(&Event::warning(EventReason::Platform, message.clone()))
+                .await;
         }
         self.complaints = complaints;
     }

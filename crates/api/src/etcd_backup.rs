@@ -2,6 +2,8 @@
 
 use super::continuous::{ArchiveStatus, Continuous};
 use super::parts::SecretKeyRef;
+pub use crate::keys::{CHECK, PRUNE};
+use crate::status::ConditionReason;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
@@ -31,10 +33,11 @@ use super::status::Condition;
     printcolumn(json_path = ".spec.schedule", name = "Schedule", type_ = "string"),
     printcolumn(json_path = ".status.phase", name = "Status", type_ = "string"),
     printcolumn(json_path = ".status.artifact.revision", name = "Revision", type_ = "integer"),
-    printcolumn(json_path = ".status.artifact.sizeBytes", name = "Size", type_ = "integer"),
+    printcolumn(json_path = ".status.artifact.size", name = "Size", type_ = "string"),
     printcolumn(json_path = ".status.verified.time", name = "Verified", type_ = "date"),
     printcolumn(json_path = ".metadata.creationTimestamp", name = "Age", type_ = "date"),
     printcolumn(json_path = ".status.conditions[?(@.status==\"False\")].reason", name = "Problem", type_ = "string"),
+    printcolumn(json_path = ".status.artifact.sizeBytes", name = "Bytes", type_ = "integer", priority = 1),
     printcolumn(json_path = ".status.conditions[?(@.status==\"False\")].message", name = "Message", type_ = "string", priority = 1),
     validation = Rule::new("!has(self.spec.schedule) || self.metadata.name.size() <= 40")
         .message("metadata.name of a backup with a schedule may have at most 40 characters: the time is appended to the names of its backups")
@@ -101,7 +104,7 @@ pub struct EtcdBackupSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub starting_deadline_seconds: Option<i64>,
-    /// `Forbid`: no backup is started while another one of this policy is in progress.
+    /// Deprecated: omit it. `Forbid` is the only value: no backup is started while another one of this policy is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency_policy: Option<ConcurrencyPolicy>,
     /// Take the first backup immediately.
@@ -110,7 +113,7 @@ pub struct EtcdBackupSpec {
     /// Also archives every write between the snapshots, for a restore to any time within `retention.maxAge` (default: 168h).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continuous: Option<Continuous>,
-    /// `Full`: a snapshot of the whole key space.
+    /// Deprecated: omit it. `Full` is the only value: a snapshot of the whole key space.
     #[serde(default)]
     pub method: Method,
     /// Where backups are stored.
@@ -152,23 +155,18 @@ pub struct EtcdBackupSpec {
     pub deletion_policy: DeletionPolicy,
 }
 
-/// Annotation: retention no longer keeps this backup. Its artifact is deleted first, then the object.
-pub const PRUNE: &str = "quorate.dev/prune";
-
-/// Annotation: the stored backup, or a policy's store, is checked once whenever its value changes.
-pub const CHECK: &str = "quorate.dev/check";
 /// The entry of `status.artifact.store` with the time of the last check.
 pub const CHECKED_AT: &str = "checkedAt";
 /// The condition with the result of the last check.
+#[deprecated(note = "use status::ConditionType::Restorable")]
 pub const RESTORABLE: &str = "Restorable";
-/// The condition of a backup that reports whether a listing of its store has it.
-pub const LISTED: &str = "Listed";
 /// The entry of `status.artifact.store` that describes the backups of an earlier cluster in the same place.
 pub const PREDECESSOR: &str = "predecessor";
 /// The entry of `status.artifact.store` that lists the members whose hash differed from the snapshot's.
 pub const DISPUTED_BY: &str = "disputedBy";
 
 /// The condition reason while a pod is rejected, does not start, or is on a node that is not ready.
+#[deprecated(note = "use status::ConditionReason::PodBlocked")]
 pub const POD_BLOCKED: &str = "PodBlocked";
 
 impl EtcdBackup {
@@ -179,7 +177,7 @@ impl EtcdBackup {
             .as_ref()?
             .conditions
             .iter()
-            .find(|known| known.reason == POD_BLOCKED)?;
+            .find(|known| known.reason == ConditionReason::PodBlocked)?;
         Some(&blocked.message)
     }
 
@@ -204,8 +202,13 @@ impl EtcdBackup {
         self.status.as_ref()?.archive.as_ref()
     }
 
-    pub fn condition(&self, kind: &str) -> Option<&Condition> {
-        self.status.as_ref()?.conditions.iter().find(|known| known.kind == kind)
+    /// `kind` is a [`ConditionType`](crate::status::ConditionType) or its name.
+    pub fn condition(&self, kind: impl AsRef<str>) -> Option<&Condition> {
+        self.status
+            .as_ref()?
+            .conditions
+            .iter()
+            .find(|known| known.kind == kind.as_ref())
     }
 
     pub fn artifact_key(&self) -> Option<&str> {
@@ -421,6 +424,9 @@ pub struct Artifact {
     pub uri: String,
     /// Stored size in bytes.
     pub size_bytes: i64,
+    /// The same with a unit, for people. Backups of earlier releases lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<String>,
     /// SHA-256 of the stored bytes, with the prefix `sha256:`.
     pub checksum: String,
     /// Revision of the key space.

@@ -225,7 +225,7 @@ pub struct Storage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// Storage medium. `Volume` is the only valid value. `Memory` is always rejected, because a member that restarts would lose
+    /// Deprecated: omit it. `Volume` is the only valid value. `Memory` is always rejected, because a member that restarts would lose
     /// its data and its identity.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == 'Volume'")
@@ -308,8 +308,8 @@ pub struct TlsSide {
     /// required DNS name: `*.<cluster>-<characters>-peers.<namespace>.svc.<domain>`, which depends on this object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_ref: Option<NameRef>,
-    /// Valid only in `tls.client` with `secretRef`, and always rejected in `tls.peer`. A Secret of the same form with the client
-    /// certificate for the operator and for users, who find it in the Secret `<cluster>-client`. If unset, users need their own
+    /// Valid only in `tls.client` with `secretRef`. Deprecated in `tls.peer`, where it is always rejected. A Secret of the same form with
+    /// the client certificate for the operator and for users, who find it in the Secret `<cluster>-client`. If unset, users need their own
     /// certificates, and the operator uses the members' certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_secret_ref: Option<NameRef>,

@@ -1,4 +1,4 @@
-//! The serialized form of the planner's journal, in `status.journal` or a file of the local runtime.
+//! The serialized form of the planner's journal, in the record of a cluster or a file of the local runtime.
 //!
 //! Invariants: a written journal reads back unchanged (times to the millisecond). An unreadable entry is dropped, which
 //! is harmless, see [`planner::journal`].
@@ -688,7 +688,7 @@ mod tests {
     use super::*;
     use planner::ClusterSpec;
     use planner::spec::Engine;
-    use planner::update::{Probation, Updates};
+    use planner::update::{Cause, Pending, Previous, Probation, Requested, Started, Updates, Verdict};
     use planner::verification::{Difference, DifferentKeys, LastComparison};
 
     #[test]
@@ -765,23 +765,30 @@ mod tests {
                 }),
             },
             updates: Some(Updates {
-                started: "b".into(),
-                image: Some("server:1".into()),
-                restart_token: "1".into(),
-                started_at: at,
-                previous: Some("a".into()),
-                previous_image: Some("i".into()),
-                requested: "c".into(),
-                release: "r".into(),
-                is_inherited: true,
-                pending_since: Some(at),
-                admitted: Some("d".into()),
+                started: Started {
+                    template: "b".into(),
+                    image: Some("server:1".into()),
+                    restart_token: "1".into(),
+                    at,
+                },
+                previous: Some(Previous {
+                    template: "a".into(),
+                    image: Some("i".into()),
+                }),
+                requested: Requested {
+                    template: "c".into(),
+                    release: "r".into(),
+                    cause: Cause::Release,
+                },
+                pending: Pending::Admitted {
+                    since: at,
+                    template: "d".into(),
+                },
                 probation: Some(Probation {
                     origin: "server:2".into(),
                     template: "d".into(),
                     since: at,
-                    is_proven: true,
-                    failure: Some("crashed".into()),
+                    verdict: Verdict::Failed("crashed".into()),
                 }),
             }),
             adopted: true,

@@ -116,8 +116,9 @@ pub struct EtcdClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
-    /// The operator's internal state.
+    /// The operator's internal state. Only the local runtime stores it here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
     pub journal: Option<JournalRecord>,
 }
 
@@ -393,9 +394,9 @@ impl From<&Plan> for EtcdClusterStatus {
                 .conditions
                 .iter()
                 .map(|c| Condition {
-                    kind: c.kind.clone(),
+                    kind: c.kind.to_string(),
                     status: c.status.to_string(),
-                    reason: c.reason.clone(),
+                    reason: c.reason.to_string(),
                     message: c.message.clone(),
                     last_transition_time: rfc3339(c.since),
                     observed_generation: generation,

@@ -6,10 +6,8 @@
 use super::reason::{Cause, Reason, UseVolumes};
 use super::resolver::Caveat;
 use super::restorable::{self, Assessment, Latest};
-use super::status::values::ConditionStatus;
-use super::status::{
-    BACKUP_WARNING, Condition, DATA_VERIFIED, RECORDING, RESTORE_RECORDED, UPDATE_HALTED, VOLUMES_LEFT,
-};
+use super::status::Condition;
+use super::status::values::{ConditionReason, ConditionStatus, ConditionType};
 use super::verification::{self, Summary};
 use super::view::ClusterView;
 use super::{Journal, Next, backup, membership, migration, placement, progress, resources, rollout};
@@ -20,43 +18,52 @@ use mutant::Bug;
 pub(super) const QUOTA_NEARLY_USED_PERCENT: u32 = 85;
 
 /// Conditions that only members can answer. They are `Unknown` while the members deny access.
-const FROM_REPORTS: [&str; 4] = ["Available", "QuorumHealthy", "AlarmsClear", "StorageReady"];
+const FROM_REPORTS: [ConditionType; 4] = [
+    ConditionType::Available,
+    ConditionType::QuorumHealthy,
+    ConditionType::AlarmsClear,
+    ConditionType::StorageReady,
+];
 
 struct Draft {
-    kind: &'static str,
+    kind: ConditionType,
     /// `None` is `Unknown`.
     on: Option<bool>,
-    reason: String,
+    reason: ConditionReason,
     message: String,
 }
 
 impl Draft {
-    fn new(kind: &'static str, on: bool, reason: &str, message: impl Into<String>) -> Draft {
+    fn new(kind: ConditionType, on: bool, reason: ConditionReason, message: impl Into<String>) -> Draft {
         Draft {
             kind,
             on: Some(on),
-            reason: reason.into(),
+            reason,
             message: message.into(),
         }
     }
 
-    fn unknown(kind: &'static str, reason: &str, message: String) -> Draft {
+    fn unknown(kind: ConditionType, reason: ConditionReason, message: String) -> Draft {
         Draft {
             on: None,
             ..Draft::new(kind, false, reason, message)
         }
     }
 
+    fn because(kind: ConditionType, on: bool, reason: &Reason) -> Draft {
+        Draft::new(kind, on, reason.code(), reason.to_string())
+    }
+
     /// Takes reason and message from the plan's reason, if it has one.
-    fn planned(kind: &'static str, on: bool, planned: Option<&Reason>, default: &str) -> Draft {
+    fn planned(kind: ConditionType, on: bool, planned: Option<&Reason>, default: ConditionReason) -> Draft {
         match planned {
-            Some(planned) => Draft::new(kind, on, planned.name(), planned.to_string()),
+            Some(planned) => Draft::because(kind, on, planned),
             None => Draft::new(kind, on, default, ""),
         }
     }
 
     /// True with `reason` if `names` is empty; otherwise false with `failed` and the names.
-    fn none_of(kind: &'static str, names: &[String], reason: &str, failed: &str) -> Draft {
+    fn none_of(kind: ConditionType, names: &[String], reason: ConditionReason, failed: ConditionReason) -> Draft {
         let on = names.is_empty();
         Draft::new(kind, on, if on { reason } else { failed }, names.join(", "))
     }
@@ -86,7 +93,12 @@ pub(super) fn conditions(
     let stuck = progress::is_overdue(view, journal, next, matches_spec);
     let mut drafts = vec![
         readiness(view, ready, planned),
-        progress("Reconciling", !ready && in_progress(next) && !stuck, planned, stuck),
+        progress(
+            ConditionType::Reconciling,
+            !ready && in_progress(next) && !stuck,
+            planned,
+            stuck,
+        ),
         stalled(view, needs_action(next) || (stuck && !matches_spec), planned, stuck),
         available(view, planned),
         quorum_healthy(view),
@@ -108,14 +120,18 @@ pub(super) fn conditions(
     drafts.extend(volumes_left(view));
     drafts.extend(backups_left(view));
     drafts.extend(spread(view));
-    drafts.extend(
-        migration::old_quorum_problem(view)
-            .map(|problem| Draft::new("OldQuorumKept", false, "NeedsNewMembers", problem)),
-    );
+    drafts.extend(migration::old_quorum_problem(view).map(|problem| {
+        Draft::new(
+            ConditionType::OldQuorumKept,
+            false,
+            ConditionReason::NeedsNewMembers,
+            problem,
+        )
+    }));
     drafts.extend(
         view.update
             .halt()
-            .map(|halt| Draft::new(UPDATE_HALTED, true, halt.name(), halt.to_string())),
+            .map(|halt| Draft::new(ConditionType::UpdateHalted, true, halt.code(), halt.to_string())),
     );
     drafts.extend(crashes(view));
     drafts.extend(within_limits(view));
@@ -123,10 +139,10 @@ pub(super) fn conditions(
     if let Some(why) = &view.spec.rejected {
         for draft in drafts
             .iter_mut()
-            .filter(|draft| ["Ready", "Stalled"].contains(&draft.kind))
+            .filter(|draft| [ConditionType::Ready, ConditionType::Stalled].contains(&draft.kind))
         {
             let reason = Reason::SpecRefused { why: why.clone() };
-            *draft = Draft::planned(draft.kind, draft.kind == "Stalled", Some(&reason), "");
+            *draft = Draft::because(draft.kind, draft.kind == ConditionType::Stalled, &reason);
         }
     }
     drafts.push(recovery_required(planned));
@@ -135,7 +151,7 @@ pub(super) fn conditions(
         .into_iter()
         .map(|draft| {
             let draft = match denied.as_ref().filter(|_| FROM_REPORTS.contains(&draft.kind)) {
-                Some(reason) => Draft::unknown(draft.kind, reason.name(), reason.to_string()),
+                Some(reason) => Draft::unknown(draft.kind, reason.code(), reason.to_string()),
                 None => draft,
             };
             let status = match draft.on {
@@ -144,11 +160,11 @@ pub(super) fn conditions(
                 None => ConditionStatus::Unknown,
             };
             Condition {
-                kind: draft.kind.into(),
+                kind: draft.kind,
                 status,
                 reason: draft.reason,
                 message: draft.message,
-                since: journal.note_condition(draft.kind, &status.to_string(), view.now),
+                since: journal.note_condition(draft.kind.name(), &status.to_string(), view.now),
             }
         })
         .collect()
@@ -191,9 +207,19 @@ fn is_ready(view: &ClusterView<'_>) -> bool {
 /// `Ready`, with `Reconciling` and `Stalled`, is what Flux, Helm and other tools wait for (kstatus).
 fn readiness(view: &ClusterView<'_>, ready: bool, planned: Option<&Reason>) -> Draft {
     match (ready, view.spec.replicas) {
-        (true, 0) => Draft::new("Ready", true, "Hibernating", "replicas is 0"),
-        (true, _) => Draft::new("Ready", true, "AsWanted", healthy_count(view)),
-        (false, _) => Draft::planned("Ready", false, planned, "MembersUnhealthy"),
+        (true, 0) => Draft::new(
+            ConditionType::Ready,
+            true,
+            ConditionReason::Hibernating,
+            "replicas is 0",
+        ),
+        (true, _) => Draft::new(
+            ConditionType::Ready,
+            true,
+            ConditionReason::AsWanted,
+            healthy_count(view),
+        ),
+        (false, _) => Draft::planned(ConditionType::Ready, false, planned, ConditionReason::MembersUnhealthy),
     }
 }
 
@@ -203,34 +229,38 @@ fn healthy_count(view: &ClusterView<'_>) -> String {
 }
 
 fn available(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
-    let kind = "Available";
+    let kind = ConditionType::Available;
     let in_service = view.state.members.iter().any(|m| m.in_service);
     let on = (view.quorate && in_service) || mutant::planted(Bug::ReportAvailableWithoutQuorum);
     if view.quorate && in_service {
-        Draft::new(kind, on, "QuorumConfirmsReads", healthy_count(view))
+        Draft::new(kind, on, ConditionReason::QuorumConfirmsReads, healthy_count(view))
     } else if view.quorate {
         let message = "the cluster has quorum, but none of its pods is ready, so clients cannot reach it";
-        Draft::new(kind, on, "NotInService", message)
+        Draft::new(kind, on, ConditionReason::NotInService, message)
     } else if view.spec.replicas == 0 {
-        Draft::new(kind, on, "Hibernating", "replicas is 0")
+        Draft::new(kind, on, ConditionReason::Hibernating, "replicas is 0")
     } else {
-        Draft::planned(kind, on, planned, "NoQuorum")
+        Draft::planned(kind, on, planned, ConditionReason::NoQuorum)
     }
 }
 
 fn quorum_healthy(view: &ClusterView<'_>) -> Draft {
     let on = view.quorate && view.healthy_voters() >= view.quorum();
-    let reason = if view.quorate { "Quorum" } else { "NoQuorum" };
-    Draft::new("QuorumHealthy", on, reason, healthy_count(view))
+    let reason = if view.quorate {
+        ConditionReason::Quorum
+    } else {
+        ConditionReason::NoQuorum
+    };
+    Draft::new(ConditionType::QuorumHealthy, on, reason, healthy_count(view))
 }
 
 /// Like [`Draft::planned`], but a stuck plan has the reason `DeadlineExceeded`, with its own reason in the message. A condition that is
 /// not true does not repeat the message.
-fn progress(kind: &'static str, on: bool, planned: Option<&Reason>, stuck: bool) -> Draft {
-    let mut draft = Draft::planned(kind, on, planned, "Settled");
+fn progress(kind: ConditionType, on: bool, planned: Option<&Reason>, stuck: bool) -> Draft {
+    let mut draft = Draft::planned(kind, on, planned, ConditionReason::Settled);
     if stuck {
         let message = format!("{}: {}", draft.reason, draft.message);
-        draft = Draft::new(kind, on, "DeadlineExceeded", message);
+        draft = Draft::new(kind, on, ConditionReason::DeadlineExceeded, message);
     }
     if !on {
         draft.message.clear();
@@ -240,7 +270,7 @@ fn progress(kind: &'static str, on: bool, planned: Option<&Reason>, stuck: bool)
 
 /// A step may wait for something that the platform refuses, such as the Secret of a member.
 fn stalled(view: &ClusterView<'_>, on: bool, planned: Option<&Reason>, stuck: bool) -> Draft {
-    let mut draft = progress("Stalled", on, planned, stuck);
+    let mut draft = progress(ConditionType::Stalled, on, planned, stuck);
     for problem in view.state.problems.iter().filter(|_| on && stuck) {
         if !draft.message.contains(problem) {
             draft.message = format!("{}; {problem}", draft.message);
@@ -250,11 +280,11 @@ fn stalled(view: &ClusterView<'_>, on: bool, planned: Option<&Reason>, stuck: bo
 }
 
 fn progressing(next: &Next, planned: Option<&Reason>, stuck: bool) -> Draft {
-    progress("Progressing", in_progress(next) && !stuck, planned, stuck)
+    progress(ConditionType::Progressing, in_progress(next) && !stuck, planned, stuck)
 }
 
 fn degraded(view: &ClusterView<'_>, next: &Next, planned: Option<&Reason>, stuck: bool) -> Draft {
-    let kind = "Degraded";
+    let kind = ConditionType::Degraded;
     let on = view.spec.replicas > 0
         && (needs_action(next)
             || stuck
@@ -263,14 +293,14 @@ fn degraded(view: &ClusterView<'_>, next: &Next, planned: Option<&Reason>, stuck
             || (view.cluster_id().is_some() && !view.quorate));
     match (on, planned) {
         (true, Some(_)) => progress(kind, on, planned, stuck),
-        (true, None) => Draft::new(kind, on, "MembersUnhealthy", healthy_count(view)),
-        (false, _) => Draft::new(kind, on, "AsWanted", healthy_count(view)),
+        (true, None) => Draft::new(kind, on, ConditionReason::MembersUnhealthy, healthy_count(view)),
+        (false, _) => Draft::new(kind, on, ConditionReason::AsWanted, healthy_count(view)),
     }
 }
 
 /// Also between two restarts: otherwise tools would take the cluster for ready after the first one.
 fn upgrading(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
-    let kind = "Upgrading";
+    let kind = ConditionType::Upgrading;
     let is_upgrade = |reason: &Reason| {
         matches!(
             reason,
@@ -283,8 +313,8 @@ fn upgrading(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
     };
     let unfinished = !view.spec.paused && rollout::outdated_members(view).next().is_some();
     match rolling || unfinished || view.update.hold.is_some() {
-        true => Draft::planned(kind, true, planned, "Outdated"),
-        false => Draft::new(kind, false, "UpToDate", ""),
+        true => Draft::planned(kind, true, planned, ConditionReason::Outdated),
+        false => Draft::new(kind, false, ConditionReason::UpToDate, ""),
     }
 }
 
@@ -293,14 +323,19 @@ fn alarms_clear(view: &ClusterView<'_>) -> Draft {
         .alarms()
         .map(|a| format!("{:?} of {}", a.kind, view.name_of(a.member)))
         .collect();
-    Draft::none_of("AlarmsClear", &alarms, "NoAlarms", "AlarmRaised")
+    Draft::none_of(
+        ConditionType::AlarmsClear,
+        &alarms,
+        ConditionReason::NoAlarms,
+        ConditionReason::AlarmRaised,
+    )
 }
 
 fn data_verified(view: &ClusterView<'_>) -> Draft {
-    let kind = DATA_VERIFIED;
+    let kind = ConditionType::DataVerified;
     match verification::summary(view) {
         Summary::Verified(reason) => Draft::new(kind, true, reason, ""),
-        Summary::Different(reason) => Draft::planned(kind, false, Some(&reason), ""),
+        Summary::Different(reason) => Draft::because(kind, false, &reason),
         Summary::Unknown { reason, message } => Draft::unknown(kind, reason, message),
     }
 }
@@ -309,18 +344,22 @@ fn volume_gone(view: &ClusterView<'_>) -> Draft {
     let deleted = view.state.members.iter().filter(|m| m.volume.deleted);
     let names: Vec<String> = deleted.map(|m| m.name.clone()).collect();
     let reason = if names.is_empty() {
-        "VolumesPresent"
+        ConditionReason::VolumesPresent
     } else {
-        "VolumeDeleted"
+        ConditionReason::VolumeDeleted
     };
-    Draft::new("VolumeGone", !names.is_empty(), reason, names.join(", "))
+    Draft::new(ConditionType::VolumeGone, !names.is_empty(), reason, names.join(", "))
 }
 
 fn storage_ready(quota_percent: u32) -> Draft {
     let on = quota_percent < QUOTA_NEARLY_USED_PERCENT;
-    let reason = if on { "SpaceLeft" } else { "QuotaNearlyUsed" };
+    let reason = if on {
+        ConditionReason::SpaceLeft
+    } else {
+        ConditionReason::QuotaNearlyUsed
+    };
     Draft::new(
-        "StorageReady",
+        ConditionType::StorageReady,
         on,
         reason,
         format!("{quota_percent}% of the quota used"),
@@ -333,20 +372,24 @@ fn disk_full(view: &ClusterView<'_>) -> Draft {
         .map(|m| m.name.as_str())
         .collect();
     if full.is_empty() {
-        return Draft::new("DiskFull", false, "SpaceLeft", "");
+        return Draft::new(ConditionType::DiskFull, false, ConditionReason::SpaceLeft, "");
     }
     let message = format!(
         "{}: writes wait for space; raise spec.storage.size, or delete other files on these disks",
         full.join(", ")
     );
-    Draft::new("DiskFull", true, "NoSpaceOnDisk", message)
+    Draft::new(ConditionType::DiskFull, true, ConditionReason::NoSpaceOnDisk, message)
 }
 
 fn platform_ready(view: &ClusterView<'_>) -> Draft {
     let problems = &view.state.problems;
     let on = problems.is_empty();
-    let reason = if on { "NothingInTheWay" } else { "PlatformRefused" };
-    Draft::new("PlatformReady", on, reason, problems.join("; "))
+    let reason = if on {
+        ConditionReason::NothingInTheWay
+    } else {
+        ConditionReason::PlatformRefused
+    };
+    Draft::new(ConditionType::PlatformReady, on, reason, problems.join("; "))
 }
 
 fn certificates_valid(view: &ClusterView<'_>) -> Draft {
@@ -356,12 +399,17 @@ fn certificates_valid(view: &ClusterView<'_>) -> Draft {
         .iter()
         .filter(|m| m.certificate.as_ref().is_some_and(|c| c.not_after <= view.now));
     let names: Vec<String> = expired.map(|m| m.name.clone()).collect();
-    Draft::none_of("CertificatesValid", &names, "Valid", "Expired")
+    Draft::none_of(
+        ConditionType::CertificatesValid,
+        &names,
+        ConditionReason::Valid,
+        ConditionReason::Expired,
+    )
 }
 
 /// Only for clusters with backup policies.
 fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Option<Draft> {
-    let kind = "BackupReady";
+    let kind = ConditionType::BackupReady;
     let policies = &view.spec.backups;
     if policies.is_empty() {
         return None;
@@ -372,9 +420,9 @@ fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Opti
         .max_by_key(|run| run.scheduled);
     if let Some((run, problem)) = latest.and_then(|run| Some((run, run.problem.as_ref()?))) {
         let reason = if run.phase == backup::Phase::Unusable {
-            "Unusable"
+            ConditionReason::Unusable
         } else {
-            "Failing"
+            ConditionReason::Failing
         };
         return Some(Draft::new(
             kind,
@@ -385,12 +433,12 @@ fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Opti
     }
     let plan = match assessment.map(|assessment| &assessment.latest) {
         Some(Latest::Restorable(plan)) => plan,
-        Some(Latest::Unreadable(why)) => return Some(Draft::new(kind, false, "StoreUnreadable", why)),
+        Some(Latest::Unreadable(why)) => return Some(Draft::new(kind, false, ConditionReason::StoreUnreadable, why)),
         Some(Latest::Doubtful(caveat)) => {
             let reason = if matches!(caveat, Caveat::Disproved { .. }) {
-                "Disproved"
+                ConditionReason::Disproved
             } else {
-                "Incomplete"
+                ConditionReason::Incomplete
             };
             return Some(Draft::new(kind, false, reason, caveat.to_string()));
         }
@@ -398,16 +446,21 @@ fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Opti
             return Some(Draft::new(
                 kind,
                 false,
-                "Unusable",
+                ConditionReason::Unusable,
                 format!("no store of a policy has a usable backup: {why}"),
             ));
         }
         Some(Latest::Missing(_)) if view.newest_backup().is_some() => {
             let message = "no current destination of a policy holds a verified backup of this cluster: take a backup";
-            return Some(Draft::new(kind, false, "DestinationEmpty", message));
+            return Some(Draft::new(kind, false, ConditionReason::DestinationEmpty, message));
         }
         Some(Latest::Missing(_)) | None => {
-            return Some(Draft::new(kind, false, "NoneVerified", "no verified backup yet"));
+            return Some(Draft::new(
+                kind,
+                false,
+                ConditionReason::NoneVerified,
+                "no verified backup yet",
+            ));
         }
     };
     let snapshot = &plan.route.snapshot;
@@ -420,12 +473,12 @@ fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Opti
     if policies.iter().any(|policy| policy.overdue_after(newest)) {
         let name = view.newest_backup().map_or(&snapshot.backup, |run| &run.name);
         let message = format!("{name} is the last verified backup, and newer ones are overdue: check their status");
-        return Some(Draft::new(kind, false, "Overdue", message));
+        return Some(Draft::new(kind, false, ConditionReason::Overdue, message));
     }
     Some(Draft::new(
         kind,
         true,
-        "Verified",
+        ConditionReason::Verified,
         format!("{} is verified", snapshot.backup),
     ))
 }
@@ -433,7 +486,14 @@ fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Opti
 /// Only while the resolver has a warning about the stores.
 fn backup_warning(assessment: &Assessment) -> Option<Draft> {
     let warnings = &assessment.warnings;
-    (!warnings.is_empty()).then(|| Draft::new(BACKUP_WARNING, true, "StoreNeedsAttention", warnings.join("; ")))
+    (!warnings.is_empty()).then(|| {
+        Draft::new(
+            ConditionType::BackupWarning,
+            true,
+            ConditionReason::StoreNeedsAttention,
+            warnings.join("; "),
+        )
+    })
 }
 
 /// Only if the cluster was restored or recovered, and has a store.
@@ -441,23 +501,23 @@ fn restore_recorded(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> 
     let lacking = restorable::unrecorded(view, journal)?;
     if lacking.is_empty() {
         return Some(Draft::new(
-            RESTORE_RECORDED,
+            ConditionType::RestoreRecorded,
             true,
-            "Recorded",
+            ConditionReason::Recorded,
             "every store knows of the last restore",
         ));
     }
     let reason = if lacking.iter().any(|store| store.cause.is_some()) {
-        "RecordingFailed"
+        ConditionReason::RecordingFailed
     } else {
-        RECORDING
+        ConditionReason::Recording
     };
     let stores: Vec<String> = lacking.iter().map(ToString::to_string).collect();
     let message = format!(
         "the last restore is not recorded in {}, so a rebuild from there may bring back the state before it",
         stores.join(" and ")
     );
-    Some(Draft::new(RESTORE_RECORDED, false, reason, message))
+    Some(Draft::new(ConditionType::RestoreRecorded, false, reason, message))
 }
 
 /// Only where members run on nodes, and could survive the loss of one.
@@ -468,11 +528,11 @@ fn spread(view: &ClusterView<'_>) -> Option<Draft> {
     }
     let critical = placement::critical_nodes(view);
     Some(match critical.is_empty() {
-        true => Draft::new("Spread", true, "NodesIndependent", ""),
+        true => Draft::new(ConditionType::Spread, true, ConditionReason::NodesIndependent, ""),
         false => Draft::new(
-            "Spread",
+            ConditionType::Spread,
             false,
-            "NodeHoldsQuorum",
+            ConditionReason::NodeHoldsQuorum,
             format!(
                 "the loss of one node would break the quorum: {}; a member moves once another node has room for it",
                 critical.join("; ")
@@ -491,7 +551,14 @@ fn volumes_left(view: &ClusterView<'_>) -> Option<Draft> {
             UseVolumes(volumes)
         )
     };
-    (!volumes.names.is_empty()).then(|| Draft::new(VOLUMES_LEFT, true, "EarlierCluster", message()))
+    (!volumes.names.is_empty()).then(|| {
+        Draft::new(
+            ConditionType::VolumesLeft,
+            true,
+            ConditionReason::EarlierCluster,
+            message(),
+        )
+    })
 }
 
 /// Only if the newest backup of a policy has found those of an earlier cluster with the same name.
@@ -505,7 +572,7 @@ fn backups_left(view: &ClusterView<'_>) -> Option<Draft> {
              restore it with bootstrap.restore, or delete or move those backups",
             policy.name
         );
-        Some(Draft::new("BackupsLeft", true, "EarlierCluster", message))
+        Some(Draft::new(ConditionType::BackupsLeft, true, ConditionReason::EarlierCluster, message))
     })
 }
 
@@ -525,7 +592,14 @@ fn crashes(view: &ClusterView<'_>) -> Option<Draft> {
         ))
     });
     let recent: Vec<String> = recent.collect();
-    (!recent.is_empty()).then(|| Draft::new("MembersCrashed", true, "Restarted", recent.join("; ")))
+    (!recent.is_empty()).then(|| {
+        Draft::new(
+            ConditionType::MembersCrashed,
+            true,
+            ConditionReason::Restarted,
+            recent.join("; "),
+        )
+    })
 }
 
 /// Only while members report the use of limits.
@@ -535,20 +609,36 @@ fn within_limits(view: &ClusterView<'_>) -> Option<Draft> {
         .iter()
         .filter(|usage| usage.percent() >= super::limits::NEARLY_USED_PERCENT);
     let near: Vec<String> = near.map(ToString::to_string).collect();
-    (!limits.is_empty()).then(|| Draft::none_of("ClientsWithinLimits", &near, "BelowLimits", "LimitNearlyUsed"))
+    (!limits.is_empty()).then(|| {
+        Draft::none_of(
+            ConditionType::ClientsWithinLimits,
+            &near,
+            ConditionReason::BelowLimits,
+            ConditionReason::LimitNearlyUsed,
+        )
+    })
 }
 
 fn paused(view: &ClusterView<'_>) -> Draft {
     let on = view.spec.paused;
-    Draft::new("Paused", on, if on { "Paused" } else { "Active" }, "")
+    Draft::new(
+        ConditionType::Paused,
+        on,
+        if on {
+            ConditionReason::Paused
+        } else {
+            ConditionReason::Active
+        },
+        "",
+    )
 }
 
 fn recovery_required(planned: Option<&Reason>) -> Draft {
-    let kind = "RecoveryRequired";
+    let kind = ConditionType::RecoveryRequired;
     match planned {
-        Some(Reason::RecoveryRequired { .. } | Reason::AllMembersLost { .. }) => {
-            Draft::planned(kind, true, planned, "")
+        Some(reason @ (Reason::RecoveryRequired { .. } | Reason::AllMembersLost { .. })) => {
+            Draft::because(kind, true, reason)
         }
-        _ => Draft::new(kind, false, "NotRequired", ""),
+        _ => Draft::new(kind, false, ConditionReason::NotRequired, ""),
     }
 }

@@ -12,19 +12,19 @@ const RESTARTING_MAX: usize = 10;
 
 /// What a cluster reports about its update.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Standing {
+pub struct RolloutStatus {
     pub stage: u32,
     /// It stays available without one of its members.
     pub is_tolerant: bool,
     /// An edit of its own spec is ready to start.
     pub has_edit: bool,
     pub is_restarting: bool,
-    /// Its part in a change of the operator, which the text identifies.
-    pub change: Option<(String, Part)>,
+    /// Its phase in a change of the operator, which the text identifies.
+    pub change: Option<(String, RolloutPhase)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum RolloutPhase {
     /// It would start now.
     Ready,
     /// It waits for its maintenance window, or finishes other work first.
@@ -50,38 +50,49 @@ pub enum Turn {
     Change(String),
 }
 
-impl Standing {
-    fn part(&self) -> Option<Part> {
-        self.change.as_ref().map(|(_, part)| *part)
+impl RolloutStatus {
+    fn phase(&self) -> Option<RolloutPhase> {
+        self.change.as_ref().map(|(_, phase)| *phase)
     }
 
     pub fn is_waiting(&self) -> bool {
-        self.has_edit || matches!(self.part(), Some(Part::Ready | Part::Later | Part::Follower))
+        self.has_edit
+            || matches!(
+                self.phase(),
+                Some(RolloutPhase::Ready | RolloutPhase::Later | RolloutPhase::Follower)
+            )
     }
 
     /// Takes a granted turn at once, so that it is not granted to another cluster before this one has recorded it.
     pub fn reserve(&mut self, turn: &Turn) {
         self.is_restarting |= matches!(turn, Turn::Edit | Turn::Change(_));
         if let (Turn::Change(_), Some((_, part))) = (turn, &mut self.change) {
-            *part = Part::Exposed;
+            *part = RolloutPhase::Exposed;
         }
     }
 }
 
 /// The turn of a waiting cluster. `others` are all other clusters by name, with `None` for those that have not been observed yet.
-pub fn turn(own: &Standing, others: &[(&str, Option<&Standing>)]) -> Turn {
-    let known = || others.iter().filter_map(|(_, standing)| *standing);
+pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> Turn {
+    let known = || others.iter().filter_map(|(_, rollout_status)| *rollout_status);
     let has_room = known().filter(|other| other.is_restarting).count() < RESTARTING_MAX;
     let Some((change, part)) = own.change.as_ref().filter(|_| !own.has_edit) else {
         return if has_room { Turn::Edit } else { Turn::Wait };
     };
     if let Some((name, _)) = others
         .iter()
-        .find(|(_, other)| other.and_then(Standing::part) == Some(Part::Failed))
+        .find(|(_, other)| other.and_then(RolloutStatus::part) == Some(RolloutPhase::Failed))
     {
         return Turn::Halted((*name).to_owned());
     }
-    let unfinished = || known().filter(|other| matches!(other.part(), Some(Part::Ready | Part::Later | Part::Exposed)));
+    let unfinished = || {
+        known().filter(|other| {
+            matches!(
+                other.phase(),
+                Some(RolloutPhase::Ready | RolloutPhase::Later | RolloutPhase::Exposed)
+            )
+        })
+    };
     if let Some(stage) = unfinished()
         .map(|other| other.stage)
         .min()
@@ -89,21 +100,24 @@ pub fn turn(own: &Standing, others: &[(&str, Option<&Standing>)]) -> Turn {
     {
         return Turn::WaitForStage(stage);
     }
-    let has_proven = |other: &&Standing| matches!(&other.change, Some((same, Part::Proven)) if same == change);
+    let has_proven =
+        |other: &&RolloutStatus| matches!(&other.change, Some((same, RolloutPhase::Proven)) if same == change);
     let proven = known()
         .filter(has_proven)
         .filter(|other| other.stage == own.stage)
         .count();
-    let exposed = known().filter(|other| other.part() == Some(Part::Exposed)).count();
+    let exposed = known()
+        .filter(|other| other.phase() == Some(RolloutPhase::Exposed))
+        .count();
     // Once one has shown that the change works, a closed window of another cluster is no reason to wait.
-    let comes_first = |other: &Standing| {
-        let is_better_witness = *part == Part::Follower || (other.is_tolerant && !own.is_tolerant);
-        other.stage == own.stage && is_better_witness && (proven == 0 || other.part() != Some(Part::Later))
+    let comes_first = |other: &RolloutStatus| {
+        let is_better_witness = *part == RolloutPhase::Follower || (other.is_tolerant && !own.is_tolerant);
+        other.stage == own.stage && is_better_witness && (proven == 0 || other.phase() != Some(RolloutPhase::Later))
     };
     let lacks_witness =
-        *part == Part::Follower && unfinished().next().is_some() && !known().any(|other| has_proven(&other));
+        *part == RolloutPhase::Follower && unfinished().next().is_some() && !known().any(|other| has_proven(&other));
     let is_next = known().count() == others.len() && exposed <= proven && !unfinished().any(comes_first);
-    if is_next && has_room && !lacks_witness && *part != Part::Later {
+    if is_next && has_room && !lacks_witness && *part != RolloutPhase::Later {
         Turn::Change(change.clone())
     } else {
         Turn::Wait
@@ -112,19 +126,19 @@ pub fn turn(own: &Standing, others: &[(&str, Option<&Standing>)]) -> Turn {
 
 #[cfg(test)]
 mod tests {
-    use super::Part::*;
+    use super::RolloutPhase::*;
     use super::*;
 
-    fn cluster(stage: u32, members: u32, part: Part) -> Standing {
-        Standing {
+    fn cluster(stage: u32, members: u32, part: RolloutPhase) -> RolloutStatus {
+        RolloutStatus {
             stage,
             is_tolerant: members > 1,
             change: Some(("new".into(), part)),
-            ..Standing::default()
+            ..RolloutStatus::default()
         }
     }
 
-    fn among(own: &Standing, others: &[Standing]) -> Turn {
+    fn among(own: &RolloutStatus, others: &[RolloutStatus]) -> Turn {
         turn(
             own,
             &others.iter().map(|other| ("other", Some(other))).collect::<Vec<_>>(),
@@ -141,7 +155,7 @@ mod tests {
             for _ in 0..waiting.len() {
                 let own = waiting.remove(0);
                 match among(&own, &[&waiting[..], &started[..]].concat()) {
-                    Turn::Change(_) => started.push(Standing {
+                    Turn::Change(_) => started.push(RolloutStatus {
                         change: Some(("new".into(), Exposed)),
                         ..own
                     }),
@@ -175,7 +189,7 @@ mod tests {
         let (ready, failed) = (cluster(1, 3, Ready), [cluster(2, 1, Failed)]);
         assert_eq!(among(&ready, &failed), Turn::Halted("other".into()));
         assert_eq!(turn(&ready, &[("unobserved", None)]), Turn::Wait);
-        let edited = Standing {
+        let edited = RolloutStatus {
             has_edit: true,
             is_restarting: true,
             ..ready

@@ -14,6 +14,7 @@ use super::survey::Survey;
 use super::verification::Verification;
 use super::{ClusterId, MemberId, Next, Timestamp};
 use crate::prelude::*;
+use crate::step::StepKind;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Journal {
@@ -311,6 +312,11 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// What the step works on, if it is of this kind.
+    fn subject(&self, kind: StepKind) -> Option<&str> {
+        self.step.strip_prefix(kind.name())?.strip_prefix(' ')
+    }
+
     /// Why `step`, which is taken for `goal`, is not done yet.
     pub(super) fn reason(&self, step: &Step, goal: &Reason) -> Reason {
         Reason::StepFailed {
@@ -342,8 +348,9 @@ impl Journal {
     pub fn note_done(&mut self, step: &Step, now: Timestamp) {
         // A recovery continues without a hung member that it could not stop.
         let is_recovering = self.recovery.is_some();
-        self.failures
-            .retain(|failure| is_recovering && failure.step.starts_with("StopMember ") && failure.step != step.key());
+        self.failures.retain(|failure| {
+            is_recovering && failure.subject(StepKind::StopMember).is_some() && failure.step != step.key()
+        });
         if super::progress::is_progress(step) {
             self.note_progress(now);
         }
@@ -446,11 +453,13 @@ impl Journal {
     }
 
     pub(super) fn has_failed_to_create(&self, member: &str) -> bool {
-        let mut failed = self
-            .failures
+        self.failure_on(StepKind::CreateMember, member).is_some()
+    }
+
+    fn failure_on(&self, kind: StepKind, member: &str) -> Option<&Failure> {
+        self.failures
             .iter()
-            .filter_map(|failure| failure.step.strip_prefix("CreateMember "));
-        failed.any(|name| name == member)
+            .find(|failure| failure.subject(kind) == Some(member))
     }
 
     /// How often in a row a step has failed.
@@ -460,8 +469,8 @@ impl Journal {
 
     /// The last failure to start this member, if nothing has succeeded since.
     pub(super) fn start_failure(&self, member: &str) -> Option<&Failure> {
-        let starts = |kind: &str| self.failures.iter().find(|f| f.step.strip_prefix(kind) == Some(member));
-        starts("StartMember ").or_else(|| starts("RestartMember "))
+        let start = self.failure_on(StepKind::StartMember, member);
+        start.or_else(|| self.failure_on(StepKind::RestartMember, member))
     }
 
     /// Records when the current step or wait started.

@@ -63,6 +63,7 @@ pub mod spec;
 pub mod state;
 pub mod status;
 pub mod step;
+mod step_kind;
 pub mod survey;
 pub mod update;
 pub mod verification;
@@ -184,7 +185,7 @@ pub struct Plan {
     pub effective: Option<Arc<ClusterSpec>>,
     pub status: Status,
     /// What other clusters need to know about its update.
-    pub standing: fleet::Standing,
+    pub rollout_status: fleet::RolloutStatus,
     /// Persist it **before** `next` is carried out, and return it in [`ClusterState::journal`].
     pub journal: Journal,
 }
@@ -274,7 +275,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     Plan {
         ensure,
         surveys: surveys(&view, &mut journal),
-        standing: view.update.standing.clone(),
+        rollout_status: view.update.rollout_status.clone(),
         background: background(&view, &selection, &journal, &next),
         status: status::status(&view, &mut journal, &next),
         next,

@@ -2,6 +2,7 @@
 //!
 //! Invariant: it is derived from one observation, so no field is older than another.
 
+mod condition_names;
 mod problem;
 pub mod values;
 
@@ -9,7 +10,7 @@ use super::reason::Occasion;
 use super::spec::Engine;
 use crate::prelude::*;
 use core::fmt;
-use values::{ClusterPhase, ConditionStatus, MemberRole};
+use values::{ClusterPhase, ConditionReason, ConditionStatus, ConditionType, MemberRole};
 
 use super::conditions::conditions;
 use super::maintenance::quota;
@@ -19,16 +20,6 @@ use super::state::{AlarmKind, Data, HealthStatus, Member, Process};
 use super::view::ClusterView;
 use super::{ClusterId, Journal, MemberId, Next, Timestamp, cause};
 
-/// The condition of a cluster beside volumes of an earlier one with the same name.
-pub const VOLUMES_LEFT: &str = "VolumesLeft";
-pub const BACKUP_WARNING: &str = "BackupWarning";
-pub const RESTORE_RECORDED: &str = "RestoreRecorded";
-/// The reason of [`RESTORE_RECORDED`] during the first attempt.
-pub const RECORDING: &str = "Recording";
-/// The condition that reports whether the members have the same, intact data.
-pub const DATA_VERIFIED: &str = "DataVerified";
-/// The condition of clusters in which a change of the operator has failed, or that it does not reach because of that.
-pub const UPDATE_HALTED: &str = "UpdateHalted";
 /// The published next action if there is none.
 pub const SETTLED: &str = "Settled";
 /// Starts the published next action if that is a wait.
@@ -146,9 +137,9 @@ pub struct RecoveryStatus {
 /// A Kubernetes condition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Condition {
-    pub kind: String,
+    pub kind: ConditionType,
     pub status: ConditionStatus,
-    pub reason: String,
+    pub reason: ConditionReason,
     pub message: String,
     pub since: Timestamp,
 }

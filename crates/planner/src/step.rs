@@ -1,6 +1,8 @@
 //! The disruptive steps of a plan. Each carries its preconditions: the runtime checks them again before it acts and
 //! refuses the step if they no longer hold, so a stale operator is harmless.
 
+pub use crate::step_kind::StepKind;
+
 use crate::prelude::*;
 use core::fmt;
 
@@ -296,30 +298,30 @@ impl Step {
     }
 
     /// The CamelCase name in events and metrics.
-    pub fn kind(&self) -> &'static str {
+    pub fn kind(&self) -> StepKind {
         match self {
-            Step::Record { .. } => "Record",
-            Step::CreateMember { .. } => "CreateMember",
-            Step::StartMember { .. } => "StartMember",
-            Step::StopMember { .. } => "StopMember",
-            Step::RestartMember { .. } => "RestartMember",
-            Step::AddLearner { .. } => "AddLearner",
-            Step::Promote { .. } => "Promote",
-            Step::MoveLeader { .. } => "MoveLeader",
-            Step::RemoveMember { .. } => "RemoveMember",
-            Step::RetireMember { .. } => "RetireMember",
-            Step::InspectLog { .. } => "InspectLog",
-            Step::InspectDamage { .. } => "InspectDamage",
-            Step::CopyVolume { .. } => "CopyVolume",
-            Step::RecoverQuorum { .. } => "RecoverQuorum",
-            Step::Compact { .. } => "Compact",
-            Step::Defragment { .. } => "Defragment",
-            Step::DisarmAlarm { .. } => "DisarmAlarm",
-            Step::EnableDowngrade { .. } => "EnableDowngrade",
-            Step::CancelDowngrade { .. } => "CancelDowngrade",
-            Step::PointService { .. } => "PointService",
-            Step::ExpandVolume { .. } => "ExpandVolume",
-            Step::Release { .. } => "Release",
+            Step::Record { .. } => StepKind::Record,
+            Step::CreateMember { .. } => StepKind::CreateMember,
+            Step::StartMember { .. } => StepKind::StartMember,
+            Step::StopMember { .. } => StepKind::StopMember,
+            Step::RestartMember { .. } => StepKind::RestartMember,
+            Step::AddLearner { .. } => StepKind::AddLearner,
+            Step::Promote { .. } => StepKind::Promote,
+            Step::MoveLeader { .. } => StepKind::MoveLeader,
+            Step::RemoveMember { .. } => StepKind::RemoveMember,
+            Step::RetireMember { .. } => StepKind::RetireMember,
+            Step::InspectLog { .. } => StepKind::InspectLog,
+            Step::InspectDamage { .. } => StepKind::InspectDamage,
+            Step::CopyVolume { .. } => StepKind::CopyVolume,
+            Step::RecoverQuorum { .. } => StepKind::RecoverQuorum,
+            Step::Compact { .. } => StepKind::Compact,
+            Step::Defragment { .. } => StepKind::Defragment,
+            Step::DisarmAlarm { .. } => StepKind::DisarmAlarm,
+            Step::EnableDowngrade { .. } => StepKind::EnableDowngrade,
+            Step::CancelDowngrade { .. } => StepKind::CancelDowngrade,
+            Step::PointService { .. } => StepKind::PointService,
+            Step::ExpandVolume { .. } => StepKind::ExpandVolume,
+            Step::Release { .. } => StepKind::Release,
         }
     }
 }

@@ -10,18 +10,21 @@
 //! - A reverting edit waits for nothing. An edit of a cluster in trouble waits only for the trial.
 
 mod probation;
+mod state;
 
 use crate::prelude::*;
+use crate::status::values::ConditionReason;
 use core::fmt;
 use core::time::Duration;
 
-use super::fleet::{Part, Standing, Turn};
+use super::fleet::{RolloutPhase, RolloutStatus, Turn};
 use super::reason::Reason;
 use super::spec::Program;
 use super::state::{Data, Member, Process};
 use super::view::ClusterView;
 use super::{Next, Timestamp, conditions, maintenance, migration, resources, status};
-pub use probation::Probation;
+pub use probation::{Probation, Verdict};
+pub use state::{Cause, Pending, Previous, Requested, Started, Updates};
 
 /// A member that has been unhealthy for this long is not just restarting.
 const BROKEN_AFTER: Duration = Duration::from_secs(60);
@@ -53,30 +56,6 @@ pub enum Trial {
     Rejected(String),
 }
 
-/// The state of a cluster's updates in its journal. Settings are identified by their [`resources::template`].
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Updates {
-    /// The settings that members may be restarted with, their image and restart token, and since when.
-    pub started: String,
-    pub image: Option<String>,
-    pub restart_token: String,
-    pub started_at: Timestamp,
-    /// The last settings before these that all members ran with.
-    pub previous: Option<String>,
-    /// The image that all members ran before a change of the operator. `None` after an edit.
-    pub previous_image: Option<String>,
-    /// The settings of the spec without a new default image, as `release` rendered them.
-    pub requested: String,
-    pub release: String,
-    /// The last change of `requested` was caused by a new release, not by an edit.
-    pub is_inherited: bool,
-    /// Since when a change has been waiting.
-    pub pending_since: Option<Timestamp>,
-    /// The settings that have had their turn, while their image is tried.
-    pub admitted: Option<String>,
-    pub probation: Option<Probation>,
-}
-
 /// Why an update does not start or continue.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Hold {
@@ -89,14 +68,14 @@ pub enum Hold {
 }
 
 impl Hold {
-    pub(super) fn name(&self) -> &'static str {
+    pub(super) fn code(&self) -> ConditionReason {
         match self {
-            Hold::Window { .. } => "OutsideWindow",
-            Hold::Others { .. } => "OthersFirst",
-            Hold::Halted { .. } => "UpdateHalted",
-            Hold::Trying { .. } => "TryingImage",
-            Hold::Unusable { .. } => "ImageUnusable",
-            Hold::Failed { .. } => "UpdateFailed",
+            Hold::Window { .. } => ConditionReason::OutsideWindow,
+            Hold::Others { .. } => ConditionReason::OthersFirst,
+            Hold::Halted { .. } => ConditionReason::UpdateHalted,
+            Hold::Trying { .. } => ConditionReason::TryingImage,
+            Hold::Unusable { .. } => ConditionReason::ImageUnusable,
+            Hold::Failed { .. } => ConditionReason::UpdateFailed,
         }
     }
 
@@ -143,7 +122,7 @@ pub(super) struct Decision {
     pub is_deferred: bool,
     /// The program whose image is to be tried.
     pub trial: Option<Program>,
-    pub standing: Standing,
+    pub rollout_status: RolloutStatus,
 }
 
 /// Settings that differ from those that have started.
@@ -164,7 +143,7 @@ pub(super) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     let mut current = journal.program.as_ref().unwrap_or(selected).clone();
     // After a failure, the journal's program may be the one for repairs.
     let failed = journal.updates.as_ref().filter(|updates| updates.has_failed());
-    current.image = failed.map_or(current.image, |failed| failed.image.clone());
+    current.image = failed.map_or(current.image, |failed| failed.started.image.clone());
     let current = &current;
     let operator = view.state.operator.as_ref();
     let has_new_default = operator.is_some_and(|operator| operator.is_image_default)
@@ -173,15 +152,16 @@ pub(super) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     let edited = if has_new_default { current } else { selected };
     let mut updates = observe(view, template(view, edited));
     let desired = template(view, selected);
-    let is_revert = updates.previous.as_ref() == Some(&desired);
-    let change = if updates.requested != updates.started && !updates.is_inherited && !is_revert {
+    let is_revert = updates.reverts_to(&desired);
+    let is_inherited = updates.requested.cause == Cause::Release;
+    let change = if updates.requested.template != updates.started.template && !is_inherited && !is_revert {
         Change {
             program: edited,
-            template: updates.requested.clone(),
+            template: updates.requested.template.clone(),
             origin: None,
         }
     } else {
-        let release = updates.is_inherited.then(|| updates.release.clone());
+        let release = is_inherited.then(|| updates.requested.release.clone());
         let origin = selected.image.clone().filter(|_| has_new_default).or(release);
         Change {
             program: selected,
@@ -191,21 +171,26 @@ pub(super) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     };
     let mut decision = Decision::default();
     let is_active = !spec.paused && spec.deleting.is_none() && spec.replicas > 0;
-    if change.template == updates.started {
-        updates.pending_since = None;
+    if change.template == updates.started.template {
         updates.withdraw_admission();
+        updates.pending = Pending::Nothing;
     } else if is_active {
         decision.advance(view, &mut updates, &change);
     }
-    let mut running = if change.template == updates.started {
+    let mut running = if change.template == updates.started.template {
         change.program
     } else {
         current
     }
     .clone();
-    let is_working = |member: &Member| member.healthy() && member.template.as_ref() == Some(&updates.started);
-    if failed.is_some_and(|failed| failed.started == updates.started) && !voters(view).any(is_working) {
-        running.image = updates.previous_image.clone().or(running.image);
+    let is_working = |member: &Member| member.healthy() && member.template.as_ref() == Some(&updates.started.template);
+    if failed.is_some_and(|failed| failed.started.template == updates.started.template) && !voters(view).any(is_working)
+    {
+        running.image = updates
+            .previous
+            .as_ref()
+            .and_then(|previous| previous.image.clone())
+            .or(running.image);
     }
     decision.kept = Some(running).filter(|running| running != selected);
     if is_active {
@@ -214,9 +199,9 @@ pub(super) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     } else if !spec.paused && spec.deleting.is_none() {
         // Hibernation does not end a halt.
         let halting = updates.probation.as_ref().filter(|probation| {
-            probation.failure.is_some() && operator.is_some_and(|operator| probation.is_current(operator))
+            probation.failure().is_some() && operator.is_some_and(|operator| probation.is_current(operator))
         });
-        decision.standing.change = halting.map(|probation| (probation.origin.clone(), Part::Failed));
+        decision.rollout_status.change = halting.map(|probation| (probation.origin.clone(), RolloutPhase::Failed));
     }
     decision.updates = Some(updates);
     decision
@@ -243,27 +228,45 @@ fn observe(view: &ClusterView<'_>, requested: String) -> Updates {
         let earlier = running.first().copied().filter(|_| !running.contains(&&requested));
         let started = earlier.unwrap_or(&requested).clone();
         Updates {
-            previous: running.into_iter().find(|other| **other != started).cloned(),
-            requested: started.clone(),
-            started,
-            image: journal.program.as_ref().and_then(|program| program.image.clone()),
-            restart_token: view.spec.restart_token.clone(),
+            previous: running
+                .into_iter()
+                .find(|other| **other != started)
+                .map(|template| Previous {
+                    template: template.clone(),
+                    image: None,
+                }),
+            requested: Requested {
+                template: started.clone(),
+                ..Requested::default()
+            },
+            started: Started {
+                template: started,
+                image: journal.program.as_ref().and_then(|program| program.image.clone()),
+                restart_token: view.spec.restart_token.clone(),
+                at: Timestamp::default(),
+            },
             ..Updates::default()
         }
     });
     let release = view.state.operator.as_ref().map(|operator| &operator.release);
-    if updates.requested != requested {
-        let is_new_release = release.is_some_and(|release| *release != updates.release);
-        updates.is_inherited = is_new_release && updates.restart_token == view.spec.restart_token;
-        updates.requested = requested;
+    if updates.requested.template != requested {
+        let is_new_release = release.is_some_and(|release| *release != updates.requested.release);
+        updates.requested.cause = if is_new_release && updates.started.restart_token == view.spec.restart_token {
+            Cause::Release
+        } else {
+            Cause::Edit
+        };
+        updates.requested.template = requested;
     }
-    updates.release = release.cloned().unwrap_or(updates.release);
+    if let Some(release) = release {
+        updates.requested.release.clone_from(release);
+    }
     updates
 }
 
 /// Whether all voters are healthy with the settings that have started.
 fn is_complete(view: &ClusterView<'_>, updates: &Updates) -> bool {
-    view.quorate && voters(view).all(|m| m.healthy() && m.template.as_ref() == Some(&updates.started))
+    view.quorate && voters(view).all(|m| m.healthy() && m.template.as_ref() == Some(&updates.started.template))
 }
 
 fn is_broken(view: &ClusterView<'_>) -> bool {
@@ -296,21 +299,21 @@ fn is_in_trouble(view: &ClusterView<'_>) -> bool {
 impl Decision {
     /// Starts a change, or determines what it waits for.
     fn advance(&mut self, view: &ClusterView<'_>, updates: &mut Updates, change: &Change<'_>) {
-        let is_revert = updates.previous.as_ref() == Some(&change.template);
+        let is_revert = updates.reverts_to(&change.template);
         let probation = updates
             .probation
             .as_ref()
-            .filter(|probation| probation.template == updates.started);
-        let is_unproven = probation.is_some_and(|probation| !probation.is_proven);
+            .filter(|probation| probation.template == updates.started.template);
+        let is_unproven = probation.is_some_and(|probation| probation.verdict != Verdict::Proven);
         let has_failed = updates.has_failed();
         if is_revert && (change.origin.is_none() || is_unproven || !is_complete(view, updates)) {
             return updates.start(view, change);
         }
         let is_urgent = match change.origin {
             Some(_) => has_failed,
-            None => is_in_trouble(view) || updates.restart_token != view.spec.restart_token,
+            None => is_in_trouble(view) || updates.started.restart_token != view.spec.restart_token,
         };
-        let since = *updates.pending_since.get_or_insert(view.now);
+        let since = updates.pending.wait(view.now);
         let window = view.spec.update.window.as_ref().filter(|_| !is_urgent && !is_revert);
         let closed = window.filter(|window| !window.is_open(since, view.now));
         self.is_deferred = closed.is_some() || change.origin.is_some();
@@ -318,34 +321,41 @@ impl Decision {
         let is_retried = updates
             .probation
             .as_ref()
-            .is_some_and(|tried| tried.template == change.template && tried.failure.is_some());
-        if !is_retried && (closed.is_some() || updates.admitted.as_ref() != Some(&change.template)) {
+            .is_some_and(|tried| tried.template == change.template && tried.failure().is_some());
+        if !is_retried && (closed.is_some() || !updates.pending.admits(&change.template)) {
             updates.withdraw_admission();
-            let part = part(view, updates, closed.is_some());
-            let hold = match (wait_for_turn(view, change, part), closed) {
+            let phase = phase(view, updates, closed.is_some());
+            let hold = match (wait_for_turn(view, change, phase), closed) {
                 (halted @ Some(Hold::Halted { .. }), _) => halted,
                 (_, Some(window)) => Some(Hold::Window { next: window.next }),
                 (hold, None) => hold,
             };
             if hold.is_some() && !is_urgent {
-                self.standing.has_edit = change.origin.is_none() && closed.is_none();
-                self.standing.change = change.origin.clone().map(|origin| (origin, part));
+                self.rollout_status.has_edit = change.origin.is_none() && closed.is_none();
+                self.rollout_status.change = change.origin.clone().map(|origin| (origin, phase));
                 // A turn that cannot be used would be withheld from the others.
-                self.standing
+                self.rollout_status
                     .change
-                    .take_if(|_| part == Part::Follower && closed.is_some());
+                    .take_if(|_| phase == RolloutPhase::Follower && closed.is_some());
                 self.hold = hold;
                 return;
             }
-            updates.admitted = Some(change.template.clone());
-            if let Some(origin) = change.origin.clone().filter(|_| has_failed || part != Part::Follower) {
+            updates.pending = Pending::Admitted {
+                since,
+                template: change.template.clone(),
+            };
+            if let Some(origin) = change
+                .origin
+                .clone()
+                .filter(|_| has_failed || phase != RolloutPhase::Follower)
+            {
                 updates.probation = Some(Probation::new(origin, change.template.clone(), view.now));
             }
         }
         self.hold = wait_for_trial(view, updates, change);
         match self.hold {
             Some(_) => self.trial = Some(change.program.clone()),
-            None if closed.is_some() => (updates.probation, updates.admitted) = (None, None),
+            None if closed.is_some() => (updates.probation, updates.pending) = (None, Pending::Waiting { since }),
             None => {
                 self.is_deferred = false;
                 updates.start(view, change);
@@ -356,31 +366,32 @@ impl Decision {
     /// Completes what the cluster reports to the others, and stops a rollout that has failed.
     fn report(&mut self, view: &ClusterView<'_>, updates: &Updates) {
         let is_trying = matches!(self.hold, Some(Hold::Trying { .. }));
-        let is_recent = view.now.since(updates.started_at) < view.spec.progress_deadline;
-        self.standing.stage = view.spec.update.stage;
-        self.standing.is_tolerant = view.voters().count() > 2;
-        self.standing.is_restarting =
+        let is_recent = view.now.since(updates.started.at) < view.spec.progress_deadline;
+        self.rollout_status.stage = view.spec.update.stage;
+        self.rollout_status.is_tolerant = view.voters().count() > 2;
+        self.rollout_status.is_restarting =
             is_trying || (is_recent && view.spec.update.rolling && !is_complete(view, updates));
         let Some(probation) = &updates.probation else { return };
         let is_obstructed = matches!(self.hold, Some(Hold::Unusable { .. }));
-        let part = probation
-            .part(view)
-            .filter(|part| *part == Part::Failed || !is_obstructed);
-        if self.standing.change.is_none() || part == Some(Part::Failed) {
-            self.standing.change = part.map(|part| (probation.origin.clone(), part));
+        let phase = probation
+            .phase(view)
+            .filter(|phase| *phase == RolloutPhase::Failed || !is_obstructed);
+        if self.rollout_status.change.is_none() || phase == Some(RolloutPhase::Failed) {
+            self.rollout_status.change = phase.map(|phase| (probation.origin.clone(), phase));
         }
-        if let Some(why) = probation
-            .failure
-            .clone()
-            .filter(|_| probation.template == updates.started)
+        if let Verdict::Failed(why) = &probation.verdict
+            && probation.template == updates.started.template
         {
-            self.hold.get_or_insert(Hold::Failed { why });
+            self.hold.get_or_insert(Hold::Failed { why: why.clone() });
         }
     }
 
     /// Whether healthy members may be restarted with these settings.
     pub fn allows(&self, template: &str) -> bool {
-        let has_started = self.updates.as_ref().is_none_or(|updates| updates.started == template);
+        let has_started = self
+            .updates
+            .as_ref()
+            .is_none_or(|updates| updates.started.template == template);
         has_started && !matches!(self.hold, Some(Hold::Failed { .. }))
     }
 
@@ -388,16 +399,18 @@ impl Decision {
     pub fn has_failed_with(&self, template: &str) -> bool {
         self.updates
             .as_ref()
-            .is_some_and(|updates| updates.has_failed() && updates.started == template)
+            .is_some_and(|updates| updates.has_failed() && updates.started.template == template)
     }
 
     /// Why the operator's update is halted, as far as this cluster knows.
     pub fn halt(&self) -> Option<Hold> {
         let probation = self.updates.as_ref().and_then(|updates| updates.probation.as_ref());
-        let why = probation.and_then(|probation| probation.failure.clone());
-        let own = why.filter(|_| matches!(self.standing.change, Some((_, Part::Failed))));
-        own.map(|why| Hold::Failed { why })
-            .or(self.hold.clone().filter(|hold| matches!(hold, Hold::Halted { .. })))
+        if let Some(why) = probation.and_then(Probation::failure)
+            && matches!(self.rollout_status.change, Some((_, RolloutPhase::Failed)))
+        {
+            return Some(Hold::Failed { why: why.to_owned() });
+        }
+        self.hold.clone().filter(|hold| matches!(hold, Hold::Halted { .. }))
     }
 
     /// Reports the hold when the cluster has nothing else to do.
@@ -416,23 +429,24 @@ impl Decision {
     }
 }
 
-/// The part that the cluster can take in a change of the operator that it has not started.
-fn part(view: &ClusterView<'_>, updates: &Updates, is_closed: bool) -> Part {
-    let is_overdue = view.now.since(updates.started_at) >= view.spec.progress_deadline;
-    let is_stalled = is_overdue && voters(view).any(|m| m.template.as_ref() != Some(&updates.started) && m.healthy());
+/// The phase of the cluster in a change of the operator that it has not started.
+fn phase(view: &ClusterView<'_>, updates: &Updates, is_closed: bool) -> RolloutPhase {
+    let is_overdue = view.now.since(updates.started.at) >= view.spec.progress_deadline;
+    let is_stalled =
+        is_overdue && voters(view).any(|m| m.template.as_ref() != Some(&updates.started.template) && m.healthy());
     if is_broken(view) || is_stalled || !view.spec.update.rolling || view.spec.rejected.is_some() {
-        Part::Follower
+        RolloutPhase::Follower
     } else if is_closed || !is_complete(view, updates) {
-        Part::Later
+        RolloutPhase::Later
     } else {
-        Part::Ready
+        RolloutPhase::Ready
     }
 }
 
-fn wait_for_turn(view: &ClusterView<'_>, change: &Change<'_>, part: Part) -> Option<Hold> {
+fn wait_for_turn(view: &ClusterView<'_>, change: &Change<'_>, phase: RolloutPhase) -> Option<Hold> {
     match (&view.state.operator.as_ref()?.turn, &change.origin) {
         (Turn::Edit, None) => None,
-        (Turn::Change(granted), Some(origin)) if granted == origin && part != Part::Later => None,
+        (Turn::Change(granted), Some(origin)) if granted == origin && phase != RolloutPhase::Later => None,
         (Turn::Halted(cluster), Some(_)) => Some(Hold::Halted {
             cluster: cluster.clone(),
         }),
@@ -447,7 +461,7 @@ fn wait_for_trial(view: &ClusterView<'_>, updates: &mut Updates, change: &Change
         .program
         .image
         .clone()
-        .filter(|_| change.program.image != updates.image)?;
+        .filter(|_| change.program.image != updates.started.image)?;
     let result = view
         .state
         .operator
@@ -469,7 +483,7 @@ fn wait_for_trial(view: &ClusterView<'_>, updates: &mut Updates, change: &Change
                 .as_mut()
                 .filter(|probation| probation.template == change.template)
             {
-                probation.failure = Some(format!("the trial pod of {image} {why}"));
+                probation.verdict = Verdict::Failed(format!("the trial pod of {image} {why}"));
             }
             why
         }
@@ -478,40 +492,4 @@ fn wait_for_trial(view: &ClusterView<'_>, updates: &mut Updates, change: &Change
         image,
         why: why.clone(),
     })
-}
-
-impl Updates {
-    /// Whether the settings that have started are a change of the operator that has failed.
-    fn has_failed(&self) -> bool {
-        self.probation
-            .as_ref()
-            .is_some_and(|probation| probation.template == self.started && probation.failure.is_some())
-    }
-
-    fn withdraw_admission(&mut self) {
-        self.admitted = None;
-        self.probation.take_if(|probation| {
-            probation.template != self.started && probation.failure.is_none() && !probation.is_proven
-        });
-    }
-
-    fn start(&mut self, view: &ClusterView<'_>, change: &Change<'_>) {
-        if (is_complete(view, self) && !self.has_failed()) || self.previous.is_none() {
-            self.previous = Some(self.started.clone());
-            self.previous_image.clone_from(&self.image);
-        }
-        self.previous_image.take_if(|_| change.origin.is_none());
-        self.probation = self.probation.take().and_then(|probation| {
-            if probation.template == change.template {
-                return Some(Probation::new(probation.origin, probation.template, view.now));
-            }
-            // After an edit, a new failure would show nothing about the operator's change. An earlier one still counts.
-            probation.failure.is_some().then_some(probation)
-        });
-        (self.started, self.requested) = (change.template.clone(), change.template.clone());
-        self.image.clone_from(&change.program.image);
-        self.restart_token.clone_from(&view.spec.restart_token);
-        self.started_at = view.now;
-        (self.pending_since, self.admitted, self.is_inherited) = (None, None, false);
-    }
 }

@@ -10,6 +10,7 @@
 mod verdict;
 
 use crate::prelude::*;
+use crate::status::values::ConditionReason;
 use alloc::collections::BTreeMap;
 use core::fmt;
 use core::time::Duration;
@@ -328,9 +329,9 @@ fn damage_without_quorum(view: &ClusterView<'_>) -> Option<Reason> {
 
 /// The state of the condition `DataVerified`.
 pub(super) enum Summary {
-    Verified(&'static str),
+    Verified(ConditionReason),
     Different(Reason),
-    Unknown { reason: &'static str, message: String },
+    Unknown { reason: ConditionReason, message: String },
 }
 
 pub(super) fn summary(view: &ClusterView<'_>) -> Summary {
@@ -347,26 +348,32 @@ pub(super) fn summary(view: &ClusterView<'_>) -> Summary {
     if view.voters().count() == 1 {
         let has_scrubbed = |l: &ListedMember| view.member_for(l)?.report.as_ref()?.scrubbed;
         return match view.voters().find_map(has_scrubbed).filter(|_| is_complete) {
-            Some(_) => Summary::Verified("ChecksumsMatch"),
+            Some(_) => Summary::Verified(ConditionReason::ChecksumsMatch),
             None => unknown(
-                "SingleMember",
+                ConditionReason::SingleMember,
                 "there is no other member to compare with, and no scrub has been reported",
             ),
         };
     }
     if view.spec.maintenance.compare_interval.is_none() {
-        return unknown("ComparisonDisabled", "spec.maintenance.compareInterval is 0s");
+        return unknown(
+            ConditionReason::ComparisonDisabled,
+            "spec.maintenance.compareInterval is 0s",
+        );
     }
     if let Some(run) = unexamined_backup(view) {
         let message = format!("the members had different hashes during the backup {}", run.name);
-        return unknown("NotCompared", &message);
+        return unknown(ConditionReason::NotCompared, &message);
     }
     match known.last.as_ref().and_then(|last| last.problem.as_ref()) {
         Some(problem) => unknown(
-            "ComparisonFailed",
+            ConditionReason::ComparisonFailed,
             &format!("the members could not be compared: {problem}"),
         ),
-        None if is_complete => Summary::Verified("MembersAgree"),
-        None => unknown("NotCompared", "a voter is unhealthy, or has not been compared yet"),
+        None if is_complete => Summary::Verified(ConditionReason::MembersAgree),
+        None => unknown(
+            ConditionReason::NotCompared,
+            "a voter is unhealthy, or has not been compared yet",
+        ),
     }
 }

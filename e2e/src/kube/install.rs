@@ -30,6 +30,11 @@ const VALUES: [&str; 14] = [
 
 /// Uninstalls the operator, and installs it again.
 pub async fn reinstall(k8s: &Kubernetes) -> anyhow::Result<()> {
+    uninstall(k8s).await?;
+    chart(k8s).await.map(drop)
+}
+
+pub async fn uninstall(k8s: &Kubernetes) -> anyhow::Result<()> {
     // Helm would delete its permissions while it still releases its Lease, which `rbac` would report.
     k8s.kubectl(&["-n", NAMESPACE, "delete", "deployment/quorate", "--cascade=foreground"])
         .await?;
@@ -37,8 +42,7 @@ pub async fn reinstall(k8s: &Kubernetes) -> anyhow::Result<()> {
     k8s.run_tool("helm", &uninstall, Duration::from_secs(120))
         .await?
         .success()?;
-    k8s.delete_namespace(NAMESPACE).await?;
-    chart(k8s).await.map(drop)
+    k8s.delete_namespace(NAMESPACE).await
 }
 
 /// Runs `helm lint`, and `helm install` into a restricted namespace.

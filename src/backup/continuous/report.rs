@@ -6,6 +6,7 @@ use super::backlog::Backlog;
 use super::now;
 use super::recorder::Recording;
 use crate::api::continuous::{ArchiveActivity, ArchiveDeletion, ArchiveGap, ArchiveStatus};
+use crate::api::status::ConditionReason;
 use crate::backup::listing::Listing;
 use crate::backup::pod::REPORT_PORT;
 use crate::backup::{Error, Manifest};
@@ -374,13 +375,13 @@ impl Recording {
             state.known = known;
             self.wake.notify_one();
         }
-        let problem = |reason: &str, message: &str| (reason.to_owned(), abridge(message, TEXT_BYTES_MAX));
+        let problem = |reason: ConditionReason, message: &str| (reason.to_string(), abridge(message, TEXT_BYTES_MAX));
         let store = state.upload_problem.as_ref().or(state.listing_problem.as_ref());
-        let store = store.map(|why| problem("StoreUnreachable", why));
+        let store = store.map(|why| problem(ConditionReason::StoreUnreachable, why));
         let backlog = Some(state.backlog.count())
             .filter(|count| store.is_some() || *count > 1)
             .unwrap_or(0);
-        let starting = || problem("Starting", "the recorder has not stored a segment yet");
+        let starting = || problem(ConditionReason::Starting, "the recorder has not stored a segment yet");
         let Some(listing) = &state.listing else {
             return Report {
                 problem: store.or_else(|| Some(starting())),
@@ -400,7 +401,7 @@ impl Recording {
             None => Some(starting()),
             Some((_, (_, time))) => (now().saturating_sub(time) > lag_max).then(|| {
                 problem(
-                    "Lagging",
+                    ConditionReason::Lagging,
                     "the recorder is slower than the cluster: raise spec.resources, or check the speed of the store",
                 )
             }),
@@ -411,17 +412,26 @@ impl Recording {
             backlog,
             needs_snapshot: is_reachable && missing_base.is_some() && state.listed_for.as_ref() == Some(&state.known),
             problem: store
-                .or_else(|| state.watch_problem.as_ref().map(|why| problem("NotRecording", why)))
                 .or_else(|| {
-                    missing_base
-                        .map(|why| problem("SnapshotNeeded", &format!("a snapshot will be taken, because {why}")))
+                    state
+                        .watch_problem
+                        .as_ref()
+                        .map(|why| problem(ConditionReason::NotRecording, why))
+                })
+                .or_else(|| {
+                    missing_base.map(|why| {
+                        problem(
+                            ConditionReason::SnapshotNeeded,
+                            &format!("a snapshot will be taken, because {why}"),
+                        )
+                    })
                 })
                 .or(lag)
                 .or_else(|| {
                     state
                         .maintenance_problem
                         .as_ref()
-                        .map(|why| problem("MaintenanceFailed", why))
+                        .map(|why| problem(ConditionReason::MaintenanceFailed, why))
                 }),
         }
     }

@@ -8,6 +8,7 @@ use super::{Format, Selection, dry_run};
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::etcd_backup::EtcdBackupStatus;
 use crate::api::status::Condition;
+use crate::api::status::ConditionType;
 use crate::api::{EtcdBackup, convert};
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::describe::to_the_second;
@@ -93,7 +94,10 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
 }
 
 fn verification(status: &EtcdBackupStatus) -> Option<&Condition> {
-    status.conditions.iter().find(|known| known.kind == "Verified")
+    status
+        .conditions
+        .iter()
+        .find(|known| known.kind == ConditionType::Verified)
 }
 
 fn template<'a>(existing: &'a [EtcdBackup], cluster: &str, like: Option<&str>) -> anyhow::Result<&'a EtcdBackup> {

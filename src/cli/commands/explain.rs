@@ -4,8 +4,9 @@ use super::cause::{brief, line};
 use super::table::{self, Paint};
 use super::{Format, Selection};
 use crate::api::schedule::parse_rfc3339;
+use crate::api::status::ConditionType;
 use crate::api::status::{
-    Activity, ClusterPhase, Condition, ConditionStatus, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus,
+    Activity, ClusterPhase, Condition, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus,
 };
 use crate::cli::describe::age;
 use crate::cli::describe::conditions::{problem, problems};
@@ -137,14 +138,12 @@ fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, is_lost: boo
 
 /// Whether the status of a condition differs from that of a healthy cluster.
 fn is_abnormal(condition: &Condition) -> bool {
-    let normal = match condition.kind.as_str() {
-        "Progressing" | "Degraded" | "Upgrading" | "Paused" | "RecoveryRequired" | "VolumeGone" | "VolumesLeft"
-        | "BackupsLeft" | "BackupWarning" | "DiskFull" | "UpdateHalted" | "MembersCrashed" => ConditionStatus::False,
-        // For other tools: they repeat the others.
-        "Ready" | "Reconciling" | "Stalled" => return false,
-        _ => ConditionStatus::True,
-    };
-    condition.status() != normal
+    match condition.kind() {
+        // These are for other tools, and repeat the others.
+        Some(ConditionType::Ready | ConditionType::Reconciling | ConditionType::Stalled) => false,
+        Some(kind) => condition.status() != kind.normal_status(),
+        None => !condition.is_true(),
+    }
 }
 
 fn text(

@@ -3,6 +3,7 @@
 //! Invariant: the width of a cell is that of its text without color codes.
 
 use super::Format;
+pub use crate::api::quantity::format_bytes as bytes;
 use crate::system::stdout::{self, print_line};
 use serde::Serialize;
 use std::io::IsTerminal;
@@ -70,22 +71,6 @@ pub fn print<T: Serialize>(value: &T, format: Format, text: impl FnOnce(bool) ->
         Format::Yaml => stdout::print(serde_yaml::to_string(value)?),
     }
     Ok(())
-}
-
-/// A size in binary units.
-pub fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut unit = 0;
-    let mut amount = bytes as f64;
-    while amount >= 1024.0 && unit + 1 < UNITS.len() {
-        amount /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 || amount >= 100.0 {
-        format!("{amount:.0} {}", UNITS[unit])
-    } else {
-        format!("{amount:.1} {}", UNITS[unit])
-    }
 }
 
 #[cfg(test)]

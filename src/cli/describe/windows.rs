@@ -2,8 +2,9 @@
 
 use super::quoted;
 use crate::api::EtcdBackup;
-use crate::api::continuous::{ARCHIVING, ArchiveDeletion};
+use crate::api::continuous::ArchiveDeletion;
 use crate::api::schedule::parse_rfc3339;
+use crate::api::status::ConditionType;
 use crate::planner::Timestamp;
 use crate::planner::reason::rounded;
 use std::time::Duration;
@@ -17,7 +18,7 @@ pub fn problem(policy: &EtcdBackup, now: Timestamp) -> Option<String> {
     let observed = policy
         .archive()
         .and_then(|archive| parse_rfc3339(archive.observed_at.as_ref()?));
-    match (policy.condition(ARCHIVING), observed) {
+    match (policy.condition(ConditionType::Archiving), observed) {
         (Some(condition), _) if !condition.is_true() => Some(condition.message.clone()),
         (Some(_), Some(observed)) if now.since(observed) <= STATUS_MAX_AGE => None,
         (_, Some(observed)) => Some(format!(

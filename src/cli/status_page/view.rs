@@ -6,7 +6,8 @@ use super::history::Sample;
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::{Schedule, parse_rfc3339};
-use crate::api::status::{Activity, ClusterPhase, Condition, EtcdClusterStatus, MemberRole, MemberStatus};
+use crate::api::status::ConditionType;
+use crate::api::status::{Activity, ClusterPhase, EtcdClusterStatus, MemberRole, MemberStatus};
 use crate::cli::backend::ClusterEvent;
 use crate::cli::describe::conditions::{problem, problems};
 use crate::etcd_client::usage::Usage;
@@ -198,10 +199,6 @@ pub struct EventData {
     message: String,
 }
 
-fn condition<'a>(status: &'a EtcdClusterStatus, kind: &str) -> Option<&'a Condition> {
-    status.conditions.iter().find(|condition| condition.kind == kind)
-}
-
 /// Starts with a capital letter, and has no prefix of the planner's.
 fn sentence(text: &str) -> String {
     let text = text.strip_prefix(WAIT_PREFIX).unwrap_or(text);
@@ -219,7 +216,7 @@ fn sentence(text: &str) -> String {
 
 /// `others` are problems that the status does not have.
 pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
-    let is_true = |kind: &str| condition(status, kind).is_some_and(|condition| condition.is_true());
+    let is_true = |kind| status.condition(kind).is_some_and(|condition| condition.is_true());
     let has_alarm = |alarm: &str| {
         status
             .members
@@ -266,7 +263,7 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
         _ if has_alarm("CORRUPT") => (Level::Critical, "Corrupt data", healthy),
         Some(ClusterPhase::Paused) => (Level::Warning, "Paused: failures are not repaired", healthy),
         Some(ClusterPhase::Degraded) => (Level::Warning, "Needs attention", healthy),
-        _ if is_true("Upgrading") => (Level::Working, "Updating", healthy),
+        _ if is_true(ConditionType::Upgrading) => (Level::Working, "Updating", healthy),
         _ if status.ready_replicas < status.replicas => (Level::Warning, "Degraded, repair in progress", healthy),
         _ if !problems.is_empty() => (Level::Warning, "Available, with a problem", healthy),
         Some(ClusterPhase::Running) => (Level::Healthy, "Healthy", healthy),
@@ -298,7 +295,9 @@ pub fn next(status: &EtcdClusterStatus, plan: Option<&ClusterPlan>) -> Next {
         };
     }
     let text = sentence(&current.next_action);
-    let because = condition(status, "Progressing").map(|progressing| sentence(&progressing.message));
+    let because = status
+        .condition(ConditionType::Progressing)
+        .map(|progressing| sentence(&progressing.message));
     // The plan starts with the current step, unless the operator waits.
     let current_steps = usize::from(matches!(current.activity(), Activity::Step(_)));
     let steps = plan.map(|plan| {
@@ -393,18 +392,18 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
         }),
         (_, None) => {}
     }
-    const ACTIONABLE: [&str; 9] = [
-        "MembersCrashed",
-        "BackupReady",
-        "CertificatesValid",
-        "DiskFull",
-        "PlatformReady",
-        "VolumesLeft",
-        "BackupsLeft",
-        "BackupWarning",
-        "RestoreRecorded",
+    const ACTIONABLE: [ConditionType; 9] = [
+        ConditionType::MembersCrashed,
+        ConditionType::BackupReady,
+        ConditionType::CertificatesValid,
+        ConditionType::DiskFull,
+        ConditionType::PlatformReady,
+        ConditionType::VolumesLeft,
+        ConditionType::BackupsLeft,
+        ConditionType::BackupWarning,
+        ConditionType::RestoreRecorded,
     ];
-    let actionable = problems(status).filter(|problem| ACTIONABLE.contains(&problem.kind.as_str()));
+    let actionable = problems(status).filter(|problem| ACTIONABLE.iter().any(|kind| problem.kind == *kind));
     tasks.extend(actionable.map(|found| Task {
         text: sentence(&problem(found)),
         command: None,

@@ -26,13 +26,14 @@ use super::Context;
 use super::workers::{Queued, Requeue, WakeReason, Work};
 use crate::api::decode::{self, Decoded};
 use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, PRUNE};
+use crate::api::events::EventReason;
 use crate::api::schedule::Schedule;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, NoReport, Report};
 use crate::backup::location::KEY_FIELD;
 use crate::backup::mounts;
 use crate::operator::reconciler::backups::JobInputs;
-use crate::operator::reconciler::backups::lifecycle::{self, FINALIZER, Next};
+use crate::operator::reconciler::backups::lifecycle::{self, Next, STORED_OBJECT_FINALIZER};
 use crate::operator::reconciler::backups::{
     self, Admission, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, REQUEUE_WAITING, RESYNC,
 };
@@ -482,7 +483,7 @@ impl<'a> KubernetesBackups<'a> {
         let has_bad_status = !decode::errors_in(object, "status").is_empty();
         let must_skip = object.spec.schedule.is_none() && (object.artifact().is_some() || has_bad_status);
         if must_skip || has_bad_status {
-            self.emit(object, &Event::warning("Undecodable", why)).await;
+            self.emit(object, &Event::warning(EventReason::Undecodable, why)).await;
         }
         must_skip
     }
@@ -592,8 +593,11 @@ impl BackupRuntime for KubernetesBackups<'_> {
     }
 
     async fn protect(&self, object: &EtcdBackup) -> Result<(), Error> {
-        self.put_finalizers(object, &[object.finalizers(), &[FINALIZER.to_owned()]].concat())
-            .await
+        self.put_finalizers(
+            object,
+            &[object.finalizers(), &[STORED_OBJECT_FINALIZER.to_owned()]].concat(),
+        )
+        .await
     }
 
     async fn release(&self, object: &EtcdBackup) -> Result<(), Error> {
@@ -604,7 +608,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
         let left: Vec<String> = object
             .finalizers()
             .iter()
-            .filter(|name| *name != FINALIZER)
+            .filter(|name| *name != STORED_OBJECT_FINALIZER)
             .cloned()
             .collect();
         match left.len() < object.finalizers().len() {

@@ -9,13 +9,14 @@
 use super::Context;
 use super::watches::Change;
 use super::workers::{Queued, Requeue, WakeReason, Work};
+use crate::api::events::EventReason;
 use crate::api::{EtcdBackup, EtcdCluster, decode};
 use crate::operator::reconciler::pace::Pace;
 use crate::operator::reconciler::runtime::{Event, Runtime};
 use crate::operator::reconciler::{Memory, Outcome, reconcile};
 use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::cache::Key;
-use crate::planner::fleet::Standing;
+use crate::planner::fleet::RolloutStatus;
 use crate::system::backoff::Backoff;
 use crate::system::clock;
 use kube::ResourceExt;
@@ -98,7 +99,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
         match &result {
             Ok(Reconciled::Done(_)) => {}
             Err(_) if !is_elsewhere => context.runtime.fleet.report_error(&object),
-            Ok(_) | Err(_) => drop(context.runtime.fleet.report(&object, Standing::default())),
+            Ok(_) | Err(_) => drop(context.runtime.fleet.report(&object, RolloutStatus::default())),
         }
         drop(object);
         context.metrics.reconcile(label(&result), clock::since(started));
@@ -222,7 +223,7 @@ impl ClusterWorker {
     async fn report(&mut self, error: &str) {
         if self.last_error != error {
             error.clone_into(&mut self.last_error);
-            self.runtime.emit(&Event::warning("Reconcile", error)).await;
+            self.runtime.emit(&Event::warning(EventReason::Reconcile, error)).await;
         }
     }
 }

@@ -8,6 +8,7 @@ use super::backups::policy_of;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::etcd_backup::Verify;
 use crate::api::schedule::parse_rfc3339;
+use crate::api::status::ConditionType;
 use crate::api::status::{Condition, ConditionStatus};
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::operator::runtime::kubernetes::cache::Cache;
@@ -292,7 +293,7 @@ impl Objects {
                 let why = status
                     .conditions
                     .iter()
-                    .find(|condition| condition.kind == "Progressing");
+                    .find(|condition| condition.kind == ConditionType::Progressing);
                 let reason = why.map_or("Unknown", |condition| condition.reason.as_str());
                 blocked.samples.push((named("reason", reason), 1.0));
             }

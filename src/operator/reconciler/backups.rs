@@ -18,9 +18,12 @@ mod probe;
 mod recorder;
 
 use super::runtime::{Error, Event};
-use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, POD_BLOCKED, RESTORABLE};
+use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus};
+use crate::api::events::EventReason;
 use crate::api::schedule::rfc3339;
+use crate::api::status::ConditionReason;
 use crate::api::status::ConditionStatus;
+use crate::api::status::ConditionType;
 use crate::api::{EtcdBackup, convert, decode};
 use crate::backup::continuous::report::{Known, NoReport, Report};
 use crate::backup::run::Outcome;
@@ -37,11 +40,6 @@ pub const REQUEUE_WAITING: Duration = Duration::from_secs(10);
 const REQUEUE_REJECTED: Duration = Duration::from_secs(60);
 /// The longest pause, whatever the schedule: the clock may be adjusted.
 pub const RESYNC: Duration = Duration::from_secs(300);
-
-/// The reason of the condition `Ready` while a backup waits for others.
-const QUEUED: &str = "Queued";
-/// The reason of the condition `Ready` while every reconciliation fails.
-const RECONCILE_FAILED: &str = "ReconcileFailed";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -130,13 +128,23 @@ pub enum Obstacle {
 
 impl Obstacle {
     /// The reason and the message of the condition `Ready`.
-    pub fn describe(&self) -> (&'static str, &str) {
+    pub fn describe(&self) -> (ConditionReason, &str) {
         match self {
-            Obstacle::Invalid(why) => ("Invalid", why),
-            Obstacle::SecretMissing(why) | Obstacle::KeyMissing(why) => ("SecretMissing", why),
-            Obstacle::NoCluster(why) | Obstacle::NoMember(why) => ("NoSource", why),
-            Obstacle::Terminating => ("Terminating", "the namespace is being deleted"),
+            Obstacle::Invalid(why) => (ConditionReason::Invalid, why),
+            Obstacle::SecretMissing(why) | Obstacle::KeyMissing(why) => (ConditionReason::SecretMissing, why),
+            Obstacle::NoCluster(why) | Obstacle::NoMember(why) => (ConditionReason::NoSource, why),
+            Obstacle::Terminating => (ConditionReason::Terminating, "the namespace is being deleted"),
         }
+    }
+
+    fn event(&self) -> Event {
+        let reason = match self {
+            Obstacle::Invalid(_) => EventReason::Invalid,
+            Obstacle::SecretMissing(_) | Obstacle::KeyMissing(_) => EventReason::SecretMissing,
+            Obstacle::NoCluster(_) | Obstacle::NoMember(_) => EventReason::NoSource,
+            Obstacle::Terminating => EventReason::Terminating,
+        };
+        Event::warning(reason, self.describe().1)
     }
 }
 
@@ -177,7 +185,7 @@ pub trait BackupRuntime: Send + Sync {
         status: EtcdBackupStatus,
     ) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Adds [`lifecycle::FINALIZER`].
+    /// Adds [`lifecycle::STORED_OBJECT_FINALIZER`].
     fn protect(&self, object: &EtcdBackup) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Deletes the object, whose artifact is deleted or is to be retained.
@@ -239,9 +247,9 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
         Next::SetPhase(phase) => {
             status.phase = Some(phase);
             // Nothing is waited for any more. The failure of the previous attempt stays until this one has ended.
-            let waits = status
-                .conditions
-                .extract_if(.., |known| known.kind == "Ready" && known.reason != lifecycle::RETRYING);
+            let waits = status.conditions.extract_if(.., |known| {
+                known.kind == ConditionType::Ready && known.reason != ConditionReason::Retrying
+            });
             if waits.count() > 0 {
                 status.message = None;
             }
@@ -294,7 +302,7 @@ async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Atte
             return Ok(REQUEUE_WAITING);
         }
         (Some(obstacle), _) => {
-            let defect = matches!(obstacle, Obstacle::KeyMissing(_)).then(|| "KeyMissing".to_owned());
+            let defect = matches!(obstacle, Obstacle::KeyMissing(_)).then(|| ConditionReason::KeyMissing.to_string());
             record(
                 runtime,
                 object,
@@ -348,7 +356,14 @@ pub async fn report_queued(runtime: &impl BackupRuntime, object: &EtcdBackup, wh
         return Ok(());
     }
     (status.phase, status.message) = (Some(BackupPhase::Pending), Some(why.to_owned()));
-    lifecycle::set_condition(&mut status, "Ready", ConditionStatus::False, QUEUED, why, runtime.now());
+    lifecycle::set_condition(
+        &mut status,
+        ConditionType::Ready,
+        ConditionStatus::False,
+        ConditionReason::Queued,
+        why,
+        runtime.now(),
+    );
     publish(runtime, object, status, None).await
 }
 
@@ -356,7 +371,7 @@ pub async fn report_queued(runtime: &impl BackupRuntime, object: &EtcdBackup, wh
 /// gets only an event, because its condition describes its result.
 pub async fn report_failure(runtime: &impl BackupRuntime, object: &EtcdBackup, error: &Error) -> Result<(), Error> {
     let why = format!("the operator cannot proceed, and keeps retrying: {error}");
-    let event = Event::warning(RECONCILE_FAILED, &why);
+    let event = Event::warning(EventReason::ReconcileFailed, &why);
     let is_waiting = object.phase() == BackupPhase::Pending && decode::describe_errors(object).is_none();
     if object.spec.schedule.is_none() && !is_waiting {
         runtime.emit(object, &event).await;
@@ -365,9 +380,9 @@ pub async fn report_failure(runtime: &impl BackupRuntime, object: &EtcdBackup, e
     let mut status = object.status.clone().unwrap_or_default();
     lifecycle::set_condition(
         &mut status,
-        "Ready",
+        ConditionType::Ready,
         ConditionStatus::False,
-        RECONCILE_FAILED,
+        ConditionReason::ReconcileFailed,
         &why,
         runtime.now(),
     );
@@ -384,15 +399,25 @@ async fn report_blocked(
 ) -> Result<(), Error> {
     let mut status = object.status.clone().unwrap_or_default();
     let (kind, value) = match purpose {
-        Purpose::Check | Purpose::Probe => (RESTORABLE, ConditionStatus::Unknown),
-        Purpose::Take | Purpose::Remove | Purpose::Record => ("Ready", ConditionStatus::False),
+        Purpose::Check | Purpose::Probe => (ConditionType::Restorable, ConditionStatus::Unknown),
+        Purpose::Take | Purpose::Remove | Purpose::Record => (ConditionType::Ready, ConditionStatus::False),
     };
     status
         .conditions
-        .retain(|known| known.kind == kind || known.reason != POD_BLOCKED);
-    lifecycle::set_condition(&mut status, kind, value, POD_BLOCKED, why, runtime.now());
+        .retain(|known| known.kind == kind || known.reason != ConditionReason::PodBlocked);
+    lifecycle::set_condition(
+        &mut status,
+        kind,
+        value,
+        ConditionReason::PodBlocked,
+        why,
+        runtime.now(),
+    );
     (status.phase, status.message) = (Some(object.phase()), Some(why.to_owned()));
-    let event = object.pod_problem().is_none().then(|| Event::warning(POD_BLOCKED, why));
+    let event = object
+        .pod_problem()
+        .is_none()
+        .then(|| Event::warning(EventReason::PodBlocked, why));
     publish(runtime, object, status, event).await
 }
 
@@ -404,9 +429,16 @@ async fn report(
     obstacle: &Obstacle,
 ) -> Result<(), Error> {
     let (reason, why) = obstacle.describe();
-    let event = (status.message.as_deref() != Some(why)).then(|| Event::warning(reason, why));
+    let event = (status.message.as_deref() != Some(why)).then(|| obstacle.event());
     status.message = Some(why.to_owned());
-    lifecycle::set_condition(&mut status, "Ready", ConditionStatus::False, reason, why, runtime.now());
+    lifecycle::set_condition(
+        &mut status,
+        ConditionType::Ready,
+        ConditionStatus::False,
+        reason,
+        why,
+        runtime.now(),
+    );
     publish(runtime, object, status, event).await
 }
 

@@ -6,6 +6,7 @@
 //! 3. A member that does not enforce the limits is reported as a problem.
 
 use super::runtime::{Event, Observer};
+use crate::api::events::EventReason;
 use crate::etcd_client::clients::is_unsupported;
 use crate::planner::limits::{HISTORY, LimitUsage, Limits, NEARLY_USED_PERCENT};
 use crate::planner::{ClusterSpec, ClusterState};
@@ -94,7 +95,7 @@ impl LimitSync {
                     "reduce its use, or raise the limit"
                 };
                 let message = format!("{usage}; at 100% its requests are delayed or rejected: {remedy}");
-                events.push(Event::warning("LimitNearlyUsed", message));
+                events.push(Event::warning(EventReason::LimitNearlyUsed, message));
             }
         }
         events

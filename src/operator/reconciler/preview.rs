@@ -125,7 +125,7 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
 fn planned(expected: &ExpectedStep) -> PlannedStep {
     let ExpectedStep { step, reason, duration } = expected;
     PlannedStep {
-        step: step.kind(),
+        step: step.kind().name(),
         text: step.to_string(),
         reason: reason.name(),
         because: reason.to_string(),

@@ -13,6 +13,7 @@
 
 use super::data_dir::Recovered;
 use super::volume::{LogRecord, SalvageRecord, VolumeState};
+use crate::api::events::EventReason;
 use crate::etcd_client::{self, Connections};
 use crate::planner::backup::Request;
 use crate::planner::resolver::Defect;
@@ -61,21 +62,20 @@ impl Error {
 pub struct Event {
     /// False for a warning.
     pub normal: bool,
-    /// One CamelCase word.
-    pub reason: String,
+    pub reason: EventReason,
     pub message: String,
 }
 
 impl Event {
-    pub fn normal(reason: &str, message: impl Into<String>) -> Event {
+    pub fn normal(reason: EventReason, message: impl Into<String>) -> Event {
         Event {
             normal: true,
-            reason: reason.to_owned(),
+            reason,
             message: message.into(),
         }
     }
 
-    pub fn warning(reason: &str, message: impl Into<String>) -> Event {
+    pub fn warning(reason: EventReason, message: impl Into<String>) -> Event {
         Event {
             normal: false,
             ..Event::normal(reason, message)
@@ -86,7 +86,7 @@ impl Event {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if self.normal { "Normal" } else { "Warning" };
-        write!(f, "{kind:<7} {:<16} {}", self.reason, self.message)
+        write!(f, "{kind:<7} {:<16} {}", self.reason.name(), self.message)
     }
 }
 

@@ -109,7 +109,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{Api, Patch};
 use kube::{Client, Resource, ResourceExt};
-use names::FINALIZER;
+use names::DATA_FINALIZER;
 pub use observer::KubernetesObserver;
 pub use pods::creation_time;
 pub use releases::ManagedElsewhere;
@@ -291,9 +291,9 @@ impl KubernetesRuntime {
             return Ok(());
         };
         let mut finalizers = live.finalizers().to_vec();
-        finalizers.retain(|finalizer| finalizer != FINALIZER);
+        finalizers.retain(|finalizer| finalizer != DATA_FINALIZER);
         if keep {
-            finalizers.push(FINALIZER.to_owned());
+            finalizers.push(DATA_FINALIZER.to_owned());
         }
         // With the resource version, so that no other finalizer that was changed meanwhile is overwritten.
         let version = live.resource_version();
@@ -372,7 +372,7 @@ impl Runtime for KubernetesRuntime {
         let turn = self
             .shared
             .fleet
-            .report(&self.observer.render.object, plan.standing.clone());
+            .report(&self.observer.render.object, plan.rollout_status.clone());
         let planned_with = std::mem::replace(&mut self.turn, turn.clone().unwrap_or_default());
         if turn.is_some_and(|turn| turn != planned_with) {
             return Ok(false);
@@ -390,7 +390,7 @@ impl Runtime for KubernetesRuntime {
             .object
             .finalizers()
             .iter()
-            .any(|finalizer| finalizer == FINALIZER);
+            .any(|finalizer| finalizer == DATA_FINALIZER);
         let deleting = render.object.metadata.deletion_timestamp.is_some();
         if !has_finalizer && !self.has_finalizer && !deleting {
             self.set_finalizer(true).await?;

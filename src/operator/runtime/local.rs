@@ -35,6 +35,7 @@ mod surveys;
 pub mod up;
 mod upstream;
 
+use crate::api::events::EventReason;
 use crate::api::status::EtcdClusterStatus;
 use crate::api::status::MemberRole;
 use crate::backup::run::SourceCluster;
@@ -270,7 +271,7 @@ impl MemberRuntime for LocalRuntime {
                 for message in rotated {
                     log_event(
                         &self.observer.layout,
-                        &Event::normal("Certificates", message),
+                        &Event::normal(EventReason::Certificates, message),
                         self.verbose,
                     );
                 }

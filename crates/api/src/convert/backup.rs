@@ -2,6 +2,8 @@
 
 use crate::continuous::INTERVAL_MESSAGE;
 use crate::etcd_backup::{BackupPhase, CHECKED_AT, DISPUTED_BY, PREDECESSOR, PRUNE};
+pub use crate::keys::{SCHEDULED_AT_ANNOTATION, SCHEDULED_BY_LABEL};
+use crate::status::ConditionType;
 use kube::ResourceExt;
 use planner::ClusterId;
 
@@ -9,11 +11,6 @@ use super::{Checker, FieldError, pod_template, store::store};
 use crate::etcd_backup::{EtcdBackup, EtcdBackupSpec, Verify};
 use crate::schedule::{Schedule, parse_rfc3339};
 use planner::{Timestamp, backup};
-
-/// Label of the backups of a policy: the name of the policy.
-pub const SCHEDULED_BY_LABEL: &str = "quorate.dev/scheduled-by";
-/// Annotation of the backups of a policy: their tick in milliseconds since the Unix epoch.
-pub const SCHEDULED_AT_ANNOTATION: &str = "quorate.dev/scheduled-at";
 
 /// All errors in a backup.
 pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
@@ -160,7 +157,9 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         .and_then(|t| t.parse().ok())
         .map(Timestamp);
     let is_blocked = object.artifact().is_none() && object.pod_problem().is_some();
-    let dispute = object.condition("Verified").filter(|verified| verified.is_false());
+    let dispute = object
+        .condition(ConditionType::Verified)
+        .filter(|verified| verified.is_false());
     let dispute = dispute.map(|verified| format!("the members disagree on its data: {}", verified.message));
     Some(backup::Run {
         name: object.name_any(),

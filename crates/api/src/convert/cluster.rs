@@ -1,6 +1,11 @@
 //! Validation and conversion of `EtcdCluster`.
 
 use crate::continuous::RestoreTarget;
+use crate::keys::TRUST_ANNOTATION;
+pub use crate::keys::{
+    DEFRAG_ANNOTATION, HANDOVER_ANNOTATION, MOVE_LEADER_ANNOTATION, PAUSE_ANNOTATION, RECOVER_ANNOTATION,
+    REPLACE_ANNOTATION, RESTART_ANNOTATION, RESTORE_ANNOTATION,
+};
 use kube::ResourceExt;
 use planner::continuous::Target;
 
@@ -17,26 +22,6 @@ use crate::etcd_cluster::{self as spec, EtcdCluster, EtcdClusterSpec, IpFamilyPo
 use crate::schedule::{Schedule, parse_rfc3339};
 use planner::Timestamp;
 use planner::spec as plan;
-
-/// Restarts the members one at a time whenever its value changes.
-pub const RESTART_ANNOTATION: &str = "quorate.dev/restart";
-/// Defragments every member once whenever its value changes.
-pub const DEFRAG_ANNOTATION: &str = "quorate.dev/defrag";
-/// Replaces the named member.
-pub const REPLACE_ANNOTATION: &str = "quorate.dev/replace-member";
-/// Transfers leadership to the named member. An optional token after a space makes the request unique.
-pub const MOVE_LEADER_ANNOTATION: &str = "quorate.dev/move-leader";
-/// Names the member with the correct data when members disagree.
-const TRUST_ANNOTATION: &str = "quorate.dev/trust";
-/// Approves the recovery plan with this hash, like `spec.recovery.acknowledge`.
-pub const RECOVER_ANNOTATION: &str = "quorate.dev/recover";
-/// `Join`: external members may join the cluster. `Leave`: they keep it, and those of the operator leave.
-/// `Cancel`: they are removed.
-pub const HANDOVER_ANNOTATION: &str = "quorate.dev/handover";
-/// Requests a restore in place: the name of a backup, a space, and a token that makes the request unique.
-pub const RESTORE_ANNOTATION: &str = "quorate.dev/restore";
-/// `"true"` is equivalent to `spec.paused: true`.
-pub const PAUSE_ANNOTATION: &str = "quorate.dev/pause";
 
 /// Converts a cluster and its backup policies for the planner, or returns all errors.
 ///

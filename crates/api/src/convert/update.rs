@@ -1,5 +1,6 @@
 //! Validation and conversion of the settings that determine when a cluster is updated.
 
+use crate::keys::UPDATE_STAGE;
 use kube::ResourceExt;
 
 use super::Checker;
@@ -7,18 +8,15 @@ use crate::etcd_cluster::{EtcdCluster, UPDATE_SCHEDULE_MESSAGE, UPDATE_WINDOW_ME
 use planner::Timestamp;
 use planner::spec::Window;
 
-/// Changes of the operator reach clusters with a lower number first, and those without the label last.
-const STAGE_LABEL: &str = "quorate.dev/update-stage";
-
 /// The stage in the cluster's label. The API server cannot check it, so an invalid one is only reported.
 pub fn update_stage(cluster: &EtcdCluster) -> Result<Option<u32>, String> {
     let parse = |text: &String| {
         let invalid = |_| {
-            format!("the label {STAGE_LABEL} is {text:?}, so this cluster is updated last: use a number, e.g. \"1\"")
+            format!("the label {UPDATE_STAGE} is {text:?}, so this cluster is updated last: use a number, e.g. \"1\"")
         };
         text.parse().map_err(invalid)
     };
-    cluster.labels().get(STAGE_LABEL).map(parse).transpose()
+    cluster.labels().get(UPDATE_STAGE).map(parse).transpose()
 }
 
 pub(super) fn window(check: &mut Checker, strategy: &UpdateStrategy, now: Timestamp) -> Option<Window> {

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{millis, moment};
-use planner::update::{Probation, Updates};
+use planner::update::{Cause, Pending, Previous, Probation, Requested, Started, Updates, Verdict};
 
 /// The state of a cluster's updates. Settings are identified by their hash.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -44,24 +44,29 @@ pub struct ProbationRecord {
 
 impl From<Updates> for UpdatesRecord {
     fn from(updates: Updates) -> Self {
+        let (pending_since, admitted) = match updates.pending {
+            Pending::Nothing => (None, None),
+            Pending::Waiting { since } => (Some(since), None),
+            Pending::Admitted { since, template } => (Some(since), Some(template)),
+        };
         UpdatesRecord {
-            started: updates.started,
-            image: updates.image,
-            restart_token: updates.restart_token,
-            started_at: millis(updates.started_at),
-            previous: updates.previous,
-            previous_image: updates.previous_image,
-            requested: updates.requested,
-            release: updates.release,
-            is_inherited: updates.is_inherited,
-            pending_since: updates.pending_since.map(millis),
-            admitted: updates.admitted,
+            started: updates.started.template,
+            image: updates.started.image,
+            restart_token: updates.started.restart_token,
+            started_at: millis(updates.started.at),
+            previous: updates.previous.as_ref().map(|previous| previous.template.clone()),
+            previous_image: updates.previous.and_then(|previous| previous.image),
+            requested: updates.requested.template,
+            release: updates.requested.release,
+            is_inherited: updates.requested.cause == Cause::Release,
+            pending_since: pending_since.map(millis),
+            admitted,
             probation: updates.probation.map(|probation| ProbationRecord {
+                is_proven: probation.verdict == Verdict::Proven,
+                failure: probation.failure().map(str::to_owned),
                 origin: probation.origin,
                 template: probation.template,
                 since: millis(probation.since),
-                is_proven: probation.is_proven,
-                failure: probation.failure,
             }),
         }
     }
@@ -70,23 +75,39 @@ impl From<Updates> for UpdatesRecord {
 impl From<UpdatesRecord> for Updates {
     fn from(record: UpdatesRecord) -> Self {
         Updates {
-            started: record.started,
-            image: record.image,
-            restart_token: record.restart_token,
-            started_at: moment(record.started_at),
-            previous: record.previous,
-            previous_image: record.previous_image,
-            requested: record.requested,
-            release: record.release,
-            is_inherited: record.is_inherited,
-            pending_since: record.pending_since.map(moment),
-            admitted: record.admitted,
+            started: Started {
+                template: record.started,
+                image: record.image,
+                restart_token: record.restart_token,
+                at: moment(record.started_at),
+            },
+            previous: record.previous.map(|template| Previous {
+                template,
+                image: record.previous_image,
+            }),
+            requested: Requested {
+                template: record.requested,
+                release: record.release,
+                cause: if record.is_inherited {
+                    Cause::Release
+                } else {
+                    Cause::Edit
+                },
+            },
+            pending: match (record.pending_since.map(moment), record.admitted) {
+                (None, _) => Pending::Nothing,
+                (Some(since), None) => Pending::Waiting { since },
+                (Some(since), Some(template)) => Pending::Admitted { since, template },
+            },
             probation: record.probation.map(|probation| Probation {
                 origin: probation.origin,
                 template: probation.template,
                 since: moment(probation.since),
-                is_proven: probation.is_proven,
-                failure: probation.failure,
+                verdict: match probation.failure {
+                    Some(why) => Verdict::Failed(why),
+                    None if probation.is_proven => Verdict::Proven,
+                    None => Verdict::Open,
+                },
             }),
         }
     }

@@ -4,7 +4,9 @@ use super::{
     ClusterPhase, Condition, ConditionStatus, EtcdClusterStatus, HealthStatus, MemberRole, MemberStatus, MigrationKind,
     MigrationStage, MigrationStatus, PlanStatus, RecoveryStatus,
 };
-use planner::status::{SETTLED, UPDATE_HALTED, WAIT_PREFIX};
+use crate::status::ConditionReason;
+use crate::status::ConditionType;
+use planner::status::{SETTLED, WAIT_PREFIX};
 
 impl EtcdClusterStatus {
     /// `None` if the phase is unset, or unknown to this release.
@@ -12,10 +14,14 @@ impl EtcdClusterStatus {
         self.phase.as_ref()?.parse().ok()
     }
 
+    pub fn condition(&self, kind: ConditionType) -> Option<&Condition> {
+        self.conditions.iter().find(|condition| condition.kind == kind)
+    }
+
     /// Whether a change of the operator has failed in this cluster, so that no other cluster gets it.
     pub fn halts_updates(&self) -> bool {
-        let is_own_halt = |condition: &Condition| condition.kind == UPDATE_HALTED && condition.reason == "UpdateFailed";
-        self.conditions.iter().any(is_own_halt)
+        let halt = self.condition(ConditionType::UpdateHalted);
+        halt.is_some_and(|halt| halt.reason == ConditionReason::UpdateFailed)
     }
 }
 
@@ -38,6 +44,16 @@ impl MemberStatus {
 }
 
 impl Condition {
+    /// `None` if this release does not know the type.
+    pub fn kind(&self) -> Option<ConditionType> {
+        self.kind.parse().ok()
+    }
+
+    /// `None` if this release does not know the reason.
+    pub fn reason(&self) -> Option<ConditionReason> {
+        self.reason.parse().ok()
+    }
+
     pub fn status(&self) -> ConditionStatus {
         self.status.parse().unwrap_or_default()
     }

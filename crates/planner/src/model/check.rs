@@ -5,6 +5,7 @@ use crate::prelude::*;
 use crate::spec::ClusterSpec;
 use crate::state::{ClusterState, Data, ListedMember, Member, MemberReport, Origin, Process};
 use crate::status::values::ConditionStatus;
+use crate::status::values::ConditionType;
 use crate::step::{CreateMode, MemberRef, StartMode, Step};
 use crate::{BackgroundTask, Journal, MemberId, Next, Plan};
 
@@ -122,7 +123,7 @@ impl<'a> Facts<'a> {
             .status
             .conditions
             .iter()
-            .any(|c| c.kind == "Available" && c.status == ConditionStatus::True);
+            .any(|c| c.kind == ConditionType::Available && c.status == ConditionStatus::True);
         if available && self.confirmed.is_none() {
             wrong.push("status is Available although no quorum confirmed a read".into());
         }

@@ -19,7 +19,7 @@ fn settle(world: &mut World) -> Vec<&'static str> {
     while quiet < 400 {
         match world.reconcile(Faults::None) {
             Next::Take { step, .. } => {
-                steps.push(step.kind());
+                steps.push(step.kind().name());
                 quiet = 0;
             }
             Next::Settled => quiet += 100,
@@ -36,7 +36,11 @@ fn settle(world: &mut World) -> Vec<&'static str> {
 fn check(name: &str, world: &mut World, end: &End) {
     let state = world.observe();
     let forecast = forecast(&world.spec, &state, world.now);
-    let expected: Vec<&str> = forecast.steps.iter().map(|expected| expected.step.kind()).collect();
+    let expected: Vec<&str> = forecast
+        .steps
+        .iter()
+        .map(|expected| expected.step.kind().name())
+        .collect();
     assert_eq!(expected, settle(world), "{name}: {:?}", forecast.end);
     assert_eq!(&forecast.end, end, "{name}");
 }

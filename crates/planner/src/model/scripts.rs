@@ -46,6 +46,7 @@ use crate::spec::Mode;
 use crate::spec::RestoreRequest;
 use crate::state::{AdoptedService, Rejected, Route};
 use crate::status::values::ConditionStatus;
+use crate::status::values::ConditionType;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
@@ -161,7 +162,7 @@ impl Script {
                     other => return Err(format!("predecessor {other:?}")),
                 }
             }
-            "operator" | "turn" | "trial" | "window" | "standing" => self.world.update_command(&words, out)?,
+            "operator" | "turn" | "trial" | "window" | "rollout-status" => self.world.update_command(&words, out)?,
             "partition" => self.each(rest, |w, i| w.members[i].partitioned = true)?,
             "silence" => {
                 let end = self.world.now.plus(Duration::from_secs(number(1)?));
@@ -504,7 +505,7 @@ impl Script {
         for c in status
             .conditions
             .iter()
-            .filter(|c| c.kind != "DataVerified" || c.status == ConditionStatus::False)
+            .filter(|c| c.kind != ConditionType::DataVerified || c.status == ConditionStatus::False)
         {
             if (c.status == ConditionStatus::True) != good.contains(&c.kind.as_str()) {
                 let _ = writeln!(out, "{}={} {}: {}", c.kind, c.status, c.reason, c.message);

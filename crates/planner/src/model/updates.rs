@@ -4,7 +4,7 @@
 //! - `turn wait|edit|halted`, or `turn NAME` for that image or release
 //! - `trial passed|failed|no-room` is the result for the image of the spec
 //! - `window open|closed`: an open one lasts for 20 seconds
-//! - `standing` prints what the cluster reports to the others, and the image that its members are started with
+//! - `rollout-status` prints what the cluster reports to the others, and the image that its members are started with
 
 use crate::prelude::*;
 use std::fmt::Write as _;
@@ -47,9 +47,13 @@ impl World {
                     length: Some(Duration::from_secs(20)),
                 });
             }
-            ["standing"] => {
+            ["rollout-status"] => {
                 let plan = plan(&self.spec.clone(), &self.observe(), self.now);
-                let _ = writeln!(out, "reports {:?}, runs {:?}", plan.standing.change, plan.program.image);
+                let _ = writeln!(
+                    out,
+                    "reports {:?}, runs {:?}",
+                    plan.rollout_status.change, plan.program.image
+                );
             }
             _ => return Err(format!("unknown command {words:?}")),
         }

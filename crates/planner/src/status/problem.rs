@@ -1,35 +1,36 @@
 //! The most urgent problem of a cluster, in one line for `kubectl get`.
 
+use super::Condition;
 use super::values::ConditionStatus::{self, False, True, Unknown};
-use super::{BACKUP_WARNING, Condition, DATA_VERIFIED, UPDATE_HALTED};
 use crate::cause::abridge;
 use crate::prelude::*;
+use crate::status::values::ConditionType;
 
 const LENGTH_MAX: usize = 120;
 
 /// The conditions that show a problem if they have this status, the most urgent one first.
-const PROBLEMS: [(&str, ConditionStatus); 16] = [
-    ("Stalled", True),
-    ("VolumeGone", True),
-    ("Degraded", True),
-    ("Available", Unknown),
-    ("DiskFull", True),
-    ("AlarmsClear", False),
-    (DATA_VERIFIED, False),
-    ("CertificatesValid", False),
-    ("PlatformReady", False),
-    ("StorageReady", False),
-    ("BackupReady", False),
-    (UPDATE_HALTED, True),
-    (BACKUP_WARNING, True),
-    ("OldQuorumKept", False),
-    ("Spread", False),
-    ("ClientsWithinLimits", False),
+const PROBLEMS: [(ConditionType, ConditionStatus); 16] = [
+    (ConditionType::Stalled, True),
+    (ConditionType::VolumeGone, True),
+    (ConditionType::Degraded, True),
+    (ConditionType::Available, Unknown),
+    (ConditionType::DiskFull, True),
+    (ConditionType::AlarmsClear, False),
+    (ConditionType::DataVerified, False),
+    (ConditionType::CertificatesValid, False),
+    (ConditionType::PlatformReady, False),
+    (ConditionType::StorageReady, False),
+    (ConditionType::BackupReady, False),
+    (ConditionType::UpdateHalted, True),
+    (ConditionType::BackupWarning, True),
+    (ConditionType::OldQuorumKept, False),
+    (ConditionType::Spread, False),
+    (ConditionType::ClientsWithinLimits, False),
 ];
 
 /// `failure` is the error of a step that is being retried. It is a problem before the deadline has passed.
 pub(super) fn summarize(conditions: &[Condition], failure: Option<&str>) -> Option<String> {
-    let find = |(kind, status): &(&str, ConditionStatus)| {
+    let find = |(kind, status): &(ConditionType, ConditionStatus)| {
         let mut all = conditions.iter();
         all.find(|condition| condition.kind == *kind && condition.status == *status)
     };

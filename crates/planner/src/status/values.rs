@@ -2,6 +2,7 @@
 //!
 //! Invariant: the names of the variants are their wire format.
 
+pub use super::condition_names::{ConditionReason, ConditionType};
 pub use crate::state::HealthStatus;
 use strum::{Display, EnumString};
 

@@ -8,7 +8,7 @@ use crate::prelude::*;
 use core::time::Duration;
 
 use super::{Operator, Updates, is_complete, voters};
-use crate::fleet::Part;
+use crate::fleet::RolloutPhase;
 use crate::state::{Crash, Member, Process};
 use crate::view::ClusterView;
 use crate::{Timestamp, cause};
@@ -25,8 +25,15 @@ pub struct Probation {
     pub template: String,
     /// The start of the change, or the last time at which it was found to work. Only later crashes count.
     pub since: Timestamp,
-    pub is_proven: bool,
-    pub failure: Option<String>,
+    pub verdict: Verdict,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Open,
+    /// The cluster has been healthy with the change for the soak time.
+    Proven,
+    Failed(String),
 }
 
 impl Probation {
@@ -35,8 +42,14 @@ impl Probation {
             origin,
             template,
             since,
-            is_proven: false,
-            failure: None,
+            verdict: Verdict::Open,
+        }
+    }
+
+    pub fn failure(&self) -> Option<&str> {
+        match &self.verdict {
+            Verdict::Failed(why) => Some(why),
+            Verdict::Open | Verdict::Proven => None,
         }
     }
 
@@ -46,22 +59,22 @@ impl Probation {
     }
 
     /// `None` if problems of its own have kept the cluster from a result, so that another one has to take its place.
-    pub(super) fn part(&self, view: &ClusterView<'_>) -> Option<Part> {
+    pub(super) fn phase(&self, view: &ClusterView<'_>) -> Option<RolloutPhase> {
         let soak = view.state.operator.as_ref()?.soak;
         let allowed = view
             .spec
             .progress_deadline
             .saturating_mul(view.spec.replicas + 1)
             .saturating_add(soak);
-        match (&self.failure, self.is_proven) {
-            (Some(_), _) => Some(Part::Failed),
-            (None, true) => Some(Part::Proven),
-            (None, false) => (view.now.since(self.since) < allowed).then_some(Part::Exposed),
+        match self.verdict {
+            Verdict::Failed(_) => Some(RolloutPhase::Failed),
+            Verdict::Proven => Some(RolloutPhase::Proven),
+            Verdict::Open => (view.now.since(self.since) < allowed).then_some(RolloutPhase::Exposed),
         }
     }
 
     fn failure_of(&self, view: &ClusterView<'_>, member: &Member) -> Option<String> {
-        let is_late = !self.is_proven
+        let is_late = self.verdict != Verdict::Proven
             && !member.healthy()
             && member.health_for(view.now) >= view.spec.progress_deadline.min(view.spec.repair.after);
         let is_evidence = |crash: &&Crash| crash.at > self.since && (!crash.was_killed || crash.count >= KILLS_MAX);
@@ -94,7 +107,7 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
         return;
     };
     // An edit may have cured the failure, unless it has taken the image back.
-    let has_change = probation.origin == operator.release || updates.image.as_ref() == Some(&probation.origin);
+    let has_change = probation.origin == operator.release || updates.started.image.as_ref() == Some(&probation.origin);
     if !has_change {
         return;
     }
@@ -106,14 +119,18 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
         .filter(|found| found.since > probation.since);
     let failure = updated.find_map(|member| probation.failure_of(view, member));
     let failure = failure.or(differs.map(|_| "its members have different data".to_owned()));
-    if probation.failure.is_none() && failure.is_some() && view.now.since(updates.started_at) < ATTRIBUTION_TIME {
-        (probation.failure, probation.is_proven) = (failure, false);
+    if let Some(why) = failure
+        && probation.failure().is_none()
+        && view.now.since(updates.started.at) < ATTRIBUTION_TIME
+    {
+        probation.verdict = Verdict::Failed(why);
     }
     let needed = operator
         .soak
-        .saturating_mul(if probation.failure.is_some() { 2 } else { 1 });
+        .saturating_mul(if probation.failure().is_some() { 2 } else { 1 });
     let has_soaked = |member: &Member| matches!(member.process, Process::Running { since } if view.now.since(since.max(member.health.since)) >= needed);
-    if !probation.is_proven && is_complete && differs.is_none() && voters(view).all(has_soaked) {
-        (probation.failure, probation.is_proven, probation.since) = (None, true, view.now);
+    if probation.verdict != Verdict::Proven && is_complete && differs.is_none() && voters(view).all(has_soaked) {
+        probation.verdict = Verdict::Proven;
+        probation.since = view.now;
     }
 }

@@ -4,6 +4,7 @@
 
 use super::forward::ForwardingEnvironment;
 use crate::api::decode::{self, Decoded};
+use crate::api::status::ConditionType;
 use crate::api::status::EtcdClusterStatus;
 use crate::api::{EtcdBackup, EtcdCluster, manifest};
 use crate::cli::backend::{BackupPlan, ManifestPlan};
@@ -11,7 +12,6 @@ use crate::operator::reconciler::preview::{ClusterPlan, preview};
 use crate::operator::runtime::kubernetes::names::{CLUSTER, FIELD_MANAGER, ROLE};
 use crate::operator::runtime::kubernetes::{KubernetesObserver, Settings};
 use crate::operator::runtime::local::manifests::Manifests;
-use crate::planner::status::UPDATE_HALTED;
 use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::{Context, anyhow, bail};
 use k8s_openapi::api::core::v1::Pod;
@@ -95,9 +95,12 @@ pub async fn plan(
 
 /// Only the operator knows its default image and the other clusters, so a preview cannot forecast its updates.
 fn held_update(status: &EtcdClusterStatus) -> Option<String> {
-    let condition = |kind| status.conditions.iter().find(|condition| condition.kind == kind);
     let is_held = status.plan.as_ref()?.update_held;
-    let reason = condition(UPDATE_HALTED).or(condition("Upgrading").filter(|_| is_held))?;
+    let reason = match status.condition(ConditionType::UpdateHalted) {
+        Some(halt) => halt,
+        None if is_held => status.condition(ConditionType::Upgrading)?,
+        None => return None,
+    };
     Some(format!("this plan omits the state of the update: {}", reason.message))
 }
 

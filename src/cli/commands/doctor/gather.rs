@@ -10,6 +10,7 @@ use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::Condition;
+use crate::api::status::ConditionType;
 use crate::cli::backend::fetch::HttpResponse;
 use crate::cli::backend::{KnownCluster, MemberConnections, MemberEndpoint};
 use crate::cli::commands::Selection;
@@ -19,7 +20,6 @@ use crate::cli::describe::conditions::problems;
 use crate::cli::describe::windows;
 use crate::etcd_client::Member;
 use crate::etcd_client::range::RangeReader;
-use crate::planner::status::{BACKUP_WARNING, DATA_VERIFIED, RESTORE_RECORDED};
 use crate::system::environment::timestamp_of;
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
@@ -49,17 +49,21 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
             facts.name.clone_from(&known.name);
             facts.managed = (!known.is_external()).then(|| managed(&known));
             facts.backups = backups(&backend.backups(&known).await?);
-            let problem = |kind: &str| {
+            let problem = |kind: ConditionType| {
                 problems(&known.status)
                     .find(|found| found.kind == kind)
                     .map(|found| found.message.clone())
             };
-            facts.backups.problem = ["BackupReady", "BackupsLeft", RESTORE_RECORDED]
-                .into_iter()
-                .find_map(problem);
-            facts.backups.warning = problem(BACKUP_WARNING);
-            facts.crashes = problem("MembersCrashed");
-            let is_different = |found: &&Condition| found.kind == DATA_VERIFIED && found.is_false();
+            facts.backups.problem = [
+                ConditionType::BackupReady,
+                ConditionType::BackupsLeft,
+                ConditionType::RestoreRecorded,
+            ]
+            .into_iter()
+            .find_map(problem);
+            facts.backups.warning = problem(ConditionType::BackupWarning);
+            facts.crashes = problem(ConditionType::MembersCrashed);
+            let is_different = |found: &&Condition| found.kind == ConditionType::DataVerified && found.is_false();
             facts.difference = problems(&known.status)
                 .find(is_different)
                 .map(|found| found.message.clone());
@@ -113,7 +117,7 @@ fn managed(known: &KnownCluster) -> Managed {
                 .status
                 .conditions
                 .iter()
-                .find(|condition| condition.kind == "Spread" && condition.is_false())
+                .find(|condition| condition.kind == ConditionType::Spread && condition.is_false())
                 .map(|condition| condition.message.clone()),
         },
     }

@@ -6,8 +6,8 @@
 use super::Options;
 use super::snapshot::{check, unusable};
 use crate::api::EtcdBackup;
-use crate::api::continuous::ARCHIVING;
 use crate::api::etcd_backup::BackupPhase;
+use crate::api::status::ConditionType;
 use crate::backup::continuous::query::{Query, Response};
 use crate::backup::stores::ClusterStores;
 use crate::cli::backend::{Backend, KnownCluster};
@@ -146,7 +146,9 @@ impl Chooser<'_> {
     fn anticipate(&self, store: &KnownStore, request: &Request) -> KnownStore {
         let is_recording = |object: &EtcdBackup| {
             store.policies.contains(&object.name_any())
-                && object.condition(ARCHIVING).is_some_and(|condition| condition.is_true())
+                && object
+                    .condition(ConditionType::Archiving)
+                    .is_some_and(|condition| condition.is_true())
         };
         let mut store = store.clone();
         if let Some(open) = store.windows.iter_mut().max_by_key(|window| window.to)

@@ -4,6 +4,8 @@
 
 use super::{Options, Plan, summary};
 use crate::api::convert::{RECOVER_ANNOTATION, RESTORE_ANNOTATION};
+use crate::api::status::ConditionReason;
+use crate::api::status::ConditionType;
 use crate::api::status::{ClusterPhase, MigrationKind, MigrationStatus, RecoveryStatus};
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::commands::follow::{ChangeOptions, follow, settled};
@@ -11,7 +13,6 @@ use crate::cli::commands::request::{annotate, token};
 use crate::cli::commands::{Format, dry_run, table};
 use crate::planner::resources::short_hash;
 use crate::planner::spec::RestoreRequest;
-use crate::planner::status::{RECORDING, RESTORE_RECORDED};
 use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::{Context, bail};
 use serde::Serialize;
@@ -179,9 +180,9 @@ async fn wait_until_recorded(backend: &dyn Backend, mut now: KnownCluster) -> Op
     loop {
         let mut conditions = now.status.conditions.iter();
         let unrecorded = conditions
-            .find(|known| known.kind == RESTORE_RECORDED && known.is_false())?
+            .find(|known| known.kind == ConditionType::RestoreRecorded && known.is_false())?
             .clone();
-        if unrecorded.reason != RECORDING || tokio::time::Instant::now() > end {
+        if unrecorded.reason != ConditionReason::Recording || tokio::time::Instant::now() > end {
             return Some(unrecorded.message);
         }
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -206,9 +207,14 @@ fn refusal<'a>(known: &'a KnownCluster, hash: Option<&str>) -> Option<&'a str> {
         .status
         .conditions
         .iter()
-        .filter(|known| known.kind == "Stalled" && known.is_true());
+        .filter(|known| known.kind == ConditionType::Stalled && known.is_true());
     stalled
-        .find(|known| ["RestoreRefused", "BackupBeforeRestore"].contains(&known.reason.as_str()))
+        .find(|known| {
+            matches!(
+                known.reason(),
+                Some(ConditionReason::RestoreRefused | ConditionReason::BackupBeforeRestore)
+            )
+        })
         .map(|known| known.message.as_str())
 }
 

@@ -2,8 +2,9 @@
 
 use super::Options;
 use crate::api::EtcdBackup;
-use crate::api::etcd_backup::{CHECK, RESTORABLE};
+use crate::api::etcd_backup::CHECK;
 use crate::api::status::ConditionStatus;
+use crate::api::status::ConditionType;
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::describe;
 use crate::operator::reconciler::backups::lifecycle::is_checked;
@@ -55,7 +56,7 @@ pub(super) async fn check(
             let conditions = object.status.iter().flat_map(|status| &status.conditions);
             let unknown = conditions
                 .into_iter()
-                .find(|known| known.kind == RESTORABLE && known.status() == ConditionStatus::Unknown);
+                .find(|known| known.kind == ConditionType::Restorable && known.status() == ConditionStatus::Unknown);
             let warning = unknown.map(|condition| format!("{name} {}", condition.message));
             (object, warning)
         }

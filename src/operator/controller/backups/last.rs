@@ -7,7 +7,7 @@ use crate::api::etcd_backup::Verify;
 use crate::api::etcd_cluster::DeletionPolicy;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::{EtcdBackup, EtcdCluster};
-use crate::operator::runtime::kubernetes::backups::LAST_BACKUP_FINALIZER as FINALIZER;
+use crate::operator::runtime::kubernetes::backups::LAST_BACKUP_FINALIZER as STORED_OBJECT_FINALIZER;
 use crate::planner::Timestamp;
 use kube::ResourceExt;
 use std::time::Duration;
@@ -30,13 +30,21 @@ pub fn must_stay(policy: &EtcdBackup, cluster: Option<&EtcdCluster>, now: Timest
 
 /// The finalizers that a policy should have, if they are others than now.
 pub fn change(policy: &EtcdBackup, must_stay: bool) -> Option<Vec<String>> {
-    let is_held = policy.finalizers().iter().any(|known| known == FINALIZER);
+    let is_held = policy.finalizers().iter().any(|known| known == STORED_OBJECT_FINALIZER);
     // None can be added to an object that is being deleted.
     if is_held == must_stay || (must_stay && policy.metadata.deletion_timestamp.is_some()) {
         return None;
     }
-    let others = policy.finalizers().iter().filter(|known| *known != FINALIZER).cloned();
-    Some(others.chain(must_stay.then(|| FINALIZER.to_owned())).collect())
+    let others = policy
+        .finalizers()
+        .iter()
+        .filter(|known| *known != STORED_OBJECT_FINALIZER)
+        .cloned();
+    Some(
+        others
+            .chain(must_stay.then(|| STORED_OBJECT_FINALIZER.to_owned()))
+            .collect(),
+    )
 }
 
 #[cfg(test)]
@@ -90,8 +98,8 @@ mod tests {
     fn finalizers_of_others_are_kept() {
         let mut policy = policy();
         assert_eq!(change(&policy, false), None);
-        assert_eq!(change(&policy, true), Some(vec![FINALIZER.to_owned()]));
-        policy.metadata.finalizers = Some(vec!["a/b".into(), FINALIZER.into()]);
+        assert_eq!(change(&policy, true), Some(vec![STORED_OBJECT_FINALIZER.to_owned()]));
+        policy.metadata.finalizers = Some(vec!["a/b".into(), STORED_OBJECT_FINALIZER.into()]);
         assert_eq!(change(&policy, true), None);
         assert_eq!(change(&policy, false), Some(vec!["a/b".to_owned()]));
         policy.metadata = Default::default();

@@ -5,6 +5,7 @@
 use super::login::LoginSource;
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::Verify;
+pub use crate::api::keys::{ATTEMPT, BACKUP_LABEL, BASIS, READER_LABEL};
 use crate::api::parts::NameRef;
 use crate::backup::continuous::backlog;
 use crate::backup::mounts;
@@ -18,14 +19,6 @@ use kube::{Resource, ResourceExt};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Label: name of the backup.
-pub const BACKUP_LABEL: &str = "quorate.dev/backup";
-/// Annotation: number of the attempt, from 1.
-pub const ATTEMPT: &str = "quorate.dev/attempt";
-/// Annotation: [`Attempt::basis`].
-pub const BASIS: &str = "quorate.dev/basis";
-/// Label of a pod that reads a store for the plugin.
-pub const READER_LABEL: &str = "quorate.dev/reader";
 /// The plugin waits this long for that pod to start.
 pub const READER_START_TIMEOUT: Duration = Duration::from_secs(180);
 const READER_LIFETIME: Duration = Duration::from_secs(3 * 3600);
@@ -130,7 +123,7 @@ fn on_store(object: &EtcdBackup, name: String, origin: &Origin) -> JobPod {
     let labels = [
         ("app.kubernetes.io/name", "etcd-backup"),
         ("app.kubernetes.io/managed-by", "quorate"),
-        ("quorate.dev/role", "backup"),
+        (crate::api::keys::ROLE, "backup"),
     ];
     let mut labels = BTreeMap::from(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
     // A label holds 63 characters. Without it, the end of the pod is noticed at the next poll instead of at once.

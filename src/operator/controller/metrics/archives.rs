@@ -2,7 +2,8 @@
 
 use super::{Objects, Samples, labels, seconds, truth};
 use crate::api::EtcdBackup;
-use crate::api::continuous::{ARCHIVING, ArchiveStatus};
+use crate::api::continuous::ArchiveStatus;
+use crate::api::status::ConditionType;
 use crate::operator::controller::backups::cluster_of;
 use prometheus_client::encoding::DescriptorEncoder;
 
@@ -16,7 +17,7 @@ const GAUGES: [Gauge; 6] = [
     (
         "archive_recording",
         "Condition Archiving of a continuous backup: 1 true, 0 false, -1 unknown",
-        |policy, _| Some(policy.condition(ARCHIVING).map_or(-1.0, truth)),
+        |policy, _| Some(policy.condition(ConditionType::Archiving).map_or(-1.0, truth)),
     ),
     (
         "archive_newest_timestamp_seconds",

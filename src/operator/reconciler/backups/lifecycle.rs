@@ -8,10 +8,12 @@
 
 use super::{Attempt, Job, JobState, Purpose, REQUEUE_WAITING};
 use crate::api::EtcdBackup;
-use crate::api::etcd_backup::{
-    BackupPhase, CHECK, CHECKED_AT, DeletionPolicy, EtcdBackupStatus, LISTED, PRUNE, RESTORABLE,
-};
+use crate::api::etcd_backup::{BackupPhase, CHECK, CHECKED_AT, DeletionPolicy, EtcdBackupStatus, PRUNE};
+use crate::api::events::EventReason;
+pub use crate::api::keys::STORED_OBJECT_FINALIZER;
 use crate::api::schedule::{parse_rfc3339, rfc3339};
+use crate::api::status::ConditionReason;
+use crate::api::status::ConditionType;
 use crate::api::status::{Condition, ConditionStatus};
 use crate::backup::run::Outcome;
 use crate::operator::reconciler::runtime::Event;
@@ -19,8 +21,6 @@ use crate::planner::Timestamp;
 use crate::system::backoff::Backoff;
 use std::time::Duration;
 
-/// Keeps a backup with `deletionPolicy: Delete` until its artifact is deleted.
-pub const FINALIZER: &str = "quorate.dev/stored-object";
 /// Attempts before a backup has failed.
 const ATTEMPTS_MAX: i32 = 6;
 /// The pause after the first failed attempt. It doubles with each.
@@ -28,8 +28,6 @@ const BACKOFF: Backoff = Backoff {
     min: Duration::from_secs(10),
     max: Duration::from_secs(300),
 };
-/// The reason of the condition `Ready` after a failed attempt.
-pub(super) const RETRYING: &str = "Retrying";
 /// A stored backup is checked this often, ...
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// ... and this often while its store cannot be read.
@@ -98,7 +96,7 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
         .finalizers
         .iter()
         .flatten()
-        .any(|name| name == FINALIZER);
+        .any(|name| name == STORED_OBJECT_FINALIZER);
     match attempt.purpose {
         Purpose::Take if deletes && !is_protected => Next::Protect,
         Purpose::Take if object.phase() != BackupPhase::Pending => Next::Record(
@@ -140,7 +138,7 @@ fn next_check(object: &EtcdBackup, basis: &str) -> Option<Timestamp> {
     let is_unknown = status
         .conditions
         .iter()
-        .any(|known| known.kind == RESTORABLE && known.status() == ConditionStatus::Unknown);
+        .any(|known| known.kind == ConditionType::Restorable && known.status() == ConditionStatus::Unknown);
     Some(
         last.unwrap_or_default()
             .plus(if is_unknown { RECHECK_INTERVAL } else { CHECK_INTERVAL }),
@@ -151,7 +149,11 @@ fn next_check(object: &EtcdBackup, basis: &str) -> Option<Timestamp> {
 fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp) -> Option<Event> {
     let before = status.message.take();
     let (value, reason, message) = match (outcome.error(), &outcome.defect) {
-        (None, _) => (ConditionStatus::True, "Stored", "the backup is in its store".to_owned()),
+        (None, _) => (
+            ConditionStatus::True,
+            ConditionReason::Stored.name(),
+            "the backup is in its store".to_owned(),
+        ),
         (Some(why), Some(defect)) => (
             ConditionStatus::False,
             defect.as_str(),
@@ -159,11 +161,11 @@ fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp
         ),
         (Some(why), None) => (
             ConditionStatus::Unknown,
-            "StoreUnreachable",
+            ConditionReason::StoreUnreachable.name(),
             format!("could not be checked: {why}"),
         ),
     };
-    set_condition(status, RESTORABLE, value, reason, &message, now);
+    set_condition(status, ConditionType::Restorable, value, reason, &message, now);
     for found in &outcome.status.conditions {
         set_condition(status, &found.kind, found.status(), &found.reason, &found.message, now);
     }
@@ -173,15 +175,15 @@ fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp
         } else {
             BackupPhase::Unusable
         });
-        set_condition(status, "Ready", value, reason, &message, now);
+        set_condition(status, ConditionType::Ready, value, reason, &message, now);
     }
     status.message = Some(message).filter(|_| value != ConditionStatus::True);
     let news = status.message.as_ref().filter(|_| status.message != before)?;
     Some(Event::warning(
         if value == ConditionStatus::False {
-            "BackupUnusable"
+            EventReason::BackupUnusable
         } else {
-            "BackupUnchecked"
+            EventReason::BackupUnchecked
         },
         news,
     ))
@@ -216,7 +218,10 @@ fn backoff(failures: i32) -> Duration {
 
 /// The end of the pause after a failed attempt.
 fn retry_time(status: &EtcdBackupStatus) -> Option<Timestamp> {
-    let retrying = status.conditions.iter().find(|known| known.reason == RETRYING)?;
+    let retrying = status
+        .conditions
+        .iter()
+        .find(|known| known.reason == ConditionReason::Retrying)?;
     let retry = parse_rfc3339(&retrying.last_transition_time)?.plus(backoff(status.failures));
     let locked = status
         .artifact
@@ -248,20 +253,26 @@ pub fn record(
         let (uri, revision) =
             (outcome.status.artifact.as_ref()).map_or(("", 0), |stored| (&stored.uri, stored.revision));
         let stored = format!("stored as {uri}, revision {revision}");
-        let verified = outcome.status.conditions.iter().find(|known| known.kind == "Verified");
-        let unlisted = (outcome.status.conditions.iter()).find(|known| known.kind == LISTED && known.is_false());
+        let verified = outcome
+            .status
+            .conditions
+            .iter()
+            .find(|known| known.kind == ConditionType::Verified);
+        let unlisted =
+            (outcome.status.conditions.iter()).find(|known| known.kind == ConditionType::Listed && known.is_false());
         let event = match verified.filter(|verified| verified.is_false()) {
-            None if let Some(unlisted) = unlisted => {
-                Event::warning("BackupCompleted", format!("{stored}, but {}", unlisted.message))
-            }
+            None if let Some(unlisted) = unlisted => Event::warning(
+                EventReason::BackupCompleted,
+                format!("{stored}, but {}", unlisted.message),
+            ),
             Some(dispute) => Event::warning(
-                "BackupCompleted",
+                EventReason::BackupCompleted,
                 format!("{stored}, but not verified: {}", dispute.message),
             ),
             None if outcome.status.verified.is_some() => {
-                Event::normal("BackupCompleted", stored + ", read back and verified")
+                Event::normal(EventReason::BackupCompleted, stored + ", read back and verified")
             }
-            None => Event::normal("BackupCompleted", stored),
+            None => Event::normal(EventReason::BackupCompleted, stored),
         };
         let started_at = outcome.status.started_at.clone().or(status.started_at);
         status = EtcdBackupStatus {
@@ -273,47 +284,62 @@ pub fn record(
     };
     status.failures = attempt.number;
     // The time of the condition is that of this failure.
-    status.conditions.retain(|known| known.kind != "Ready");
+    status.conditions.retain(|known| known.kind != ConditionType::Ready);
     let pause = backoff(status.failures).as_secs();
     let event = match (attempt.purpose, outcome.locked_until) {
         (Purpose::Remove, Some(until)) => {
             if let Some(artifact) = &mut status.artifact {
                 artifact.store.insert(LOCKED_UNTIL.to_owned(), until.to_string());
             }
-            let remedy =
-                format!("To leave it in the store and delete this object now, remove its finalizer {FINALIZER}");
+            let remedy = format!(
+                "To leave it in the store and delete this object now, remove its finalizer {STORED_OBJECT_FINALIZER}"
+            );
             Event::normal(
-                "RemoveDelayed",
+                EventReason::RemoveDelayed,
                 format!("{why}: its deletion is retried later. {remedy}"),
             )
         }
         (Purpose::Remove, None) => Event::warning(
-            "RemoveFailed",
+            EventReason::RemoveFailed,
             format!("cannot delete the stored backup, retrying in {pause} s: {why}"),
         ),
         (Purpose::Take, _) if outcome.waits_for_secret || (outcome.retryable && status.failures < ATTEMPTS_MAX) => {
             status.phase = Some(BackupPhase::Pending);
             Event::warning(
-                "BackupRetried",
+                EventReason::BackupRetried,
                 format!("attempt {} failed, retrying in {pause} s: {why}", attempt.number),
             )
         }
         (Purpose::Take | Purpose::Check | Purpose::Record | Purpose::Probe, _) => {
             (status.phase, status.completed_at) = (Some(BackupPhase::Failed), Some(rfc3339(now)));
-            Event::warning("BackupFailed", why)
+            Event::warning(EventReason::BackupFailed, why)
         }
     };
     status.message = Some(event.message.clone());
     if status.phase == Some(BackupPhase::Failed) {
-        set_condition(&mut status, "Ready", ConditionStatus::False, "Failed", why, now);
+        set_condition(
+            &mut status,
+            ConditionType::Ready,
+            ConditionStatus::False,
+            ConditionReason::Failed,
+            why,
+            now,
+        );
         // Without it, tools that follow kstatus would wait for a success that never comes.
-        set_condition(&mut status, "Stalled", ConditionStatus::True, "Failed", why, now);
+        set_condition(
+            &mut status,
+            ConditionType::Stalled,
+            ConditionStatus::True,
+            ConditionReason::Failed,
+            why,
+            now,
+        );
     } else {
         set_condition(
             &mut status,
-            "Ready",
+            ConditionType::Ready,
             ConditionStatus::False,
-            RETRYING,
+            ConditionReason::Retrying,
             &event.message,
             now,
         );
@@ -321,15 +347,17 @@ pub fn record(
     (status, Some(event))
 }
 
-/// Sets a condition. Its time stays unless its status or its reason changes.
+/// Sets a condition. Its time stays unless its status or its reason changes. Text is accepted for the types and reasons that a job has
+/// reported, because it may run another release.
 pub(super) fn set_condition(
     status: &mut EtcdBackupStatus,
-    kind: &str,
+    kind: impl AsRef<str>,
     value: ConditionStatus,
-    reason: &str,
+    reason: impl AsRef<str>,
     message: &str,
     now: Timestamp,
 ) {
+    let (kind, reason) = (kind.as_ref(), reason.as_ref());
     let mut condition = Condition {
         kind: kind.into(),
         status: value.to_string(),
@@ -388,7 +416,7 @@ mod tests {
         };
         let (status, event) = record(object, &attempt, &outcome, now);
         object.status = Some(status);
-        event.map(|event| event.reason).unwrap_or_default()
+        event.map_or("", |event| event.reason.name()).to_owned()
     }
 
     fn ended(outcome: Outcome) -> JobState {

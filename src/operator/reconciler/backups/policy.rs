@@ -7,15 +7,17 @@
 //! 4. A policy does not wait for its schedule after a restore, or after a change of its destination.
 //! 5. Until a backup with the current settings exists, its job is tried without being started.
 
-use super::lifecycle::{RETRYING, set_condition};
+use super::lifecycle::set_condition;
 use super::{
-    Admission, BackupRuntime, JobInputs, Obstacle, Purpose, QUEUED, REQUEUE_REJECTED, REQUEUE_WAITING, RESYNC,
-    obstacle, probe, publish, recorder, report,
+    Admission, BackupRuntime, JobInputs, Obstacle, Purpose, REQUEUE_REJECTED, REQUEUE_WAITING, RESYNC, obstacle, probe,
+    publish, recorder, report,
 };
-use crate::api::continuous::ARCHIVING;
-use crate::api::etcd_backup::{BackupPhase, POD_BLOCKED, RESTORABLE};
+use crate::api::etcd_backup::BackupPhase;
+use crate::api::events::EventReason;
 use crate::api::schedule::rfc3339;
+use crate::api::status::ConditionReason;
 use crate::api::status::ConditionStatus;
+use crate::api::status::ConditionType;
 use crate::api::{EtcdBackup, convert, decode};
 use crate::operator::reconciler::runtime::{Error, Event};
 use crate::planner::Timestamp;
@@ -53,7 +55,9 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
                 name(child)
             );
             runtime.replace(child, successor).await?;
-            runtime.emit(object, &Event::normal("BackupReplaced", message)).await;
+            runtime
+                .emit(object, &Event::normal(EventReason::BackupReplaced, message))
+                .await;
         }
     }
     let runs: Vec<Run> = children.iter().filter_map(|child| convert::run(child)).collect();
@@ -118,14 +122,14 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     let recorder = status
         .conditions
         .iter()
-        .find(|known| known.kind == ARCHIVING && known.reason == POD_BLOCKED);
+        .find(|known| known.kind == ConditionType::Archiving && known.reason == ConditionReason::PodBlocked);
     let missed = status
         .message
         .clone()
         .filter(|_| matches!(due.state, ScheduleState::Missed(_)));
     let mut problem = backup_problem(&children)
-        .or(recorder.map(|blocked| (POD_BLOCKED, blocked.message.clone())))
-        .or(missed.map(|why| ("Missed", why)));
+        .or(recorder.map(|blocked| (ConditionReason::PodBlocked.name(), blocked.message.clone())))
+        .or(missed.map(|why| (ConditionReason::Missed.name(), why)));
     let next = convert::child(object, &policy.name, now);
     let is_untried = children.iter().all(|child| child.spec != next.spec);
     let is_active = !policy.suspended && !is_deleting && runs.iter().all(|run| !run.phase.open());
@@ -134,18 +138,30 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         && problem.is_none()
         && let Admission::Rejected(why) = runtime.try_job(&next).await?
     {
-        (problem, pause) = (Some((POD_BLOCKED, why)), pause.min(REQUEUE_REJECTED));
+        (problem, pause) = (
+            Some((ConditionReason::PodBlocked.name(), why)),
+            pause.min(REQUEUE_REJECTED),
+        );
     }
     let (ready, reason, message) = match &problem {
         Some((reason, why)) => (ConditionStatus::False, *reason, why.as_str()),
-        None if policy.suspended => (ConditionStatus::True, "Suspended", "suspend is true"),
-        None if is_untried => (ConditionStatus::True, "Scheduled", UNTRIED),
-        None => (ConditionStatus::True, "Scheduled", "backups are taken on schedule"),
+        None if policy.suspended => (
+            ConditionStatus::True,
+            ConditionReason::Suspended.name(),
+            "suspend is true",
+        ),
+        None if is_untried => (ConditionStatus::True, ConditionReason::Scheduled.name(), UNTRIED),
+        None => (
+            ConditionStatus::True,
+            ConditionReason::Scheduled.name(),
+            "backups are taken on schedule",
+        ),
     };
-    set_condition(&mut status, "Ready", ready, reason, message, now);
+    set_condition(&mut status, ConditionType::Ready, ready, reason, message, now);
     // A blocked check or removal does not stop new backups, so only the message reports it.
     let blocked = children.iter().find_map(|child| child.pod_problem());
-    let unrestorable = (status.conditions.iter()).find(|known| known.kind == RESTORABLE && known.is_false());
+    let unrestorable =
+        (status.conditions.iter()).find(|known| known.kind == ConditionType::Restorable && known.is_false());
     let remark = blocked.or(unrestorable.map(|known| known.message.as_str()));
     status.message = remark.map(str::to_owned).or(status.message);
     publish(runtime, object, status, event).await?;
@@ -177,7 +193,7 @@ fn lacks_current_backup(policy: &EtcdBackup, children: &[Arc<EtcdBackup>], input
 
 /// The replacement of a backup that is waiting with other settings than its policy has now. The spec of a backup is immutable.
 fn successor(policy: &EtcdBackup, child: &EtcdBackup) -> Option<EtcdBackup> {
-    let is_waiting = child.phase() == BackupPhase::Pending && child.condition("Ready").is_some();
+    let is_waiting = child.phase() == BackupPhase::Pending && child.condition(ConditionType::Ready).is_some();
     // A phase that is unknown or cannot be decoded also appears as `Pending`.
     let may_be_stored = child.artifact().is_some() || !decode::errors_in(child, "status").is_empty();
     if !is_waiting || may_be_stored || child.metadata.deletion_timestamp.is_some() {
@@ -200,15 +216,15 @@ fn backup_problem(children: &[Arc<EtcdBackup>]) -> Option<(&str, String)> {
     let runs = children.iter().filter_map(|child| {
         let run = convert::run(child)?;
         let unready = child
-            .condition("Ready")
-            .filter(|ready| ready.is_false() && ready.reason != QUEUED);
+            .condition(ConditionType::Ready)
+            .filter(|ready| ready.is_false() && ready.reason != ConditionReason::Queued);
         (!run.phase.open() || unready.is_some()).then_some((run, unready))
     });
     let (run, unready) = runs.max_by_key(|(run, _)| run.scheduled)?;
     let reason = match unready {
         _ if run.phase == Phase::Completed => return None,
-        Some(unready) if run.phase.open() && unready.reason != RETRYING => &unready.reason,
-        _ => "LastBackupFailed",
+        Some(unready) if run.phase.open() && unready.reason != ConditionReason::Retrying => &unready.reason,
+        _ => ConditionReason::LastBackupFailed.name(),
     };
     let why = unready.map_or("see its status", |unready| &unready.message);
     Some((reason, format!("backup {}: {why}", run.name)))
@@ -243,7 +259,10 @@ mod tests {
         assert_eq!(new.spec.destination, policy("new").spec.destination);
         assert_eq!(convert::run(&new).unwrap().scheduled, Timestamp(7));
         for phase in [BackupPhase::Running, BackupPhase::Completed, BackupPhase::Unusable] {
-            assert_eq!(successor(&policy("new"), &child(7, phase, Some(RETRYING))), None);
+            assert_eq!(
+                successor(&policy("new"), &child(7, phase, Some(ConditionReason::Retrying))),
+                None
+            );
         }
     }
 
@@ -255,12 +274,12 @@ mod tests {
         };
         assert_eq!(after_failure(BackupPhase::Running, None).unwrap(), "LastBackupFailed");
         assert_eq!(
-            after_failure(BackupPhase::Pending, Some(QUEUED)).unwrap(),
+            after_failure(BackupPhase::Pending, Some(ConditionReason::Queued)).unwrap(),
             "LastBackupFailed"
         );
         assert_eq!(
-            after_failure(BackupPhase::Pending, Some(POD_BLOCKED)).unwrap(),
-            POD_BLOCKED
+            after_failure(BackupPhase::Pending, Some(ConditionReason::PodBlocked)).unwrap(),
+            ConditionReason::PodBlocked
         );
         assert_eq!(after_failure(BackupPhase::Completed, None), None);
     }

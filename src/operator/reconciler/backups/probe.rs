@@ -8,9 +8,12 @@
 use super::lifecycle::{CHECK_INTERVAL, RECHECK_INTERVAL, set_condition};
 use super::{Admission, Attempt, BackupRuntime, JobState, Purpose, REQUEUE_REJECTED, REQUEUE_WAITING, RESYNC};
 use crate::api::EtcdBackup;
-use crate::api::etcd_backup::{CHECK, EtcdBackupStatus, Probe, RESTORABLE};
+use crate::api::etcd_backup::{CHECK, EtcdBackupStatus, Probe};
+use crate::api::events::EventReason;
 use crate::api::schedule::{parse_rfc3339, rfc3339};
+use crate::api::status::ConditionReason;
 use crate::api::status::ConditionStatus;
+use crate::api::status::ConditionType;
 use crate::backup::run::Outcome;
 use crate::operator::reconciler::runtime::{Error, Event};
 use crate::planner::Timestamp;
@@ -18,8 +21,6 @@ use crate::planner::backup::Policy;
 use crate::planner::resources::short_hash;
 use std::time::Duration;
 
-/// The reason of the condition until the job for the current settings has ended.
-const CHECKING: &str = "Checking";
 /// After an upgrade of the operator, each policy starts its first probe in a window of this length, so that not all start at once.
 const FIRST_WINDOW: Duration = Duration::from_secs(60);
 
@@ -42,13 +43,23 @@ pub(super) async fn reconcile(
         number: 1,
         basis: short_hash(&format!("{settings} {last}")),
     };
-    let mut set_unknown = |reason: &str, why: &str| {
-        set_condition(status, RESTORABLE, ConditionStatus::Unknown, reason, why, now);
+    let mut set_unknown = |reason: ConditionReason, why: &str| {
+        set_condition(
+            status,
+            ConditionType::Restorable,
+            ConditionStatus::Unknown,
+            reason,
+            why,
+            now,
+        );
     };
     if is_outdated && policy.suspended {
-        set_unknown("Suspended", "the store is not tested while suspend is true");
+        set_unknown(
+            ConditionReason::Suspended,
+            "the store is not tested while suspend is true",
+        );
     } else if is_outdated && wait.is_zero() {
-        set_unknown(CHECKING, "the store is being tested");
+        set_unknown(ConditionReason::Checking, "the store is being tested");
     }
     let outcome = match runtime.probe_job(object).await? {
         Some(job)
@@ -60,7 +71,7 @@ pub(super) async fn reconcile(
         Some(job) => match job.state {
             JobState::Ended(outcome) => outcome,
             JobState::Blocked(why) => {
-                set_unknown(CHECKING, &why);
+                set_unknown(ConditionReason::Checking, &why);
                 return Ok((REQUEUE_WAITING, None));
             }
             _ => return Ok((REQUEUE_WAITING, None)),
@@ -75,7 +86,7 @@ pub(super) async fn reconcile(
                     Admission::Rejected(why) => (why, REQUEUE_REJECTED),
                 },
             };
-            set_unknown(CHECKING, &why);
+            set_unknown(ConditionReason::Checking, &why);
             return Ok((pause, None));
         }
     };
@@ -89,7 +100,7 @@ fn settings(object: &EtcdBackup) -> String {
 }
 
 fn time_until_due(object: &EtcdBackup, settings: &str, created: Timestamp, now: Timestamp) -> Duration {
-    let Some(condition) = object.condition(RESTORABLE) else {
+    let Some(condition) = object.condition(ConditionType::Restorable) else {
         let period = RECHECK_INTERVAL.as_secs();
         let phase = (now.0 / 1000 + u64::from_str_radix(&settings[..8], 16).unwrap_or(0) + created.0 / 1000) % period;
         let must_wait = now.since(created) > RECHECK_INTERVAL && phase >= FIRST_WINDOW.as_secs();
@@ -98,7 +109,13 @@ fn time_until_due(object: &EtcdBackup, settings: &str, created: Timestamp, now: 
     let last = match object.status.as_ref().and_then(|status| status.probe.as_ref()) {
         Some(last) if last.settings == settings => &last.time,
         // An outdated CRD drops the field. That must not start one job after the other.
-        None if ![CHECKING, "Suspended"].contains(&condition.reason.as_str()) => &condition.last_transition_time,
+        None if !matches!(
+            condition.reason(),
+            Some(ConditionReason::Checking | ConditionReason::Suspended)
+        ) =>
+        {
+            &condition.last_transition_time
+        }
         Some(_) | None => return Duration::ZERO,
     };
     let interval = if condition.is_true() {
@@ -119,24 +136,28 @@ fn record(
     let (value, reason, message) = match (outcome.error(), outcome.defect.as_deref()) {
         (None, _) => (
             ConditionStatus::True,
-            "Proven",
+            ConditionReason::Proven.name(),
             "an object was written, found in a listing, and read",
         ),
         (Some(why), Some(reason)) => (ConditionStatus::False, reason, why),
-        (Some(why), None) if !outcome.retryable => (ConditionStatus::False, "Invalid", why),
-        (Some(why), None) => (ConditionStatus::Unknown, "StoreUnreachable", why),
+        (Some(why), None) if !outcome.retryable => (ConditionStatus::False, ConditionReason::Invalid.name(), why),
+        (Some(why), None) => (ConditionStatus::Unknown, ConditionReason::StoreUnreachable.name(), why),
     };
     // Without the field, the condition's time is that of the last probe.
     if status.probe.is_none() {
-        status.conditions.retain(|known| known.kind != RESTORABLE);
+        status
+            .conditions
+            .retain(|known| known.kind != ConditionType::Restorable);
     }
-    set_condition(status, RESTORABLE, value, reason, message, now);
+    set_condition(status, ConditionType::Restorable, value, reason, message, now);
     status.probe = Some(Probe {
         time: rfc3339(now),
         settings,
     });
-    let is_news = object.condition(RESTORABLE).is_none_or(|known| known.reason != reason);
-    (is_news && value == ConditionStatus::False).then(|| Event::warning("NotRestorable", message))
+    let is_news = object
+        .condition(ConditionType::Restorable)
+        .is_none_or(|known| known.reason != reason);
+    (is_news && value == ConditionStatus::False).then(|| Event::warning(EventReason::NotRestorable, message))
 }
 
 #[cfg(test)]
@@ -171,7 +192,7 @@ mod tests {
             let mut status = object.status.clone().unwrap_or_default();
             let event = record(&object, &mut status, &outcome, settings(&object), NOW);
             object.status = Some(status);
-            let condition = object.condition(RESTORABLE).unwrap();
+            let condition = object.condition(ConditionType::Restorable).unwrap();
             assert_eq!(
                 (condition.status.as_str(), event.is_some(), wait(&object)),
                 (value, has_event, pause)

@@ -7,10 +7,13 @@
 
 use super::lifecycle::set_condition;
 use super::{Admission, Attempt, BackupRuntime, JobState, Purpose};
-use crate::api::continuous::{ARCHIVING, ArchiveGap, ArchiveStatus};
-use crate::api::etcd_backup::{CHECK, EtcdBackupStatus, POD_BLOCKED};
+use crate::api::continuous::{ArchiveGap, ArchiveStatus};
+use crate::api::etcd_backup::{CHECK, EtcdBackupStatus};
+use crate::api::events::EventReason;
 use crate::api::schedule::parse_rfc3339;
+use crate::api::status::ConditionReason;
 use crate::api::status::ConditionStatus;
+use crate::api::status::ConditionType;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, Report};
 use crate::operator::reconciler::runtime::{Error, Event};
@@ -41,10 +44,10 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     (policy, runs): (&Policy, &[Run]),
     status: &mut EtcdBackupStatus,
 ) -> Result<(Option<Duration>, Option<Event>), Error> {
-    let (before, now) = (object.condition(ARCHIVING), runtime.now());
+    let (before, now) = (object.condition(ConditionType::Archiving), runtime.now());
     let is_desired = policy.continuous.is_some() && !policy.suspended;
     if !is_desired {
-        if before.is_some_and(|before| before.reason != "Suspended")
+        if before.is_some_and(|before| before.reason != ConditionReason::Suspended)
             && let Some(job) = runtime.job(object).await?
         {
             runtime.delete_job(object, &job).await?;
@@ -53,25 +56,25 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         match policy.continuous {
             Some(_) => set_condition(
                 status,
-                ARCHIVING,
+                ConditionType::Archiving,
                 ConditionStatus::False,
-                "Suspended",
+                ConditionReason::Suspended,
                 "suspend is true",
                 now,
             ),
             None => {
                 status.archive = None;
-                status.conditions.retain(|known| known.kind != ARCHIVING);
+                status.conditions.retain(|known| known.kind != ConditionType::Archiving);
             }
         }
         return Ok((None, None));
     }
-    let Some(before) = before.filter(|before| before.reason != "Suspended") else {
+    let Some(before) = before.filter(|before| before.reason != ConditionReason::Suspended) else {
         set_condition(
             status,
-            ARCHIVING,
+            ConditionType::Archiving,
             ConditionStatus::Unknown,
-            "Starting",
+            ConditionReason::Starting,
             "the recorder is starting",
             now,
         );
@@ -91,8 +94,8 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         return Ok((Some(interval - age), None));
     }
     let (value, (reason, message)) = match query(runtime, object, runs).await? {
-        Response::Blocked(why) => (ConditionStatus::Unknown, (POD_BLOCKED.to_owned(), why)),
-        Response::Missing(why) => (ConditionStatus::Unknown, ("NoReport".to_owned(), why)),
+        Response::Blocked(why) => (ConditionStatus::Unknown, (ConditionReason::PodBlocked.to_string(), why)),
+        Response::Missing(why) => (ConditionStatus::Unknown, (ConditionReason::NoReport.to_string(), why)),
         Response::Report(report) => {
             let restored = runtime
                 .inputs(object)
@@ -105,7 +108,10 @@ pub(super) async fn reconcile<R: BackupRuntime>(
             let recording = || {
                 (
                     ConditionStatus::True,
-                    ("Recording".to_owned(), "every write is archived".to_owned()),
+                    (
+                        ConditionReason::Recording.to_string(),
+                        "every write is archived".to_owned(),
+                    ),
                 )
             };
             report
@@ -118,11 +124,17 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     let recorded = archive.time.as_deref().and_then(parse_rfc3339);
     archive.lag_seconds = recorded.and_then(|recorded| i64::try_from(now.since(recorded).as_secs()).ok());
     let is_expected = archive.revision.is_none()
-        || ["Recording", "Starting", "SnapshotNeeded", "NoReport"].contains(&reason.as_str());
-    let failure =
-        (!is_expected && reason != before.reason).then(|| Event::warning("ArchivingFailed", message.as_str()));
+        || matches!(
+            reason.parse(),
+            Ok(ConditionReason::Recording
+                | ConditionReason::Starting
+                | ConditionReason::SnapshotNeeded
+                | ConditionReason::NoReport)
+        );
+    let failure = (!is_expected && reason != before.reason)
+        .then(|| Event::warning(EventReason::ArchivingFailed, message.as_str()));
     let event = new_gap(object.archive(), archive).or(failure);
-    set_condition(status, ARCHIVING, value, &reason, &message, now);
+    set_condition(status, ConditionType::Archiving, value, &reason, &message, now);
     Ok((Some(interval), event))
 }
 
@@ -149,7 +161,7 @@ fn new_gap(before: Option<&ArchiveStatus>, now: &ArchiveStatus) -> Option<Event>
         "times from {} to {} cannot be restored: {}",
         gap.from, gap.to, gap.reason
     );
-    Some(Event::warning("ArchiveGap", message))
+    Some(Event::warning(EventReason::ArchiveGap, message))
 }
 
 /// The part of a recorder's basis that determines whether it reaches its store.
@@ -207,8 +219,8 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
             }
             let can_wait = !R::KEEPS_BACKLOG && access(&job.attempt.basis) == access(&basis);
             let had_backlog = object
-                .condition(ARCHIVING)
-                .is_some_and(|last| last.reason == "StoreUnreachable");
+                .condition(ConditionType::Archiving)
+                .is_some_and(|last| last.reason == ConditionReason::StoreUnreachable);
             match report {
                 Ok(report) if can_wait && report.backlog > 0 => return Ok(postponed(report)),
                 // One missed report does not cost the backlog.
@@ -219,7 +231,9 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
                          cluster again, unless they were compacted",
                         report.backlog
                     );
-                    runtime.emit(object, &Event::warning("BacklogDiscarded", message)).await;
+                    runtime
+                        .emit(object, &Event::warning(EventReason::BacklogDiscarded, message))
+                        .await;
                 }
                 _ => {}
             }
@@ -235,7 +249,12 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
 
 /// The report of a recorder that keeps its old settings until it has uploaded its backlog.
 fn postponed(mut report: Report) -> Response {
-    let lagging = || ("Lagging".to_owned(), "segments wait for the store".to_owned());
+    let lagging = || {
+        (
+            ConditionReason::Lagging.to_string(),
+            "segments wait for the store".to_owned(),
+        )
+    };
     let (_, message) = report.problem.get_or_insert_with(lagging);
     message
         .push_str(". New settings apply once the recorder has uploaded its backlog; to discard that, delete its pod");

@@ -6,6 +6,7 @@
 
 use super::names::CLIENT_PORT;
 use super::{Failure, KubernetesObserver, KubernetesRuntime, apply};
+use crate::api::keys::PREVIOUS_TARGET;
 use crate::planner::state::{AdoptedService, Route};
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
@@ -17,8 +18,6 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Annotation: [`Target`] of the Service before it was pointed to the new members, as JSON.
-const PREVIOUS: &str = "quorate.dev/previous-target";
 /// These Services are not watched. Once the adoption has finished, they are read again after this long.
 const READ_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -120,7 +119,7 @@ fn route(service: &Service, own: &Selector) -> Route {
 fn patch(service: &Service, own: &Selector, to_new_members: bool) -> Result<Value, &'static str> {
     let spec = service.spec.clone().unwrap_or_default();
     let (at, current) = target(&spec)?;
-    let stored = service.annotations().get(PREVIOUS).cloned();
+    let stored = service.annotations().get(PREVIOUS_TARGET).cloned();
     let (next, annotation) = match to_new_members {
         true if current.selector == *own => (new_members(own), stored),
         true => (new_members(own), serde_json::to_string(&current).ok()),
@@ -138,7 +137,7 @@ fn patch(service: &Service, own: &Selector, to_new_members: bool) -> Result<Valu
     let mut ports = spec.ports.unwrap_or_default();
     ports[at].target_port = next.target_port;
     Ok(json!({
-        "metadata": { "resourceVersion": service.resource_version(), "annotations": { PREVIOUS: annotation } },
+        "metadata": { "resourceVersion": service.resource_version(), "annotations": { PREVIOUS_TARGET: annotation } },
         "spec": { "selector": selector, "ports": ports },
     }))
 }

@@ -4,6 +4,8 @@ use super::events::Recorder;
 use crate::api::convert::SCHEDULED_BY_LABEL;
 use crate::api::decode::Decoded;
 use crate::api::etcd_backup::BackupOwnerReference;
+use crate::api::events::EventReason;
+pub use crate::api::keys::LAST_BACKUP_FINALIZER;
 use crate::api::schedule::rfc3339;
 use crate::api::{EtcdBackup, convert};
 use crate::operator::reconciler::runtime::Event;
@@ -11,9 +13,6 @@ use crate::planner::backup::Request;
 use crate::planner::resources::short_hash;
 use kube::api::PostParams;
 use kube::{Api, Resource, ResourceExt};
-
-/// Keeps a policy until the last backup of its cluster is taken.
-pub const LAST_BACKUP_FINALIZER: &str = "quorate.dev/last-backup";
 
 /// Creates a backup unless it exists. Its name gets a suffix if another object holds it. The last backup of a cluster is kept when its
 /// policy is deleted.
@@ -52,7 +51,10 @@ pub async fn create(
     }
     let message = format!("backup {name} has been due since {}", rfc3339(request.scheduled));
     events
-        .emit(&policy.object_ref(&()), &Event::normal("BackupScheduled", message))
+        .emit(
+            &policy.object_ref(&()),
+            &Event::normal(EventReason::BackupScheduled, message),
+        )
         .await;
     Ok(())
 }

@@ -12,6 +12,8 @@ use super::names::FIELD_MANAGER;
 use super::render::Render;
 use super::watched::RESYNC_INTERVAL;
 use super::{Failure, KubernetesRuntime, apply};
+use crate::api::events::EventReason;
+use crate::api::keys::{CLIENT_NAME, CLIENT_OF};
 use crate::api::schedule::rfc3339;
 use crate::api::status::ClientStatus;
 use crate::certificates::Identity;
@@ -31,11 +33,6 @@ use kube::{Resource, ResourceExt};
 use mutant::Bug;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-/// Label: uid of the cluster that a Secret was published for.
-const CLIENT_OF: &str = "quorate.dev/client-of";
-/// Annotation: name of the client.
-const CLIENT_NAME: &str = "quorate.dev/client";
 
 /// An event warns of outdated copies this long before they expire, as the alert does.
 const WARNING_PERIOD: Duration = Duration::from_secs(30 * 86_400);
@@ -237,7 +234,7 @@ impl KubernetesRuntime {
         let object = self.observer.render.object.object_ref(&());
         self.shared
             .events
-            .emit(&object, &Event::warning("CopiesOutdated", message))
+            .emit(&object, &Event::warning(EventReason::CopiesOutdated, message))
             .await;
     }
 

@@ -8,6 +8,8 @@
 //! 2. A CA rotation waits for the copies until [`rotation_deadline`], so no copy stops working before its reported expiry.
 
 use super::certificates::pem_blocks;
+pub use crate::api::keys::OUTDATED_UNTIL;
+use crate::api::keys::PUBLISHED_CAS;
 use crate::api::schedule::{parse_rfc3339, rfc3339};
 use crate::certificates::{self, Error, Policy, has_issued};
 use crate::planner::Timestamp;
@@ -15,11 +17,6 @@ use crate::planner::resources::short_hash;
 use crate::system::environment::timestamp_of;
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// Annotation: when the oldest copy that may still be in use stops working.
-pub const OUTDATED_UNTIL: &str = "quorate.dev/outdated-copies-expire";
-/// Annotation: hashes of the CAs that were published with the certificate.
-const CAS: &str = "quorate.dev/authorities";
 
 /// What is known about the copies of a Secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +66,7 @@ pub fn track(
         let noted = previous.annotations.get(OUTDATED_UNTIL);
         let noted = noted.map(|text| parse_rfc3339(text).unwrap_or(now));
         // A CA that is no longer in the bundle does no harm in a copy.
-        let known = previous.annotations.get(CAS);
+        let known = previous.annotations.get(PUBLISHED_CAS);
         let lacks_ca = known.is_some_and(|known| hashes.iter().any(|hash| !known.contains(hash)));
         let is_replaced = previous.certificate != certificate || lacks_ca;
         let replaced = is_replaced.then(|| usable_until(previous.certificate).ok().flatten().unwrap_or(now));
@@ -79,7 +76,7 @@ pub fn track(
         Some(end) => end,
         None => timestamp_of(certificates::expiry(certificate, "a client")?),
     };
-    let mut annotations = BTreeMap::from([(CAS.to_owned(), hashes.join(","))]);
+    let mut annotations = BTreeMap::from([(PUBLISHED_CAS.to_owned(), hashes.join(","))]);
     annotations.extend(outdated_until.map(|end| (OUTDATED_UNTIL.to_owned(), rfc3339(end))));
     Ok(Copies {
         expiry: outdated_until.map_or(current, |end| end.min(current)),

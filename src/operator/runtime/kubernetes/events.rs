@@ -152,14 +152,14 @@ impl Recorder {
         let key = Key {
             uid: about.uid.clone().unwrap_or_default(),
             normal: event.normal,
-            reason: event.reason.clone(),
+            reason: event.reason.name().to_owned(),
             note: abridge(&event.message, NOTE_BYTES_MAX),
         };
         if event.normal {
             tracing::info!(
                 namespace = about.namespace,
                 object = about.name,
-                reason = event.reason,
+                reason = event.reason.name(),
                 "{}",
                 event.message
             );
@@ -167,7 +167,7 @@ impl Recorder {
             tracing::warn!(
                 namespace = about.namespace,
                 object = about.name,
-                reason = event.reason,
+                reason = event.reason.name(),
                 "{}",
                 event.message
             );

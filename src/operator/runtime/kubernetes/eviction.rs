@@ -8,14 +8,13 @@
 //! 3. A value from `podTemplate` or from admission is kept.
 
 use super::render::Render;
+use crate::api::keys::EVICTABLE;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 pub(super) const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
-/// Annotation: the operator has set [`SAFE_TO_EVICT`].
-const EVICTABLE: &str = "quorate.dev/evictable";
 
 impl Render {
     fn is_evictable(&self) -> bool {

@@ -6,7 +6,7 @@
 
 use super::cache::{Cache, Key};
 use crate::api::EtcdCluster;
-use crate::planner::fleet::{Standing, Turn, turn};
+use crate::planner::fleet::{RolloutStatus, Turn, turn};
 use crate::system::clock::{self, Instant};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -27,15 +27,15 @@ pub struct Fleet {
 #[derive(Debug)]
 struct Report {
     name: String,
-    standing: Option<Standing>,
+    rollout_status: Option<RolloutStatus>,
     at: Instant,
 }
 
 impl Report {
-    fn new(cluster: &EtcdCluster, standing: Option<Standing>) -> Report {
+    fn new(cluster: &EtcdCluster, rollout_status: Option<RolloutStatus>) -> Report {
         Report {
             name: Key::of(cluster).to_string(),
-            standing,
+            rollout_status,
             at: clock::now(),
         }
     }
@@ -54,19 +54,19 @@ impl Fleet {
     }
 
     /// Returns the cluster's turn if it is waiting for one.
-    pub fn report(&self, cluster: &EtcdCluster, mut standing: Standing) -> Option<Turn> {
+    pub fn report(&self, cluster: &EtcdCluster, mut rollout_status: RolloutStatus) -> Option<Turn> {
         let mut reports = self.reports.lock();
-        let turn = standing.is_waiting().then(|| {
+        let turn = rollout_status.is_waiting().then(|| {
             let all = self.clusters.all();
             let others = all.iter().filter(|other| uid(other) != uid(cluster));
             let others = others.map(|other| match reports.get(uid(other)) {
-                Some(report) => (report.name.as_str(), report.standing.as_ref()),
+                Some(report) => (report.name.as_str(), report.rollout_status.as_ref()),
                 None => ("", None),
             });
-            turn(&standing, &others.collect::<Vec<_>>())
+            turn(&rollout_status, &others.collect::<Vec<_>>())
         });
-        standing.reserve(turn.as_ref().unwrap_or(&Turn::Wait));
-        reports.insert(uid(cluster).to_owned(), Report::new(cluster, Some(standing)));
+        rollout_status.reserve(turn.as_ref().unwrap_or(&Turn::Wait));
+        reports.insert(uid(cluster).to_owned(), Report::new(cluster, Some(rollout_status)));
         turn
     }
 
@@ -78,7 +78,7 @@ impl Fleet {
             .or_insert_with(|| Report::new(cluster, None));
         let has_failed = cluster.status.as_ref().is_some_and(|status| status.halts_updates());
         if clock::since(report.at) >= FAILING_MAX && !has_failed {
-            report.standing = Some(Standing::default());
+            report.rollout_status = Some(RolloutStatus::default());
         }
     }
 

@@ -7,6 +7,10 @@
 //! 3. Labels are for people and selectors. Ownership is decided by the uid of the owner reference or, for volumes, by the cluster's
 //!    record.
 
+pub use crate::api::keys::{
+    CLUSTER, CLUSTER_UID, DATA_FINALIZER, INITIAL_CLUSTER, INITIAL_STATE, MEMBER, RELEASE, REQUESTED_CLASS, RESIZED,
+    RETIRED, ROLE, SHAPE, TEMPLATE, TRIAL_IMAGE, VOLUME, WORK_GATE,
+};
 use crate::operator::reconciler::certificates::{PEER, Side};
 use crate::operator::reconciler::member_names::suffix;
 use crate::planner::ClusterSpec;
@@ -16,45 +20,12 @@ use std::collections::BTreeMap;
 
 /// The field manager of everything that the operator writes.
 pub const FIELD_MANAGER: &str = "quorate";
-/// Keeps an `EtcdCluster` until its deletion policy was carried out.
-pub const FINALIZER: &str = "quorate.dev/data";
 
 /// Label: instance of an application. Argo CD takes every object without an owner that has it for its own, and prunes it.
 pub const INSTANCE: &str = "app.kubernetes.io/instance";
 
-/// Label: name of the cluster.
-pub const CLUSTER: &str = "quorate.dev/cluster";
-/// Label: name of the member.
-pub const MEMBER: &str = "quorate.dev/member";
-/// Label: `member` or [`WORK`].
-pub const ROLE: &str = "quorate.dev/role";
 /// The role of a pod that works on a member's volume, or on a store.
 pub const WORK: &str = "volume-work";
-/// The scheduling gate of a new job on a volume.
-pub const WORK_GATE: &str = "quorate.dev/confirmation";
-/// Label of a retired volume.
-pub const RETIRED: &str = "quorate.dev/retired";
-
-/// Annotation: uid of the cluster that a volume belongs to.
-pub const CLUSTER_UID: &str = "quorate.dev/cluster-uid";
-/// Annotation: the state of a volume as JSON.
-pub const VOLUME: &str = "quorate.dev/volume";
-/// Annotation of a pod: the image that it tries.
-pub const TRIAL_IMAGE: &str = "quorate.dev/trial-image";
-/// Annotation of a claim: the storage class in the spec when it was created.
-pub const REQUESTED_CLASS: &str = "quorate.dev/requested-class";
-/// Annotation: the release of the operator that wrote a record, as namespace and name of its Lease.
-pub const RELEASE: &str = "quorate.dev/operator";
-/// Annotation: hash of the settings that a pod was created with.
-pub const TEMPLATE: &str = "quorate.dev/template";
-/// Annotation: hash of a pod's manifest without its resources.
-pub const SHAPE: &str = "quorate.dev/shape";
-/// Annotation of a pod: when it was last resized, in milliseconds since the epoch.
-pub const RESIZED: &str = "quorate.dev/resized";
-/// Annotation for `--initial-cluster`, read through the member's environment.
-pub const INITIAL_CLUSTER: &str = "quorate.dev/initial-cluster";
-/// Annotation for `--initial-cluster-state`, read through the member's environment.
-pub const INITIAL_STATE: &str = "quorate.dev/initial-cluster-state";
 
 pub const CLIENT_PORT: i32 = 2379;
 pub const PEER_PORT: i32 = 2380;

@@ -10,6 +10,7 @@
 use super::names::{CLUSTER, RELEASE};
 use super::{Failure, KubernetesRuntime};
 use crate::api::EtcdCluster;
+use crate::api::keys::OPERATOR_LEASE;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -20,8 +21,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Annotation of a cluster: the name of a Lease in its namespace. It reserves the cluster for the release with that Lease.
-const RESERVATION: &str = "quorate.dev/operator-lease";
 /// Longer than an upgrade of the other release, which must not lose its clusters.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(120);
 
@@ -64,7 +63,7 @@ impl KubernetesRuntime {
         let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
         let reserved_for = cluster
             .annotations()
-            .get(RESERVATION)
+            .get(OPERATOR_LEASE)
             .map(|lease| format!("{namespace}/{lease}"));
         // The deletion of a namespace also deletes the operator in it, so another one may have to remove the finalizer.
         if reserved_for.is_none()

@@ -17,6 +17,8 @@ use super::render::Render;
 use crate::api::EtcdCluster;
 use crate::api::decode::Decoded;
 use crate::api::schedule::rfc3339;
+use crate::api::status::ConditionReason;
+use crate::api::status::ConditionType;
 use crate::api::status::{ClusterPhase, Condition, ConditionStatus, EtcdClusterStatus, PlanStatus};
 use crate::planner::{Plan, Timestamp, cause};
 use crate::system::clock::{self, Instant};
@@ -32,7 +34,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a status stays valid while reconciliations fail before they publish one.
 const VALID_FOR: Duration = Duration::from_secs(30);
 /// The conditions that are withdrawn then.
-const HEALTH_CONDITIONS: [&str; 5] = ["Ready", "Available", "QuorumHealthy", "AlarmsClear", "StorageReady"];
+const HEALTH_CONDITIONS: [ConditionType; 5] = [
+    ConditionType::Ready,
+    ConditionType::Available,
+    ConditionType::QuorumHealthy,
+    ConditionType::AlarmsClear,
+    ConditionType::StorageReady,
+];
 
 /// Attempts after write conflicts.
 const ATTEMPTS_MAX: u32 = 5;
@@ -120,8 +128,8 @@ impl Published {
             status.problem = Some(format!("ReconcileFailed: {}", cause::truncate(&message)));
         }
         for condition in &mut status.conditions {
-            if condition.is_true() && HEALTH_CONDITIONS.contains(&condition.kind.as_str()) {
-                withdraw(condition, "ReconcileFailed", now);
+            if condition.is_true() && HEALTH_CONDITIONS.iter().any(|kind| condition.kind == *kind) {
+                withdraw(condition, ConditionReason::ReconcileFailed, now);
                 condition.message.clone_from(&message);
             }
         }
@@ -129,10 +137,10 @@ impl Published {
         let stalled = status
             .conditions
             .iter_mut()
-            .find(|condition| condition.kind == "Stalled");
+            .find(|condition| condition.kind == ConditionType::Stalled);
         if let Some(stalled) = stalled.filter(|stalled| !stalled.is_true() && clock::since(since) >= deadline) {
             stalled.status = ConditionStatus::True.to_string();
-            "ReconcileFailed".clone_into(&mut stalled.reason);
+            stalled.reason = ConditionReason::ReconcileFailed.to_string();
             stalled.message = message;
             stalled.last_transition_time = rfc3339(now);
         }
@@ -147,7 +155,7 @@ impl Published {
         why: &str,
         now: Timestamp,
     ) -> Result<(), kube::Error> {
-        const REASON: &str = "SpecRefused";
+        const REASON: ConditionReason = ConditionReason::SpecRefused;
         let mut status = object.status.clone().unwrap_or_default();
         if (status.plan.as_ref()).is_some_and(|plan| plan.blocked_by.as_deref() == Some(why)) {
             return Ok(());
@@ -160,7 +168,10 @@ impl Published {
             blocked_by: Some(why.to_owned()),
             ..PlanStatus::default()
         });
-        let known = [("Ready", ConditionStatus::False), ("Stalled", ConditionStatus::True)];
+        let known = [
+            (ConditionType::Ready, ConditionStatus::False),
+            (ConditionType::Stalled, ConditionStatus::True),
+        ];
         let conditions = &mut status.conditions;
         conditions.retain(|condition| known.iter().all(|(kind, _)| condition.kind != *kind));
         // The members are not observed meanwhile, so their last state must not be shown as the current one.
@@ -168,9 +179,9 @@ impl Published {
             withdraw(condition, REASON, now);
         }
         conditions.extend(known.map(|(kind, value)| Condition {
-            kind: kind.to_owned(),
+            kind: kind.to_string(),
             status: value.to_string(),
-            reason: REASON.to_owned(),
+            reason: REASON.to_string(),
             message: why.to_owned(),
             last_transition_time: rfc3339(now),
             observed_generation: object.metadata.generation,
@@ -232,9 +243,9 @@ impl Published {
 }
 
 /// Makes a condition `Unknown`.
-fn withdraw(condition: &mut Condition, reason: &str, now: Timestamp) {
+fn withdraw(condition: &mut Condition, reason: ConditionReason, now: Timestamp) {
     condition.status = ConditionStatus::Unknown.to_string();
-    reason.clone_into(&mut condition.reason);
+    condition.reason = reason.to_string();
     condition.last_transition_time = rfc3339(now);
 }
 

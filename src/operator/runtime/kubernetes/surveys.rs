@@ -4,6 +4,7 @@
 
 use super::jobs::{self, Progress};
 use super::{KubernetesObserver, KubernetesRuntime};
+pub use crate::api::keys::SURVEY;
 use crate::backup::stores::ClusterStores;
 use crate::backup::survey::message;
 use crate::operator::reconciler::runtime::Observer;
@@ -12,9 +13,6 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// Label of the pod of a survey: its [`SurveyJob::id`].
-pub const SURVEY: &str = "quorate.dev/survey";
 
 #[derive(Debug, Default)]
 pub(super) struct Surveys {

@@ -5,6 +5,7 @@
 use super::clients::InUse;
 use super::names::{INSTANCE, MEMBER, RETIRED, VOLUME};
 use super::{Failure, KubernetesRuntime, apply};
+use crate::api::keys::{CLUSTER_ID, MEMBER_ID};
 use crate::api::quantity::Quantity;
 use crate::operator::reconciler::volume::VolumeState;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -59,8 +60,8 @@ impl KubernetesRuntime {
     pub(super) async fn write_state(&mut self, member: &str, uid: &str, state: VolumeState) -> Result<(), Failure> {
         let mut annotations = BTreeMap::from([(VOLUME, serde_json::to_string(&state).unwrap_or_default())]);
         // For people.
-        annotations.insert("quorate.dev/member-id", state.member_id.clone().unwrap_or_default());
-        annotations.insert("quorate.dev/cluster-id", state.cluster_id.clone().unwrap_or_default());
+        annotations.insert(MEMBER_ID, state.member_id.clone().unwrap_or_default());
+        annotations.insert(CLUSTER_ID, state.cluster_id.clone().unwrap_or_default());
         let mut metadata = json!({ "uid": uid, "annotations": annotations });
         if state.retired.is_some() {
             metadata["labels"] = json!({ RETIRED: "true" });

@@ -10,6 +10,7 @@
 use super::manifests::Manifests;
 use super::{Layout, log_event, now, random_uid};
 use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
+use crate::api::events::EventReason;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::recorder::{self, Recording};
 use crate::backup::continuous::report::{Known, NoReport, Report};
@@ -358,7 +359,9 @@ impl BackupRuntime for LocalBackups {
 
     async fn protect(&self, object: &EtcdBackup) -> Result<(), Error> {
         Ok(edit(&self.home(object), &object.name_any(), |object| {
-            object.finalizers_mut().push(lifecycle::FINALIZER.to_owned())
+            object
+                .finalizers_mut()
+                .push(lifecycle::STORED_OBJECT_FINALIZER.to_owned())
         })?)
     }
 
@@ -369,14 +372,17 @@ impl BackupRuntime for LocalBackups {
 
     async fn emit(&self, object: &EtcdBackup, event: &Event) {
         // Every new cluster would cause this one.
-        if event.reason == "NoSource" && matches!(self.source(object), Err(Obstacle::NoMember(_))) {
+        if event.reason == EventReason::NoSource && matches!(self.source(object), Err(Obstacle::NoMember(_))) {
             return;
         }
         // The log is that of the cluster, and has one reason for the end of a backup.
-        let is_end = ["BackupCompleted", "BackupFailed"].contains(&event.reason.as_str());
+        let reason = match event.reason {
+            EventReason::BackupCompleted | EventReason::BackupFailed => EventReason::Backup,
+            other => other,
+        };
         let event = Event {
             normal: event.normal,
-            reason: if is_end { "Backup" } else { &event.reason }.to_owned(),
+            reason,
             message: format!("backup {}: {}", object.name_any(), event.message),
         };
         log_event(&self.home(object), &event, self.verbose);

@@ -7,6 +7,7 @@
 use super::presence::{self, Presence};
 use super::records::{ProcessRecord, RetiredRecord, VolumeRecord};
 use super::{LocalRuntime, arguments, now, ports::Ports, random_uid};
+use crate::api::events::EventReason;
 use crate::backup::restore::{self, Fetched};
 use crate::operator::reconciler::data_dir;
 use crate::operator::reconciler::data_dir::{DataDir, NewMember, PrivatePorts, RevisionFloor};
@@ -82,7 +83,7 @@ impl LocalRuntime {
             let fetched = fetched?;
             let event = Event {
                 normal: fetched.provenance.warning.is_none(),
-                ..Event::normal("BackupFound", format!("found {fetched}"))
+                ..Event::normal(EventReason::BackupFound, format!("found {fetched}"))
             };
             self.emit(&event).await;
             let dir = DataDir {

@@ -11,6 +11,8 @@ use super::backups::{LocalBackups, Sources};
 use super::manifests::{self, Manifests};
 use super::{Layout, LocalRuntime, lock, now};
 use crate::api::EtcdCluster;
+use crate::api::events::EventReason;
+pub(super) use crate::api::keys::DELETED_AT;
 use crate::api::schedule::rfc3339;
 use crate::operator::reconciler::runtime::{Event, Runtime};
 use crate::operator::reconciler::{Memory, reconcile};
@@ -36,8 +38,6 @@ pub(super) const REQUESTS: &str = "requests.json";
 const REFUSAL: &str = "refused.json";
 /// The path of the manifest. Commands that read backups need its Secrets.
 const MANIFEST_PATH: &str = "manifest-path.json";
-/// When the deletion of the cluster was requested, in that file.
-pub(super) const DELETED_AT: &str = "quorate.dev/deleted-at";
 
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -190,7 +190,7 @@ fn apply(
             );
             super::log_event(
                 &Layout::new(directory, name),
-                &Event::warning("NotInFile", message),
+                &Event::warning(EventReason::NotInFile, message),
                 options.verbose,
             );
         }
@@ -215,7 +215,7 @@ fn report(options: &Options, directory: &Path, good: &Manifests, text: &str) {
     }
     eprintln!("{text}\nthe last valid version remains in effect");
     for name in good.clusters.keys() {
-        let event = Event::warning("ManifestRefused", text.replace('\n', " "));
+        let event = Event::warning(EventReason::ManifestRefused, text.replace('\n', " "));
         super::log_event(&Layout::new(directory, name), &event, false);
     }
     tracing::debug!(file = %options.file.display(), "manifest refused");
@@ -249,7 +249,7 @@ async fn manage(
                 if settled && !serves {
                     let env = runtime.layout().file("client.env");
                     let event = Event::normal(
-                        "Settled",
+                        EventReason::Settled,
                         format!("the cluster is ready; to use it: . {}", env.display()),
                     );
                     runtime.emit(&event).await;
@@ -260,7 +260,9 @@ async fn manage(
             Err(error) => {
                 let message = error.to_string();
                 if failed.as_ref() != Some(&message) {
-                    runtime.emit(&Event::warning("Reconcile", message.clone())).await;
+                    runtime
+                        .emit(&Event::warning(EventReason::Reconcile, message.clone()))
+                        .await;
                     failed = Some(message);
                 }
                 RETRY_INTERVAL

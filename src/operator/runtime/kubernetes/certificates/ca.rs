@@ -3,6 +3,8 @@
 use super::super::names::{CLIENT_PORT, Names, PEER_PORT, TRUST};
 use super::super::{Failure, KubernetesRuntime, apply};
 use super::{bytes, pem_blocks, text};
+use crate::api::events::EventReason;
+use crate::api::keys::BUNDLE_CHANGED;
 use crate::certificates::{CertificateAuthority, RotationStage, Signer, Usage, has_issued};
 use crate::etcd_client::handshake;
 use crate::operator::reconciler::certificates::{CLIENT, Side, policy};
@@ -22,8 +24,6 @@ use std::time::{Duration, SystemTime};
 const SECRET_PROPAGATION: Duration = Duration::from_secs(150);
 /// A replaced CA stays trusted for at most this long, for clients that rarely read their files.
 const TRUST_OVERLAP_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Annotation of a CA's Secret: when its bundle last changed, in milliseconds since the epoch.
-const CHANGED: &str = "quorate.dev/changed";
 
 impl KubernetesRuntime {
     /// The CA of one side. Creates it if there is none, and advances its rotation.
@@ -53,7 +53,7 @@ impl KubernetesRuntime {
                      in the meantime. Avoid deleting this Secret, because clients must then load the new CA",
                     side.name
                 );
-                self.emit(&Event::warning("AuthorityLost", message)).await;
+                self.emit(&Event::warning(EventReason::AuthorityLost, message)).await;
             }
             return Ok(Signer { ca, policy, now });
         };
@@ -117,7 +117,7 @@ impl KubernetesRuntime {
         let mut metadata = self.observer.render.meta(name);
         metadata.resource_version = resource_version;
         let changed = timestamp_of(now).0.to_string();
-        metadata.annotations = Some(BTreeMap::from([(CHANGED.to_owned(), changed)]));
+        metadata.annotations = Some(BTreeMap::from([(BUNDLE_CHANGED.to_owned(), changed)]));
         let text = serde_json::to_vec(ca).unwrap_or_default();
         Secret {
             metadata,
@@ -174,7 +174,10 @@ impl KubernetesRuntime {
 
 /// Whether everyone has had time to read the Secrets that the last stage of the rotation changed.
 fn is_due(signer: &Signer, secret: &Secret) -> bool {
-    let changed = secret.annotations().get(CHANGED).and_then(|text| text.parse().ok());
+    let changed = secret
+        .annotations()
+        .get(BUNDLE_CHANGED)
+        .and_then(|text| text.parse().ok());
     let age = changed.map_or(Duration::ZERO, |changed| {
         timestamp_of(signer.now).since(Timestamp(changed))
     });

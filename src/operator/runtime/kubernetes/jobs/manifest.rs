@@ -5,6 +5,7 @@
 //! 2. A pod that opens a store has the ServiceAccount, labels, annotations and variables of the pods that write to that store.
 
 use crate::api::convert;
+pub(super) use crate::api::keys::JOB_SETTINGS;
 use crate::api::parts::{NameRef, PodTemplate, Store};
 use crate::backup::mounts;
 use crate::operator::runtime::kubernetes::eviction::SAFE_TO_EVICT;
@@ -18,8 +19,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 use std::time::Duration;
 
-/// Annotation: a hash of the settings that can keep a pod from starting.
-pub(super) const SETTINGS: &str = "quorate.dev/settings";
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 
 pub type Mount = (Volume, VolumeMount);
@@ -154,7 +153,7 @@ impl JobPod {
             self.mounts,
             settings.operator_image
         ]);
-        annotations.insert(SETTINGS.into(), short_hash(&hashed.to_string()));
+        annotations.insert(JOB_SETTINGS.into(), short_hash(&hashed.to_string()));
         metadata
     }
 

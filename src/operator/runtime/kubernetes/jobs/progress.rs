@@ -4,7 +4,7 @@
 //! 1. A job with a deadline fails after it, even if no kubelet reports anything.
 //! 2. It uses only fields that the watch cache keeps.
 
-use super::manifest::SETTINGS;
+use super::manifest::JOB_SETTINGS;
 use crate::operator::runtime::kubernetes::cache::{Cache, Key};
 use crate::operator::runtime::kubernetes::{containers, pods};
 use crate::planner::Timestamp;
@@ -96,7 +96,7 @@ pub fn progress(pod: &Pod, nodes: &Cache<Node>, now: Timestamp) -> Progress {
 
 /// Whether `live` was built from other settings than `desired`. A blocked pod is replaced then.
 pub fn is_outdated(live: &Pod, desired: &Pod) -> bool {
-    live.annotations().get(SETTINGS) != desired.annotations().get(SETTINGS)
+    live.annotations().get(JOB_SETTINGS) != desired.annotations().get(JOB_SETTINGS)
 }
 
 /// When the job must have ended. Like the kubelet, this does not count the time that a scheduled pod has waited for its node.
