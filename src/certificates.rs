@@ -160,9 +160,10 @@ impl CertificateAuthority {
             if !parsed.is_ca() && !parsed.extensions().is_empty() {
                 return Err(Error::NotCa);
             }
-            match *parsed.public_key().subject_public_key.data == *pair.public_key_raw() {
-                true => Ok(()),
-                false => Err(Error::WrongKey),
+            if *parsed.public_key().subject_public_key.data == *pair.public_key_raw() {
+                Ok(())
+            } else {
+                Err(Error::WrongKey)
             }
         })??;
         let ca = CertificateAuthority {

@@ -40,9 +40,10 @@ fn segments(directory: &Path) -> Vec<PathBuf> {
         .flatten()
         .map(|entry| entry.path())
     {
-        match path.is_dir() {
-            true => found.extend(segments(&path)),
-            false => found.extend(Some(path).filter(|path| path.extension().is_some_and(|end| end == "seg"))),
+        if path.is_dir() {
+            found.extend(segments(&path))
+        } else {
+            found.extend(Some(path).filter(|path| path.extension().is_some_and(|end| end == "seg")))
         }
     }
     found

@@ -203,9 +203,10 @@ fn check_history_in_top(cluster: &LocalCluster) {
     // The member reports its size in use only after its next commit.
     let top = wait_for("top counts the history", || {
         let top = cluster.plugin_json(&["top", "--prefix", "/flood/"]);
-        match top["historyBytes"].as_u64() > Some(1_400_000) {
-            true => Ok(top),
-            false => Err(top),
+        if top["historyBytes"].as_u64() > Some(1_400_000) {
+            Ok(top)
+        } else {
+            Err(top)
         }
     });
     let rows = top["prefixes"].as_array().expect("prefixes").iter();

@@ -95,9 +95,10 @@ fn shows_a_cluster_and_requests_nothing_from_elsewhere() {
     let (dom, log) = wait_for("the page shows prefixes", || {
         let (dom, log) = open_page(&chromium, url, cluster.directory.path());
         let texts = ["<code>/&lt;img src=x", "To undo it", "1 of 1 voting", "Requests/s"];
-        match texts.iter().all(|text| dom.contains(text)) {
-            true => Ok((dom, log)),
-            false => Err(dom),
+        if texts.iter().all(|text| dom.contains(text)) {
+            Ok((dom, log))
+        } else {
+            Err(dom)
         }
     });
     for text in [

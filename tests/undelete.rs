@@ -23,9 +23,10 @@ fn expect(command: &mut Command, succeeds: bool, texts: &[&str]) {
     let output = wait_for("the command connects", || {
         let output = command.output().unwrap();
         let text = output_text(&output);
-        match text.contains("cannot connect to the members") {
-            true => Err(text),
-            false => Ok(output),
+        if text.contains("cannot connect to the members") {
+            Err(text)
+        } else {
+            Ok(output)
         }
     });
     let text = output_text(&output);

@@ -64,9 +64,10 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
 
 /// The manifest of the cluster. `goal` is that of the adoption.
 fn spec(servers: &Servers, with_tls: bool, goal: &str) -> String {
-    let secrets = match with_tls {
-        true => "    clientTLSSecretRef:\n      name: etcd-client\n    caSecretRef:\n      name: etcd-ca\n",
-        false => "",
+    let secrets = if with_tls {
+        "    clientTLSSecretRef:\n      name: etcd-client\n    caSecretRef:\n      name: etcd-ca\n"
+    } else {
+        ""
     };
     let tls = if with_tls { "" } else { "tls:\n  insecure: true\n" };
     format!(
@@ -78,9 +79,10 @@ fn spec(servers: &Servers, with_tls: bool, goal: &str) -> String {
 async fn move_there_and_back(programs: &Programs, report: &mut Report, with_tls: bool) -> anyhow::Result<()> {
     let etcd = programs.upstream("etcd")?;
     let temp = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
-    let tls = match with_tls {
-        true => Some(Tls::generate(&temp.path().join("tls"))?),
-        false => None,
+    let tls = if with_tls {
+        Some(Tls::generate(&temp.path().join("tls"))?)
+    } else {
+        None
     };
     let mut servers = Servers::with_tls(temp.path(), &[etcd.clone(), etcd.clone(), etcd], &[], tls.clone())?;
     servers.start_all().await?;

@@ -61,9 +61,10 @@ fn files(root: &Path) -> anyhow::Result<Vec<PathBuf>> {
     while let Some(directory) = pending.pop() {
         for entry in std::fs::read_dir(&directory).with_context(|| directory.display().to_string())? {
             let entry = entry?;
-            match entry.file_type()?.is_dir() {
-                true => pending.push(entry.path()),
-                false => files.push(entry.path()),
+            if entry.file_type()?.is_dir() {
+                pending.push(entry.path())
+            } else {
+                files.push(entry.path())
             }
         }
     }

@@ -490,9 +490,10 @@ fn parse_cores(text: &str) -> Result<String, String> {
         Some((from, to)) => is_number(from) && is_number(to),
         None => is_number(part),
     });
-    match is_valid {
-        true => Ok(text.to_owned()),
-        false => Err("expected numbers of processors, such as 0,2-3".to_owned()),
+    if is_valid {
+        Ok(text.to_owned())
+    } else {
+        Err("expected numbers of processors, such as 0,2-3".to_owned())
     }
 }
 

@@ -102,9 +102,10 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
                 "figure": name, "mib": mib, "watchers": watchers, "etcd": rounds[0], "quorate": rounds[1],
             }));
             let [theirs, ours] = rounds.map(|side| median(side.into_iter()));
-            let text = match theirs > 0.0 {
-                true => format!("etcd {theirs:.2}, quorate {ours:.2}, ratio {:.2}x", ours / theirs),
-                false => format!("quorate {ours:.2}"),
+            let text = if theirs > 0.0 {
+                format!("etcd {theirs:.2}, quorate {ours:.2}, ratio {:.2}x", ours / theirs)
+            } else {
+                format!("quorate {ours:.2}")
             };
             report.figure(&format!("{mib} MiB: {name}"), text);
         }

@@ -153,9 +153,10 @@ async fn keys(local: &LocalCluster, report: &mut Report) {
 
 /// Checks that etcdctl prints etcd's error text.
 fn check_error(output: &CommandOutput, expected: &str) -> anyhow::Result<&'static str> {
-    match output.stderr.contains(expected) {
-        true => Ok("etcd's error text"),
-        false => bail!("{output:?}"),
+    if output.stderr.contains(expected) {
+        Ok("etcd's error text")
+    } else {
+        bail!("{output:?}")
     }
 }
 

@@ -103,9 +103,10 @@ async fn run_inside(programs: &Programs, options: &Options, k8s: Kubernetes) -> 
     let mut report = Report::new("kubernetes-store");
     let directory = options.state.join("etcd");
     let tls = directory.join("tls");
-    let program = match options.etcd {
-        true => programs.upstream("etcd")?,
-        false => programs.server.clone(),
+    let program = if options.etcd {
+        programs.upstream("etcd")?
+    } else {
+        programs.server.clone()
     };
     let mut members = Servers::with_tls(&directory, &vec![program; 3], &[], Some(Tls::generate(&tls)?))?;
     let mut disks = Vec::new();

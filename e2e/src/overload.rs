@@ -48,9 +48,10 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     let mut report = Report::new("overload");
     let directory = tempfile::tempdir()?;
     let tls = Tls::generate(&directory.path().join("tls"))?;
-    let program = match options.etcd {
-        true => programs.upstream("etcd")?,
-        false => programs.server.clone(),
+    let program = if options.etcd {
+        programs.upstream("etcd")?
+    } else {
+        programs.server.clone()
     };
     let mut members = Servers::with_tls(directory.path(), &vec![program; 3], &[], Some(tls))?;
     members.start_all().await?;

@@ -42,9 +42,10 @@ pub(super) async fn check(
     if let Some(id) = key_id {
         fetch::must_have_key(&location.keys, id, &store.uri(key))?;
     }
-    match reads_all {
-        true => fetch::read(store, key, Some(&expected.checksum), None).await,
-        false => fetch::open(store, key).await.map(drop),
+    if reads_all {
+        fetch::read(store, key, Some(&expected.checksum), None).await
+    } else {
+        fetch::open(store, key).await.map(drop)
     }
 }
 

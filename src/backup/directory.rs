@@ -87,9 +87,10 @@ async fn copy(mut from: fs::File, to: &mut fs::File) -> io::Result<()> {
             return Ok(());
         }
         unsynced = 0;
-        unsynced_max = match started.elapsed() < QUICK_SYNC {
-            true => unsynced_max * 2,
-            false => (unsynced_max / 2).max(CHUNK),
+        unsynced_max = if started.elapsed() < QUICK_SYNC {
+            unsynced_max * 2
+        } else {
+            (unsynced_max / 2).max(CHUNK)
         };
     }
 }

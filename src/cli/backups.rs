@@ -113,9 +113,12 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
             .collect(),
         unreadable: contents.unreadable.values().cloned().chain(incomplete).collect(),
     };
-    table::print(&listed, options.output, |_| match contents.keys.is_empty() {
-        true => format!("{} holds nothing\n", location.store.uri(&location.below())),
-        false => text(&listed),
+    table::print(&listed, options.output, |_| {
+        if contents.keys.is_empty() {
+            format!("{} holds nothing\n", location.store.uri(&location.below()))
+        } else {
+            text(&listed)
+        }
     })
 }
 
@@ -226,9 +229,10 @@ fn text(listed: &Listed) -> String {
             lines.push(format!("  cluster id {id}, {size}{}", parent.unwrap_or_default()));
             lines.extend(branch.windows.iter().map(|window| {
                 let revisions = format!("revisions {} to {}", window.first_revision, window.last_revision);
-                match window.revisions_only {
-                    true => format!("    restorable: {revisions}"),
-                    false => format!("    restorable: {} to {} ({revisions})", window.from, window.to),
+                if window.revisions_only {
+                    format!("    restorable: {revisions}")
+                } else {
+                    format!("    restorable: {} to {} ({revisions})", window.from, window.to)
                 }
             }));
             lines.extend(branch.snapshots.iter().map(|snapshot| {

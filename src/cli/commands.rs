@@ -118,9 +118,10 @@ pub async fn run(command: Command, shared: SharedOptions) -> anyhow::Result<Exit
         Command::Report(options) => report::run(&selection, &options, output).await?,
         Command::Plan(options) => return plan::run(&selection, &options, output).await,
         Command::Doctor(options) => {
-            return Ok(match doctor::run(&selection, &options, output).await? {
-                true => ExitCode::SUCCESS,
-                false => ExitCode::FAILURE,
+            return Ok(if doctor::run(&selection, &options, output).await? {
+                ExitCode::SUCCESS
+            } else {
+                ExitCode::FAILURE
             });
         }
     }

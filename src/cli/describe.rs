@@ -19,13 +19,14 @@ pub fn age(then: Timestamp) -> String {
 
 /// Quotes a shell argument. Any client of the cluster can choose the text of a key.
 pub fn quoted(text: &str) -> String {
-    match !text.is_empty()
+    if !text.is_empty()
         && text
             .chars()
             .all(|character| character.is_ascii_alphanumeric() || "/._-".contains(character))
     {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 

@@ -184,9 +184,10 @@ async fn delete(cluster: &str, directory: &Path) -> anyhow::Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    match layout.root().is_dir() {
-        true => print_line(format_args!("its data is kept in {}", layout.root().display())),
-        false => print_line("its data is deleted"),
+    if layout.root().is_dir() {
+        print_line(format_args!("its data is kept in {}", layout.root().display()))
+    } else {
+        print_line("its data is deleted")
     }
     Ok(())
 }
@@ -207,9 +208,10 @@ async fn down(directory: &Path, exe: &Path) -> anyhow::Result<()> {
         }
     }
     let stopped = stop_directory(&directory, &Programs::from_env(exe)).await?;
-    match stopped.is_empty() {
-        true => print_line("no members are running"),
-        false => print_line(format_args!("stopped {}", stopped.join(", "))),
+    if stopped.is_empty() {
+        print_line("no members are running")
+    } else {
+        print_line(format_args!("stopped {}", stopped.join(", ")))
     }
     Ok(())
 }

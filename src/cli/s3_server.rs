@@ -160,10 +160,13 @@ impl S3Access for KnownBuckets {
         }
         match cx.s3_path() {
             S3Path::Root => Ok(()),
-            S3Path::Bucket { bucket } | S3Path::Object { bucket, .. } => match self.root.join(&**bucket).is_dir() {
-                true => Ok(()),
-                false => Err(s3_error!(NoSuchBucket, "the bucket does not exist")),
-            },
+            S3Path::Bucket { bucket } | S3Path::Object { bucket, .. } => {
+                if self.root.join(&**bucket).is_dir() {
+                    Ok(())
+                } else {
+                    Err(s3_error!(NoSuchBucket, "the bucket does not exist"))
+                }
+            }
         }
     }
 }

@@ -60,9 +60,10 @@ pub struct Row {
 impl Row {
     /// With control characters escaped.
     pub fn label(&self) -> String {
-        match self.name.is_empty() {
-            true => "(others)".to_owned(),
-            false => self.name.escape_debug().to_string(),
+        if self.name.is_empty() {
+            "(others)".to_owned()
+        } else {
+            self.name.escape_debug().to_string()
         }
     }
 

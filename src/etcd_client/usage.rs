@@ -37,9 +37,10 @@ pub struct Prefix {
 impl Prefix {
     /// Human-readable name, with control characters escaped.
     pub fn name(&self) -> String {
-        match self.prefix.is_empty() {
-            true => "(others)".to_owned(),
-            false => self.prefix.escape_debug().to_string(),
+        if self.prefix.is_empty() {
+            "(others)".to_owned()
+        } else {
+            self.prefix.escape_debug().to_string()
         }
     }
 

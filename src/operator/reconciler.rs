@@ -344,9 +344,10 @@ impl Memory {
         } else if matches!(self.space, SpaceReport::NotNeeded) {
             let endpoints: Vec<String> = runtime.observer().endpoints().values().cloned().collect();
             patience = SPACE_REPORT_WAIT;
-            self.space = match endpoints.is_empty() {
-                true => SpaceReport::Emitted,
-                false => SpaceReport::Measuring(usage::measure(runtime.observer().connections(), endpoints)),
+            self.space = if endpoints.is_empty() {
+                SpaceReport::Emitted
+            } else {
+                SpaceReport::Measuring(usage::measure(runtime.observer().connections(), endpoints))
             };
         }
         if let SpaceReport::Measuring(task) = &mut self.space

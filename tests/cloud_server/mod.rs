@@ -210,15 +210,16 @@ impl State {
                 object.len()
             )
         };
-        match azure {
-            true => format!(
+        if azure {
+            format!(
                 "<EnumerationResults><Blobs>{}</Blobs></EnumerationResults>",
                 objects.map(of_azure).collect::<String>()
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "<ListBucketResult>{}</ListBucketResult>",
                 objects.map(of_google).collect::<String>()
-            ),
+            )
         }
     }
 }

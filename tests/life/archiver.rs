@@ -65,9 +65,10 @@ impl Archiver {
             };
             recorder.receive(response, &|_| 0, now).unwrap();
         }
-        match flush {
-            true => recorder.flush().unwrap(),
-            false => recorder.tick(now, INTERVAL).unwrap(),
+        if flush {
+            recorder.flush().unwrap()
+        } else {
+            recorder.tick(now, INTERVAL).unwrap()
         }
         self.spool.extend(recorder.take_finished());
         self.upload(cloud, access);

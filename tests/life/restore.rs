@@ -107,9 +107,10 @@ pub fn replay(cloud: &Cloud, access: &Access, plan: &RestorePlan) -> Result<Rest
         }
     }
     for change in changes {
-        match change.deleted {
-            true => data.remove(&change.key),
-            false => data.insert(change.key, change.value),
+        if change.deleted {
+            data.remove(&change.key)
+        } else {
+            data.insert(change.key, change.value)
         };
     }
     Ok(Restored {

@@ -145,12 +145,15 @@ async fn respond(upstream: Upstream, quirk: Quirk, request: Request<Incoming>) -
             },
         )
     };
-    let listing = |content| match is_azure {
-        true => Ok(reply(
-            200,
-            format!("<EnumerationResults><Blobs></Blobs>{content}</EnumerationResults>"),
-        )),
-        false => Ok(reply(200, format!("<ListBucketResult>{content}</ListBucketResult>"))),
+    let listing = |content| {
+        if is_azure {
+            Ok(reply(
+                200,
+                format!("<EnumerationResults><Blobs></Blobs>{content}</EnumerationResults>"),
+            ))
+        } else {
+            Ok(reply(200, format!("<ListBucketResult>{content}</ListBucketResult>")))
+        }
     };
     match quirk {
         Quirk::NoListing if is_listing => return deny(),

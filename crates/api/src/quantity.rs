@@ -87,9 +87,10 @@ impl Duration {
                 (hours, rest) = (hours + u64::from(count.ok_or_else(bad)?) * length, following);
             }
         }
-        match rest == self.0 {
-            true => self.get(),
-            false => Duration(format!("{hours}h{rest}")).get().map_err(|_| bad()),
+        if rest == self.0 {
+            self.get()
+        } else {
+            Duration(format!("{hours}h{rest}")).get().map_err(|_| bad())
         }
     }
 

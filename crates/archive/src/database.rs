@@ -124,9 +124,10 @@ impl Snapshot {
     pub fn read(&self, until: i64, sink: &mut dyn Sink) -> Result<(), Error> {
         self.for_each(KEYS, &mut |position, record| {
             let change = Change::from_record(&position, record)?;
-            match change.revision <= until {
-                true => sink.add(change),
-                false => Ok(()),
+            if change.revision <= until {
+                sink.add(change)
+            } else {
+                Ok(())
             }
         })
     }
@@ -271,9 +272,12 @@ pub fn write_empty(path: &Path) -> Result<(), Error> {
 impl Sink for SnapshotWriter {
     fn add(&mut self, change: Change) -> Result<(), Error> {
         // Like etcd, it keeps a deletion at the compaction revision.
-        let is_compacted = |survivors: &Survivors| match change.deleted {
-            true => change.revision < survivors.revision(),
-            false => change.revision <= survivors.revision() && !survivors.contains(&change),
+        let is_compacted = |survivors: &Survivors| {
+            if change.deleted {
+                change.revision < survivors.revision()
+            } else {
+                change.revision <= survivors.revision() && !survivors.contains(&change)
+            }
         };
         if self.compaction.as_ref().is_some_and(is_compacted) {
             return Ok(());

@@ -254,9 +254,10 @@ impl Recorder {
 
     /// Ends the open segment now, unless it contains nothing new.
     pub fn flush(&mut self) -> Result<(), Error> {
-        match self.newest.is_some() || self.open.to > self.open.from || self.is_forced {
-            true => self.cut(),
-            false => Ok(()),
+        if self.newest.is_some() || self.open.to > self.open.from || self.is_forced {
+            self.cut()
+        } else {
+            Ok(())
         }
     }
 

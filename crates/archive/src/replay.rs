@@ -29,15 +29,16 @@ impl Cursor {
             sink,
         };
         let header = segment::read(file, timeline, segment, &mut slice)?;
-        *self = match segment.last <= until {
-            true => Cursor {
+        *self = if segment.last <= until {
+            Cursor {
                 revision: segment.last,
                 anchor: header.anchor_last,
-            },
-            false => Cursor {
+            }
+        } else {
+            Cursor {
                 revision: until,
                 anchor: 0,
-            },
+            }
         };
         Ok(())
     }
@@ -128,11 +129,11 @@ impl Survivors {
 impl Sink for Survivors {
     fn add(&mut self, change: Change) -> Result<(), Error> {
         if change.revision <= self.revision {
-            match change.deleted {
-                true => self.positions.remove(&digest(&change.key)),
-                false => self
-                    .positions
-                    .insert(digest(&change.key), (change.revision, change.sub)),
+            if change.deleted {
+                self.positions.remove(&digest(&change.key))
+            } else {
+                self.positions
+                    .insert(digest(&change.key), (change.revision, change.sub))
             };
         }
         Ok(())

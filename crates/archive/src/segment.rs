@@ -235,16 +235,18 @@ fn malformed(what: impl ToString) -> Error {
 
 /// Returns the header, which must match the name, and the blocks.
 pub fn open<'a>(file: &'a [u8], timeline: TimelineId, segment: &Segment) -> Result<(Header, &'a [u8]), Error> {
-    let mut rest = file
-        .strip_prefix(MAGIC)
-        .ok_or_else(|| match file.starts_with(b"QRSEG") {
-            true => malformed("it has a newer format than this version reads: upgrade quorate"),
-            false => malformed("it is not a segment"),
-        })?;
+    let mut rest = file.strip_prefix(MAGIC).ok_or_else(|| {
+        if file.starts_with(b"QRSEG") {
+            malformed("it has a newer format than this version reads: upgrade quorate")
+        } else {
+            malformed("it is not a segment")
+        }
+    })?;
     let header = Header::decode(take_frame(&mut rest)?).map_err(malformed)?;
-    match header.identity == identity(timeline, segment) {
-        true => Ok((header, rest)),
-        false => Err(malformed(format!("it was written as {:?}", header.identity))),
+    if header.identity == identity(timeline, segment) {
+        Ok((header, rest))
+    } else {
+        Err(malformed(format!("it was written as {:?}", header.identity)))
     }
 }
 
@@ -272,8 +274,9 @@ pub fn read(file: &[u8], timeline: TimelineId, segment: &Segment, sink: &mut dyn
             sink.add(change)?;
         }
     }
-    match revision == segment.last {
-        true => Ok(header),
-        false => Err(malformed(format!("it ends at revision {revision}"))),
+    if revision == segment.last {
+        Ok(header)
+    } else {
+        Err(malformed(format!("it ends at revision {revision}")))
     }
 }

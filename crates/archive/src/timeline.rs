@@ -262,9 +262,10 @@ impl Timeline {
         let mut windows: Vec<Window> = Vec::new();
         let mut end = (base.revision, base.taken);
         for segment in segments().filter(|segment| segment.kind != Kind::Late) {
-            let (first, from) = match segment.after < base.revision {
-                true => (base.revision, base.taken.clamp(segment.from, segment.to)),
-                false => (segment.after, segment.from),
+            let (first, from) = if segment.after < base.revision {
+                (base.revision, base.taken.clamp(segment.from, segment.to))
+            } else {
+                (segment.after, segment.from)
             };
             match windows.last_mut().filter(|last| first <= last.last) {
                 Some(last) => (last.last, last.to) = (last.last.max(segment.last), last.to.max(segment.to)),

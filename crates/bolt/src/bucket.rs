@@ -342,9 +342,10 @@ mod tests {
 
         for put in [true, false] {
             let mut tx = db.write().unwrap();
-            match put {
-                true => tx.put(b"outer", b"big", b"x").unwrap(),
-                false => tx.delete(b"outer", b"big").unwrap(),
+            if put {
+                tx.put(b"outer", b"big", b"x").unwrap()
+            } else {
+                tx.delete(b"outer", b"big").unwrap()
             }
             assert!(matches!(tx.commit(), Err(Error::IsBucket { .. })));
             assert_eq!(db.check(), [], "the commit must be rolled back");

@@ -102,9 +102,10 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
     }
 
     fn allocate(&mut self, pages: u64) -> Extent {
-        let found = match self.lowest {
-            true => self.writer.freelist.allocate_below(pages, u64::MAX),
-            false => self.writer.freelist.allocate(pages),
+        let found = if self.lowest {
+            self.writer.freelist.allocate_below(pages, u64::MAX)
+        } else {
+            self.writer.freelist.allocate(pages)
         };
         let extent = found.unwrap_or_else(|| {
             let start = self.high_water;
@@ -327,13 +328,14 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
     }
 
     fn write_error(&self, verb: &'static str, bytes: u64, error: io::Error) -> Error {
-        match is_full(&error) {
-            true => Error::NoSpace {
+        if is_full(&error) {
+            Error::NoSpace {
                 verb,
                 path: self.shared.path.clone(),
                 bytes,
-            },
-            false => self.shared.io(verb)(error),
+            }
+        } else {
+            self.shared.io(verb)(error)
         }
     }
 }

@@ -336,9 +336,12 @@ fn newest_meta<F: File>(file: &F, path: &Path, page_size: usize) -> Result<Meta,
             for shift in 9..=16 {
                 second = match second {
                     Ok(meta) => Ok(meta),
-                    Err(_) => read(1 << shift)?.and_then(|meta| match meta.page_size == 1 << shift {
-                        true => Ok(meta),
-                        false => Err(format!("page size {} at byte {}", meta.page_size, 1 << shift)),
+                    Err(_) => read(1 << shift)?.and_then(|meta| {
+                        if meta.page_size == 1 << shift {
+                            Ok(meta)
+                        } else {
+                            Err(format!("page size {} at byte {}", meta.page_size, 1 << shift))
+                        }
                     }),
                 };
             }

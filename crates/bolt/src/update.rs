@@ -136,22 +136,22 @@ impl<D: Disk> CommitBuilder<'_, D> {
         let mut rest = changes;
         let (mut changed, mut any_shrunk) = (false, false);
         for index in 0..page.count() {
-            let count = match index + 1 < page.count() {
-                true => rest.partition_point(|change| change.key[..] < *page.key(index + 1)),
-                false => rest.len(),
+            let count = if index + 1 < page.count() {
+                rest.partition_point(|change| change.key[..] < *page.key(index + 1))
+            } else {
+                rest.len()
             };
             let (own, later) = rest.split_at(count);
             rest = later;
-            let edited = match own.is_empty() {
-                true => None,
-                false => {
-                    let child = self.page(page.child(index))?;
-                    let edited = self.edit(&child, own, fill, depth + 1)?;
-                    if edited.is_some() {
-                        self.free(&child);
-                    }
-                    edited
+            let edited = if own.is_empty() {
+                None
+            } else {
+                let child = self.page(page.child(index))?;
+                let edited = self.edit(&child, own, fill, depth + 1)?;
+                if edited.is_some() {
+                    self.free(&child);
                 }
+                edited
             };
             match edited {
                 None => slots.push(Slot::Clean(branch_item(page, index))),
@@ -182,10 +182,13 @@ impl<D: Disk> CommitBuilder<'_, D> {
             }
             match merged.pop() {
                 None => merged.push(slot),
-                Some(previous) => match self.too_small(&previous) || self.too_small(&slot) {
-                    false => merged.extend([previous, slot]),
-                    true => merged.extend(self.join(previous, slot)?),
-                },
+                Some(previous) => {
+                    if self.too_small(&previous) || self.too_small(&slot) {
+                        merged.extend(self.join(previous, slot)?)
+                    } else {
+                        merged.extend([previous, slot])
+                    }
+                }
             }
         }
         let mut items = Vec::with_capacity(merged.len());

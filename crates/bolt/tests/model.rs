@@ -55,9 +55,10 @@ fn run(seed: u64, commits: usize, page_size: usize) {
         }
         let tx = db.read().unwrap();
         compare(&tx, &model, &mut random, &context);
-        match random.chance(20) {
-            true => readers.push((tx, model.clone())),
-            false => drop(tx),
+        if random.chance(20) {
+            readers.push((tx, model.clone()))
+        } else {
+            drop(tx)
         }
         for (tx, then) in &readers {
             assert_eq!(&contents(tx), then, "{context}: an old snapshot changed");

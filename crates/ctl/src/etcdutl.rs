@@ -166,9 +166,10 @@ fn restore(call: &Invocation) -> Result<(), Exit> {
     }
     let some = |text: String| (!text.is_empty()).then(|| PathBuf::from(text));
     let name = call.text("name");
-    let restore = match call.bool("move-verified") {
-        true => snapshot::restore_verified,
-        false => snapshot::restore,
+    let restore = if call.bool("move-verified") {
+        snapshot::restore_verified
+    } else {
+        snapshot::restore
     };
     let restored = restore(&RestoreConfig {
         snapshot: path(call, 0),
@@ -225,9 +226,10 @@ fn salvage(call: &Invocation) -> Result<(), Exit> {
         output: path(call, 0),
     };
     let report = salvage::salvage(&config)?;
-    write_out(match is_json {
-        true => serde_json::to_string(&report)? + "\n",
-        false => report.to_string(),
+    write_out(if is_json {
+        serde_json::to_string(&report)? + "\n"
+    } else {
+        report.to_string()
     });
     if report.complete || call.bool("allow-partial") {
         return Ok(());

@@ -538,9 +538,10 @@ impl MemoryFile {
     /// The state of the disk, if this file is still open.
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state.lock();
-        match state.powered && state.handles.contains_key(&self.handle) {
-            true => Ok(state),
-            false => Err(power_is_off()),
+        if state.powered && state.handles.contains_key(&self.handle) {
+            Ok(state)
+        } else {
+            Err(power_is_off())
         }
     }
 

@@ -76,9 +76,10 @@ pub fn key(key: &[u8]) -> String {
 fn escape(text: &str, allowed: &[char]) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
-        match character.is_control() && !allowed.contains(&character) {
-            true => escaped.extend(character.escape_default()),
-            false => escaped.push(character),
+        if character.is_control() && !allowed.contains(&character) {
+            escaped.extend(character.escape_default())
+        } else {
+            escaped.push(character)
         }
     }
     escaped

@@ -68,9 +68,10 @@ impl Writer {
 
 impl Sink for Writer {
     fn add(&mut self, change: Change) -> Result<(), Error> {
-        match !change.is_bump() && self.filter.matches(&change.key) {
-            true => self.frame(CHANGE, &change.encode_to_vec()),
-            false => Ok(()),
+        if !change.is_bump() && self.filter.matches(&change.key) {
+            self.frame(CHANGE, &change.encode_to_vec())
+        } else {
+            Ok(())
         }
     }
 }
@@ -105,9 +106,10 @@ fn read_frame(from: &mut impl Read) -> Result<(u8, Bytes), Error> {
     from.read_exact(&mut header)?;
     let (kind, length) = parse_header(header);
     let mut content = Vec::with_capacity(length.min(1 << 20));
-    match from.take(length as u64).read_to_end(&mut content)? == length {
-        true => Ok((kind, content.into())),
-        false => Err(malformed("it is truncated")),
+    if from.take(length as u64).read_to_end(&mut content)? == length {
+        Ok((kind, content.into()))
+    } else {
+        Err(malformed("it is truncated"))
     }
 }
 

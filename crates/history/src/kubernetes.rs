@@ -114,9 +114,10 @@ impl<'a> ObjectKey<'a> {
             path = OPENSHIFT_ROOTS.iter().find_map(|root| path.strip_prefix(root))?;
         }
         let (first, rest) = path.split_once('/')?;
-        let length = match first == "services" || first == "oauth" || first.contains('.') {
-            true => first.len() + 1 + rest.find('/')?,
-            false => first.len(),
+        let length = if first == "services" || first == "oauth" || first.contains('.') {
+            first.len() + 1 + rest.find('/')?
+        } else {
+            first.len()
         };
         let (resource, rest) = (&path[..length], &path[length + 1..]);
         let (namespace, name) = rest

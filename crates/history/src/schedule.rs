@@ -165,9 +165,12 @@ pub fn stages(writes: &[Write]) -> Vec<Stage> {
         (stage, Some(rank), index)
     };
     // The position after which an object may be referred to.
-    let usable = |owner: &usize| match writes[*owner].owners.is_empty() {
-        true => position(*owner),
-        false => (position(*owner).0 + 1, None, 0),
+    let usable = |owner: &usize| {
+        if writes[*owner].owners.is_empty() {
+            position(*owner)
+        } else {
+            (position(*owner).0 + 1, None, 0)
+        }
     };
     let mut placed = Vec::new();
     for (index, write) in writes.iter().enumerate() {

@@ -402,9 +402,10 @@ fn prune(policy: &Policy, runs: &[&Run], now: Timestamp) -> Vec<String> {
         let young = retention
             .max_age
             .is_none_or(|age| now.since(run.completed.unwrap_or(run.scheduled)) <= age);
-        match protected.contains(run) || newer < retention.min_keep || (newer < retention.keep_last && young) {
-            true => oldest_kept = Some(run.scheduled),
-            false => gone.push(run),
+        if protected.contains(run) || newer < retention.min_keep || (newer < retention.keep_last && young) {
+            oldest_kept = Some(run.scheduled)
+        } else {
+            gone.push(run)
         }
         newer += u32::from(run.phase == Phase::Completed && !run.is_disputed());
     }

@@ -312,9 +312,10 @@ fn upgrading(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
         planned => planned.is_some_and(is_upgrade),
     };
     let unfinished = !view.spec.paused && rollout::outdated_members(view).next().is_some();
-    match rolling || unfinished || view.update.hold.is_some() {
-        true => Draft::planned(kind, true, planned, ConditionReason::Outdated),
-        false => Draft::new(kind, false, ConditionReason::UpToDate, ""),
+    if rolling || unfinished || view.update.hold.is_some() {
+        Draft::planned(kind, true, planned, ConditionReason::Outdated)
+    } else {
+        Draft::new(kind, false, ConditionReason::UpToDate, "")
     }
 }
 
@@ -527,9 +528,10 @@ fn spread(view: &ClusterView<'_>) -> Option<Draft> {
         return None;
     }
     let critical = placement::critical_nodes(view);
-    Some(match critical.is_empty() {
-        true => Draft::new(ConditionType::Spread, true, ConditionReason::NodesIndependent, ""),
-        false => Draft::new(
+    Some(if critical.is_empty() {
+        Draft::new(ConditionType::Spread, true, ConditionReason::NodesIndependent, "")
+    } else {
+        Draft::new(
             ConditionType::Spread,
             false,
             ConditionReason::NodeHoldsQuorum,
@@ -537,7 +539,7 @@ fn spread(view: &ClusterView<'_>) -> Option<Draft> {
                 "the loss of one node would break the quorum: {}; a member moves once another node has room for it",
                 critical.join("; ")
             ),
-        ),
+        )
     })
 }
 

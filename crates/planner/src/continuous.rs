@@ -202,9 +202,12 @@ pub fn neighbours(windows: &[Window], target: Target) -> [Option<&Window>; 3] {
 /// Why no window contains the target, with the nearest targets that work.
 pub fn refusal(windows: &[Window], target: Target) -> String {
     let [before, untimed, after] = neighbours(windows, target);
-    let point = |window: &Window, revision: i64, time: Timestamp| match window.is_timed {
-        true => format!("{} (revision {revision})", time.exact()),
-        false => format!("revision {revision}"),
+    let point = |window: &Window, revision: i64, time: Timestamp| {
+        if window.is_timed {
+            format!("{} (revision {revision})", time.exact())
+        } else {
+            format!("revision {revision}")
+        }
     };
     let mut nearest: Vec<String> = before
         .map(|window| point(window, window.last, window.to))
@@ -221,12 +224,13 @@ pub fn refusal(windows: &[Window], target: Target) -> String {
         (None, _, None) => "it is later than the last restorable point".to_owned(),
         (None, ..) => "it is in a gap of the backups".to_owned(),
     };
-    match nearest.is_empty() {
-        true => format!("{target} cannot be restored: {why}"),
-        false => format!(
+    if nearest.is_empty() {
+        format!("{target} cannot be restored: {why}")
+    } else {
+        format!(
             "{target} cannot be restored: {why}. Nearest targets: {}",
             nearest.join(" and ")
-        ),
+        )
     }
 }
 

@@ -65,12 +65,13 @@ fn unreachable(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let reason = Reason::ExternalUnreachable { details };
     // An election or a short outage needs nobody.
     let lost_for = journal.quorum_lost_since.map(|since| view.now.since(since));
-    Some(match lost_for.is_some_and(|time| time < view.spec.repair.after) {
-        true => Next::Wait {
+    Some(if lost_for.is_some_and(|time| time < view.spec.repair.after) {
+        Next::Wait {
             reason,
             requeue_after: REQUEUE,
-        },
-        false => Next::Blocked { reason },
+        }
+    } else {
+        Next::Blocked { reason }
     })
 }
 
@@ -82,11 +83,12 @@ fn unhealthy(view: &ClusterView<'_>) -> Option<Next> {
         member: member.name.clone(),
         detail: member.health.message.clone(),
     };
-    Some(match member.health_for(view.now) < view.spec.repair.after {
-        true => Next::Wait {
+    Some(if member.health_for(view.now) < view.spec.repair.after {
+        Next::Wait {
             reason,
             requeue_after: REQUEUE,
-        },
-        false => Next::Blocked { reason },
+        }
+    } else {
+        Next::Blocked { reason }
     })
 }

@@ -46,9 +46,10 @@ pub struct ExpectedStep {
 impl ExpectedStep {
     /// Human-readable description of the step, with its duration if that matters.
     pub fn text(&self) -> String {
-        match self.duration < Duration::from_secs(5) {
-            true => self.step.to_string(),
-            false => format!("{} ({})", self.step, estimate::about(self.duration)),
+        if self.duration < Duration::from_secs(5) {
+            self.step.to_string()
+        } else {
+            format!("{} ({})", self.step, estimate::about(self.duration))
         }
     }
 }

@@ -293,9 +293,12 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::SelectedProgram, jo
     if view.spec.is_external() {
         return external::decide(view, journal);
     }
-    let rollout = |journal: &Journal| match selection.allows_rollout() {
-        true => rollout::decide(view, journal),
-        false => None,
+    let rollout = |journal: &Journal| {
+        if selection.allows_rollout() {
+            rollout::decide(view, journal)
+        } else {
+            None
+        }
     };
     None.or_else(|| processes::paused(view))
         .or_else(|| processes::delete(view, journal))

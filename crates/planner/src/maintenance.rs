@@ -108,9 +108,10 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let reason = Reason::NoSpace;
     let revision = reports(view).map(|(_, a)| a.revision).max().unwrap_or(0);
     let is_recent = |(compacted, at): &(i64, Timestamp)| {
-        let throttle = match revision > *compacted {
-            true => NOSPACE_DELETED_THROTTLE,
-            false => NOSPACE_THROTTLE,
+        let throttle = if revision > *compacted {
+            NOSPACE_DELETED_THROTTLE
+        } else {
+            NOSPACE_THROTTLE
         };
         view.now.since(*at) < throttle
     };
@@ -212,12 +213,13 @@ fn compact(view: &ClusterView<'_>, revision: i64, reason: Reason) -> Next {
         .next_since
         .as_ref()
         .filter(|(key, _)| key == wait.name());
-    match since.is_some_and(|(_, since)| view.now.since(*since) >= limit) {
-        true => take(revision, reason),
-        false => Next::Wait {
+    if since.is_some_and(|(_, since)| view.now.since(*since) >= limit) {
+        take(revision, reason)
+    } else {
+        Next::Wait {
             reason: wait,
             requeue_after: Duration::from_secs(5),
-        },
+        }
     }
 }
 
@@ -290,9 +292,10 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     };
     let newest = journal.defragmented.iter().map(|d| d.at).max();
     // The pause limits the impact of members that block, and a user is waiting for the result.
-    let settle = match requested(member) && !blocks_while_defragmented(view, member) {
-        true => Duration::ZERO,
-        false => rule.settle,
+    let settle = if requested(member) && !blocks_while_defragmented(view, member) {
+        Duration::ZERO
+    } else {
+        rule.settle
     };
     if let Some(pause) = newest
         .map(|at| settle.saturating_sub(view.now.since(at)))

@@ -64,9 +64,10 @@ pub(super) fn active<'a>(view: &'a ClusterView<'_>) -> Option<&'a Migration> {
 /// A deleted cluster leaves before its processes are stopped.
 fn goal(view: &ClusterView<'_>) -> Option<Goal> {
     let migration = active(view)?;
-    Some(match view.spec.deleting.is_some() || is_canceled_too_late(view) {
-        true => Goal::Leave,
-        false => migration.goal,
+    Some(if view.spec.deleting.is_some() || is_canceled_too_late(view) {
+        Goal::Leave
+    } else {
+        migration.goal
     })
 }
 
@@ -153,10 +154,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return None;
     }
     let problems = setbacks::problem(journal).map_or_else(|| checks::problems(view), |problem| vec![problem]);
-    match problems.is_empty() {
-        true => None,
-        false => blocked(problems),
-    }
+    if problems.is_empty() { None } else { blocked(problems) }
 }
 
 /// Records what an adoption is about to do.
@@ -197,9 +195,10 @@ pub(super) fn point_service(view: &ClusterView<'_>, journal: &Journal) -> Option
         Some(Goal::Leave) => false,
         Some(Goal::Join | Goal::Replace) => return None,
     };
-    let (wrong, reason) = match to_new_members {
-        true => (Route::OldMembers, Reason::Adopting),
-        false => (Route::NewMembers, Reason::HandingOver),
+    let (wrong, reason) = if to_new_members {
+        (Route::OldMembers, Reason::Adopting)
+    } else {
+        (Route::NewMembers, Reason::HandingOver)
     };
     let service = view.state.services.iter().find(|service| service.route == wrong)?;
     let step = Step::PointService {
@@ -237,9 +236,10 @@ pub(super) fn wait_for_quorum(view: &ClusterView<'_>) -> Option<Next> {
     if goal == Goal::Replace && !external.iter().any(responds) {
         return None;
     }
-    let stay = match view.spec.adopts() {
-        true => "set bootstrap.adopt.goal to Replace",
-        false => "annotate the cluster with quorate.dev/handover=Cancel",
+    let stay = if view.spec.adopts() {
+        "set bootstrap.adopt.goal to Replace"
+    } else {
+        "annotate the cluster with quorate.dev/handover=Cancel"
     };
     let problem = format!(
         "{reason}. Bring the missing members back if you can. To continue with the operator's members alone, stop all others and \
@@ -407,9 +407,10 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<Migrat
     let mut learners = view.learners().filter_map(|listed| view.member_for(listed));
     let has_learner = learners.any(|learner| safety::reason_not_caught_up(view, learner).is_none());
     let adopts = view.spec.adopts();
-    let leave = match adopts {
-        true => "to undo the adoption, set bootstrap.adopt.goal to Leave",
-        false => "kubectl quorate handover shows the next step",
+    let leave = if adopts {
+        "to undo the adoption, set bootstrap.adopt.goal to Leave"
+    } else {
+        "kubectl quorate handover shows the next step"
     };
     let (stage, message) = match goal {
         Goal::Leave if own.is_empty() => (

@@ -406,9 +406,10 @@ impl World {
             name,
             scheduled,
         } = request;
-        let phase = match self.no_backups {
-            true => backup::Phase::Failed,
-            false => backup::Phase::Completed,
+        let phase = if self.no_backups {
+            backup::Phase::Failed
+        } else {
+            backup::Phase::Completed
         };
         self.log(format!("backup {name} {phase:?}"));
         self.backups.push(backup::Run {

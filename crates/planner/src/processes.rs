@@ -37,12 +37,13 @@ pub(super) fn delete(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
             }
             let no_destination = !view.spec.backups.iter().any(|policy| policy.verifies);
             let reason = Reason::FinalBackup { no_destination };
-            return Some(match no_destination {
-                true => Next::Blocked { reason },
-                false => Next::Wait {
+            return Some(if no_destination {
+                Next::Blocked { reason }
+            } else {
+                Next::Wait {
                     reason,
                     requeue_after: Duration::from_secs(5),
-                },
+                }
             });
         }
     }
@@ -110,9 +111,10 @@ pub(super) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let (now, held_back): (Vec<_>, Vec<_>) =
         startable(view).partition(|(step, _)| failure_backoff(step, journal, view.now).is_none());
     // With quorum, a member that cannot start (for example because its port is in use) does not delay the others.
-    let (step, member) = match view.quorate {
-        true => now.into_iter().next()?,
-        false => now.into_iter().chain(held_back).next()?,
+    let (step, member) = if view.quorate {
+        now.into_iter().next()?
+    } else {
+        now.into_iter().chain(held_back).next()?
     };
     let reason = down_reason(member);
     Some(Next::Take { step, reason })

@@ -111,9 +111,10 @@ fn obstacle(view: &ClusterView<'_>, current: &Program, desired: &Program, data: 
     if raises || lowers {
         return Some(Pending::Unfinished);
     }
-    Some(match next(to) == Some(data) && to >= OLDEST_TARGET {
-        true => Pending::Downgrade(to),
-        false => Pending::TooFar { from: data, to },
+    Some(if next(to) == Some(data) && to >= OLDEST_TARGET {
+        Pending::Downgrade(to)
+    } else {
+        Pending::TooFar { from: data, to }
     })
 }
 

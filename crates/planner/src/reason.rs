@@ -26,11 +26,12 @@ impl fmt::Display for UseVolumes<'_> {
              {{pvc: {{claimName: {first}, subPath: data/member/snap/db}}}}, skipHashCheck: true}}}}",
             self.0.names.join(", ")
         )?;
-        match self.0.is_first_newest {
-            true => write!(f, ". {first} has the newest data"),
-            false => f.write_str(
+        if self.0.is_first_newest {
+            write!(f, ". {first} has the newest data")
+        } else {
+            f.write_str(
                 ". It is unknown which has the newest data: compare their revisions with etcdutl snapshot status",
-            ),
+            )
         }
     }
 }
@@ -840,10 +841,11 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
                 percent,
                 external,
             } => {
-                let quota = match external {
-                    true => "--quota-backend-bytes of the members",
-                    false => "options.quotaBackendBytes (and storage.size)",
-                };
+                let quota = if external {
+"--quota-backend-bytes of the members"
+} else {
+"options.quotaBackendBytes (and storage.size)"
+};
                 write!(
                     f,
                     "alarm NOSPACE persists: {member} uses {percent}% of its quota after compaction and defragmentation; \

@@ -140,11 +140,12 @@ pub(super) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
     } else {
         all.push(Ensure::NoDisruptionBudget);
     }
-    all.push(match spec.network_policy {
-        true => Ensure::NetworkPolicy {
+    all.push(if spec.network_policy {
+        Ensure::NetworkPolicy {
             external_peers: spec.has_external_members(&state.journal),
-        },
-        false => Ensure::NoNetworkPolicy,
+        }
+    } else {
+        Ensure::NoNetworkPolicy
     });
     all
 }
@@ -185,9 +186,12 @@ fn tls(spec: &ClusterSpec, state: &ClusterState) -> Tls {
 
 /// Commas separate the values of a flag, and Kubernetes expands `$(NAME)` in arguments.
 fn percent_encoded(text: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"/._-".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"/._-".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     text.bytes().map(encode).collect()
 }

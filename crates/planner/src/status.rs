@@ -320,9 +320,10 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
             },
             leader: Some(listed.id) == view.leader,
             health: HealthStatus::Unknown,
-            message: match view.spec.is_external() {
-                true => "no response".into(),
-                false => "no volume".into(),
+            message: if view.spec.is_external() {
+                "no response".into()
+            } else {
+                "no volume".into()
             },
             health_since: view.now,
             observed_at: view.now,

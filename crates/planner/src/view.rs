@@ -150,9 +150,10 @@ impl<'a> ClusterView<'a> {
 
     /// The number of voters that should exist. An external cluster has as many as its owner runs.
     pub fn desired_voters(&self) -> usize {
-        match self.spec.is_external() {
-            true => self.voters().count().max(1),
-            false => migration::desired_voters(self).unwrap_or(self.spec.replicas as usize),
+        if self.spec.is_external() {
+            self.voters().count().max(1)
+        } else {
+            migration::desired_voters(self).unwrap_or(self.spec.replicas as usize)
         }
     }
 

@@ -133,9 +133,10 @@ impl<S: Storage> RawNode<S> {
         let applies_unstable = self.applies_unstable();
         let raft = &mut self.raft;
         let committed_entries = raft.log.next_committed_entries(applies_unstable)?;
-        let last = match raft.log.has_unstable_entries() {
-            true => Some(raft.log.last_entry_id()?),
-            false => None,
+        let last = if raft.log.has_unstable_entries() {
+            Some(raft.log.last_entry_id()?)
+        } else {
+            None
         };
         let (soft_state, hard_state) = (raft.soft_state(), raft.hard_state());
         let previous = &self.previous_hard_state;

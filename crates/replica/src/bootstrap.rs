@@ -259,9 +259,10 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     if must_be_member && cluster.members().next().is_some() && cluster.member(me).is_none() && !cluster.is_removed(me) {
         return Err(OpenError::ForeignDatabase { path, member: me });
     }
-    let forced_out = match config.force_new_cluster {
-        true => Some(other_members(&state, &contents.entries, me)?),
-        false => None,
+    let forced_out = if config.force_new_cluster {
+        Some(other_members(&state, &contents.entries, me)?)
+    } else {
+        None
     };
     let incarnation = incarnation(disk, config, !is_restored(&newest, applied, &contents.entries))?;
     snapshotter.remove_leftovers(snapshot + 1)?;

@@ -305,9 +305,10 @@ impl<D: Disk> Replica<D> {
             self.binding_term = self.binding_term.max(message.term);
         }
         self.record_response(&message, now);
-        match self.ignores_entries(&message) {
-            true => Ok(()),
-            false => self.step_raft(message),
+        if self.ignores_entries(&message) {
+            Ok(())
+        } else {
+            self.step_raft(message)
         }
     }
 

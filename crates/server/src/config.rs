@@ -300,9 +300,10 @@ impl Config {
 
     /// `None` if log rotation is disabled.
     pub fn log_rotation(&self) -> Result<Option<Rotation>, String> {
-        match self.enable_log_rotation {
-            true => Rotation::parse(&self.log_outputs, &self.log_rotation_config_json).map(Some),
-            false => Ok(None),
+        if self.enable_log_rotation {
+            Rotation::parse(&self.log_outputs, &self.log_rotation_config_json).map(Some)
+        } else {
+            Ok(None)
         }
     }
 

@@ -71,9 +71,10 @@ pub enum Accepts {
 
 impl Accepts {
     fn new(url: &Url) -> Accepts {
-        match url.scheme.is_secure() {
-            true => Accepts::Tls,
-            false => Accepts::Plaintext,
+        if url.scheme.is_secure() {
+            Accepts::Tls
+        } else {
+            Accepts::Plaintext
         }
     }
 }

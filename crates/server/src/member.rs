@@ -139,9 +139,10 @@ impl Member {
     /// # Errors
     /// `etcdserver: mvcc: database space exceeded`: pass it through [`Member::raise_if_no_space`].
     pub fn check_quota(&self, cost_bytes: u64) -> Result<(), Error> {
-        match Quota::from_config(self.config.quota_backend_bytes).fits(self.kv.size(), cost_bytes) {
-            true => Ok(()),
-            false => Err(Error::Refused(Refusal::NoSpace)),
+        if Quota::from_config(self.config.quota_backend_bytes).fits(self.kv.size(), cost_bytes) {
+            Ok(())
+        } else {
+            Err(Error::Refused(Refusal::NoSpace))
         }
     }
 

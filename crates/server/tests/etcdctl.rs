@@ -493,9 +493,10 @@ impl Program {
         drop(input);
         let output = child.wait_with_output().unwrap();
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        let stdout = match line.ends_with("protobuf") && output.status.success() {
-            true => text(without_header(&output.stdout)),
-            false => text(output.stdout),
+        let stdout = if line.ends_with("protobuf") && output.status.success() {
+            text(without_header(&output.stdout))
+        } else {
+            text(output.stdout)
         };
         if let Some(rest) = stdout.strip_prefix("lease ")
             && line == "lease grant 1000"

@@ -240,9 +240,10 @@ impl Etcd {
         let data = self.pod_data(leader);
         let mut members = data.map(|data| data.members.clone()).unwrap_or_default();
         change(&mut members)?;
-        match self.append(cluster, EntryKind::Config(members)) {
-            true => Ok(()),
-            false => Err("etcdserver: request timed out"),
+        if self.append(cluster, EntryKind::Config(members)) {
+            Ok(())
+        } else {
+            Err("etcdserver: request timed out")
         }
     }
 

@@ -65,9 +65,10 @@ fn is_scanned(metadata: &Metadata<'_>) -> bool {
 
 impl Subscriber for Scanner {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        match is_scanned(metadata) {
-            true => Interest::always(),
-            false => Interest::never(),
+        if is_scanned(metadata) {
+            Interest::always()
+        } else {
+            Interest::never()
         }
     }
 

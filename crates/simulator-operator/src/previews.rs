@@ -24,9 +24,10 @@ pub async fn check(
     expected: &[&str],
 ) -> Result<(), String> {
     let found = steps(world, namespace, cluster, change).await?;
-    match found == expected {
-        true => Ok(()),
-        false => Err(format!("the plan is: {}", found.join(" "))),
+    if found == expected {
+        Ok(())
+    } else {
+        Err(format!("the plan is: {}", found.join(" ")))
     }
 }
 

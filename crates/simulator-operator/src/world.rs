@@ -224,9 +224,10 @@ impl World {
     /// How often a watch checks for visible changes without being notified.
     pub fn watch_interval(&self, caller: Caller) -> Duration {
         let state = self.lock();
-        match state.faults.stale.is_some() || state.faults.paused.contains_key(&caller) {
-            true => Duration::from_secs(2),
-            false => Duration::from_secs(600),
+        if state.faults.stale.is_some() || state.faults.paused.contains_key(&caller) {
+            Duration::from_secs(2)
+        } else {
+            Duration::from_secs(600)
         }
     }
 

@@ -209,10 +209,13 @@ impl Membership {
                     Change::Add(context.member)
                 }))
             }
-            ConfChangeType::ConfChangeRemoveNode => match self.members.contains_key(&node_id) {
-                true => Ok(Ok(Change::Remove(node_id))),
-                false => Ok(Err(Error::MemberNotFound)),
-            },
+            ConfChangeType::ConfChangeRemoveNode => {
+                if self.members.contains_key(&node_id) {
+                    Ok(Ok(Change::Remove(node_id)))
+                } else {
+                    Ok(Err(Error::MemberNotFound))
+                }
+            }
             ConfChangeType::ConfChangeUpdateNode => {
                 if !self.members.contains_key(&node_id) {
                     return Ok(Err(Error::MemberNotFound));

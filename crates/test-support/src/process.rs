@@ -27,9 +27,10 @@ pub fn try_run(command: &mut Command, stdin: &str) -> Result<String, String> {
         .expect("writes the input");
     let output = command.stdin(input).output();
     let output = output.unwrap_or_else(|error| panic!("cannot run {command:?}: {error}"));
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(output_text(&output)),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(output_text(&output))
     }
 }
 

@@ -107,9 +107,10 @@ impl Roots {
         let anchor = path.anchor();
         let is_anchor = |(_, candidate): &(_, &TrustAnchor<'_>)| *candidate == anchor;
         let mut roots = self.certificates.iter().zip(&self.anchors).filter(is_anchor);
-        match roots.any(|(root, _)| is_valid_issuer(root, below, usage, now)) {
-            true => Ok(()),
-            false => Err(webpki::Error::EndEntityUsedAsCa),
+        if roots.any(|(root, _)| is_valid_issuer(root, below, usage, now)) {
+            Ok(())
+        } else {
+            Err(webpki::Error::EndEntityUsedAsCa)
         }
     }
 

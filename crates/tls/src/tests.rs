@@ -16,9 +16,10 @@ fn testdata() -> BTreeMap<&'static str, String> {
     let (mut name, mut is_pem) = ("", false);
     for line in include_str!("../testdata/certificates.pem").lines() {
         is_pem |= line.starts_with("-----BEGIN");
-        match is_pem {
-            true => texts.entry(name).or_default().push_str(&format!("{line}\n")),
-            false => name = line,
+        if is_pem {
+            texts.entry(name).or_default().push_str(&format!("{line}\n"))
+        } else {
+            name = line
         }
         is_pem &= !line.starts_with("-----END");
     }

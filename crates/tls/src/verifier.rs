@@ -35,9 +35,10 @@ impl AllowedNames {
                 .host_names
                 .iter()
                 .any(|name| ServerName::try_from(name.as_str()).is_ok_and(|name| check_host_name(leaf, &name).is_ok()));
-        match is_allowed {
-            true => Ok(()),
-            false => Err(Error::InvalidCertificate(CertificateError::NotValidForName)),
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(Error::InvalidCertificate(CertificateError::NotValidForName))
         }
     }
 }
@@ -180,8 +181,9 @@ fn verify_tls12_signature(
     let is_valid = algorithms
         .iter()
         .any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok());
-    match is_valid {
-        true => Ok(HandshakeSignatureValid::assertion()),
-        false => Err(Error::InvalidCertificate(CertificateError::BadSignature)),
+    if is_valid {
+        Ok(HandshakeSignatureValid::assertion())
+    } else {
+        Err(Error::InvalidCertificate(CertificateError::BadSignature))
     }
 }

@@ -90,17 +90,20 @@ impl Error {
     /// For calls that use space and can be repeated. A sync is none of them: after a failed one, data may be lost.
     pub(crate) fn allocating(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
         let path = path.to_owned();
-        move |source| match is_full(&source) {
-            true => Error::NoSpace {
-                operation,
-                path,
-                source,
-            },
-            false => Error::Io {
-                operation,
-                path,
-                source,
-            },
+        move |source| {
+            if is_full(&source) {
+                Error::NoSpace {
+                    operation,
+                    path,
+                    source,
+                }
+            } else {
+                Error::Io {
+                    operation,
+                    path,
+                    source,
+                }
+            }
         }
     }
 

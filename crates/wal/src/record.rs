@@ -210,12 +210,13 @@ impl<'a, F: File> Decoder<'a, F> {
             if padding != padding_byte(body) {
                 // In the last segment, an incomplete length field marks a write that was cut short. Anywhere else it is
                 // corrupt.
-                return Err(match self.is_last() && self.is_zero_from(start + FRAME_HEADER)? {
-                    true => Error::Torn {
+                return Err(if self.is_last() && self.is_zero_from(start + FRAME_HEADER)? {
+                    Error::Torn {
                         path: self.path().clone(),
                         offset: start,
-                    },
-                    false => self.corrupt(start, "invalid length field"),
+                    }
+                } else {
+                    self.corrupt(start, "invalid length field")
                 });
             }
             let size = body.next_multiple_of(8);
@@ -267,12 +268,13 @@ impl<'a, F: File> Decoder<'a, F> {
                 && (has_unwritten_sector(&frame, start + FRAME_HEADER)
                     || self.is_zero_from(end - MIN_MISSING.min(body))?)
                 && !self.is_length_corrupt(start, body)?;
-            return Err(match torn {
-                true => Error::Torn {
+            return Err(if torn {
+                Error::Torn {
                     path: self.path().clone(),
                     offset: start,
-                },
-                false => self.corrupt(start, problem),
+                }
+            } else {
+                self.corrupt(start, problem)
             });
         }
     }
@@ -285,12 +287,13 @@ impl<'a, F: File> Decoder<'a, F> {
             return Ok(None);
         }
         if self.len - start < FRAME_HEADER {
-            return Err(match self.is_last() {
-                true => Error::Torn {
+            return Err(if self.is_last() {
+                Error::Torn {
                     path: self.path().clone(),
                     offset: start,
-                },
-                false => self.corrupt(start, "incomplete length field"),
+                }
+            } else {
+                self.corrupt(start, "incomplete length field")
             });
         }
         let head = self.bytes(start, FRAME_HEADER as usize)?.get_u64_le();

@@ -80,13 +80,14 @@ pub async fn wait_stage(cluster: &Cluster, stage: &str, voters: usize) -> anyhow
         let status = &object["status"];
         let found = status["migration"]["stage"].as_str();
         let healthy = healthy_voters(status);
-        match found == Some(stage) && healthy.len() == voters && status["phase"] == "Running" {
-            true => Ok(()),
-            false => bail!(
+        if found == Some(stage) && healthy.len() == voters && status["phase"] == "Running" {
+            Ok(())
+        } else {
+            bail!(
                 "{found:?}, {healthy:?}: {}; {}",
                 status["migration"]["message"],
                 status["plan"]
-            ),
+            )
         }
     };
     cluster.k8s.wait_until(TIMEOUT, &description, check).await
@@ -270,9 +271,10 @@ impl Handover<'_> {
         start(started).await?;
         let is_voter = || async {
             let object = self.cluster.object().await?;
-            match healthy_voters(&object["status"]).contains(&member) {
-                true => Ok(()),
-                false => bail!("{}; {}", object["status"]["members"], object["status"]["plan"]),
+            if healthy_voters(&object["status"]).contains(&member) {
+                Ok(())
+            } else {
+                bail!("{}; {}", object["status"]["members"], object["status"]["plan"])
             }
         };
         let description = format!("{member} is a voter");

@@ -230,9 +230,10 @@ pub async fn restore(k8s: &Kubernetes, cause: Cause) -> anyhow::Result<String> {
         bail!("revision {next} after the restore, {old_revision} before");
     }
     k8s.wait_until(TIMEOUT, "the informer receives it", || async {
-        match server.list_with_informer(&informer).await?.contains_key("after") {
-            true => Ok(()),
-            false => bail!("it is missing"),
+        if server.list_with_informer(&informer).await?.contains_key("after") {
+            Ok(())
+        } else {
+            bail!("it is missing")
         }
     })
     .await?;

@@ -43,9 +43,10 @@ pub async fn retention(cluster: &Cluster) -> anyhow::Result<String> {
     ];
     k8s.wait_until(Duration::from_secs(300), "the oldest backup is deleted", || async {
         let runs = scheduled_backups(k8s, namespace, "scheduled").await?;
-        match runs.iter().any(|run| run["metadata"]["name"] == first) {
-            true => bail!("{first} still exists"),
-            false => Ok(()),
+        if runs.iter().any(|run| run["metadata"]["name"] == first) {
+            bail!("{first} still exists")
+        } else {
+            Ok(())
         }
     })
     .await?;

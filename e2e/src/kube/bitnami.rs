@@ -91,9 +91,10 @@ async fn skip_first_step(shell: &Shell<'_>, cluster: &Cluster, steps: &[String; 
     let has_stopped = || async {
         let (object, pods) = (cluster.object().await?, cluster.pods().await?);
         let blocked = object["status"]["plan"]["blockedBy"].as_str().unwrap_or_default();
-        match blocked.contains("preUpgradeJob.enabled") && pods.is_empty() {
-            true => Ok(()),
-            false => bail!("{} with {} pods", object["status"]["plan"], pods.len()),
+        if blocked.contains("preUpgradeJob.enabled") && pods.is_empty() {
+            Ok(())
+        } else {
+            bail!("{} with {} pods", object["status"]["plan"], pods.len())
         }
     };
     shell

@@ -50,9 +50,10 @@ pub async fn spread_members(cluster: &Cluster) -> anyhow::Result<Vec<Pod>> {
         .wait_until(Duration::from_secs(300), "no two members share a node", || async {
             let pods = cluster.pods().await?;
             let nodes: BTreeSet<&str> = pods.iter().map(|pod| pod.node.as_str()).collect();
-            match nodes.len() == 3 && pods.len() == 3 {
-                true => Ok(()),
-                false => bail!("{pods:?}; {}", cluster.object().await?["status"]["plan"]),
+            if nodes.len() == 3 && pods.len() == 3 {
+                Ok(())
+            } else {
+                bail!("{pods:?}; {}", cluster.object().await?["status"]["plan"])
             }
         })
         .await?;
@@ -100,9 +101,10 @@ pub async fn partition(cluster: &Cluster, load: &Load, _: usize) -> anyhow::Resu
     cluster
         .k8s
         .wait_until(Duration::from_secs(180), description, || async {
-            match cluster.pods().await?.iter().any(|pod| pod.uid == victim.uid) {
-                true => bail!("{} still exists", victim.name),
-                false => Ok(()),
+            if cluster.pods().await?.iter().any(|pod| pod.uid == victim.uid) {
+                bail!("{} still exists", victim.name)
+            } else {
+                Ok(())
             }
         })
         .await?;

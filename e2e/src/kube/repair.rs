@@ -57,9 +57,10 @@ pub async fn pod_deleted(cluster: &Cluster, load: &Load, n: usize) -> anyhow::Re
     cluster
         .k8s
         .wait_until(TIMEOUT, "the pod is replaced", || async {
-            match cluster.pods().await?.iter().any(|pod| pod.uid == victim.uid) {
-                true => bail!("{} still exists", victim.name),
-                false => Ok(()),
+            if cluster.pods().await?.iter().any(|pod| pod.uid == victim.uid) {
+                bail!("{} still exists", victim.name)
+            } else {
+                Ok(())
             }
         })
         .await?;
@@ -117,9 +118,10 @@ pub async fn volume_deleted(cluster: &Cluster, load: &Load, n: usize) -> anyhow:
         .k8s
         .wait_until(Duration::from_secs(150), &description, || async {
             let pods = cluster.pods().await?;
-            match names(&pods).contains(&victim.name.as_str()) {
-                true => bail!("{pods:?}"),
-                false => Ok(()),
+            if names(&pods).contains(&victim.name.as_str()) {
+                bail!("{pods:?}")
+            } else {
+                Ok(())
             }
         })
         .await?;

@@ -29,9 +29,10 @@ async fn wait_for_keys(cluster: &Cluster, expected: &[&str]) -> anyhow::Result<(
         let mut client = cluster.access().await?.client().await?;
         let response = client.get("", Some(GetOptions::new().with_all_keys())).await?;
         let keys: Vec<&str> = response.kvs().iter().filter_map(|pair| pair.key_str().ok()).collect();
-        match keys == expected {
-            true => Ok(()),
-            false => bail!("it has {keys:?}"),
+        if keys == expected {
+            Ok(())
+        } else {
+            bail!("it has {keys:?}")
         }
     };
     let description = format!("the cluster has the keys {expected:?}");

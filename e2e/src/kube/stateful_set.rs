@@ -90,9 +90,10 @@ spec:
                 .filter_map(|pod| pod["status"]["podIP"].as_str())
                 .map(|address| format!("http://{address}:2379"))
                 .collect();
-            match addresses.len() == replicas {
-                true => Ok(addresses),
-                false => bail!("{} of {} pods run", addresses.len(), pods.len()),
+            if addresses.len() == replicas {
+                Ok(addresses)
+            } else {
+                bail!("{} of {} pods run", addresses.len(), pods.len())
             }
         });
         Ok(Access::plain(addresses.await?))

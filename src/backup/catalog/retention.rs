@@ -25,9 +25,10 @@ impl Contents {
         let leads_there = |base: &&Base| timeline.reach(base.revision) >= revision;
         let own = timeline.bases(bases);
         let Some(newest) = bases.iter().rfind(is_ahead).or(own.iter().copied().rfind(leads_there)) else {
-            return Some(match own.is_empty() {
-                true => "the timeline has no snapshot yet",
-                false => "a segment after the newest snapshot is damaged or missing",
+            return Some(if own.is_empty() {
+                "the timeline has no snapshot yet"
+            } else {
+                "a segment after the newest snapshot is damaged or missing"
             });
         };
         let encryption = self

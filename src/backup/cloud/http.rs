@@ -47,8 +47,9 @@ fn check_page(page: &str) -> Result<(), IncompleteListing> {
         return Err(IncompleteListing::NotAListing);
     }
     let is_truncated = element("IsTruncated").is_some_and(|value| value == "true");
-    match is_truncated && element("NextContinuationToken").is_none_or(|token| token.is_empty()) {
-        true => Err(IncompleteListing::NoToken),
-        false => Ok(()),
+    if is_truncated && element("NextContinuationToken").is_none_or(|token| token.is_empty()) {
+        Err(IncompleteListing::NoToken)
+    } else {
+        Ok(())
     }
 }

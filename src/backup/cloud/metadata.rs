@@ -58,12 +58,13 @@ impl MetadataIdentity {
                 Err(error) => error,
             };
             let is_absent = self.is_local && attempts == LOCAL_ATTEMPTS_MAX;
-            let source = match self.is_local {
-                true => format!(
+            let source = if self.is_local {
+                format!(
                     "no credentials were found: set GOOGLE_APPLICATION_CREDENTIALS, or run `gcloud auth login`. The metadata server \
                      has no token either: {error}"
-                ),
-                false => format!("the metadata server has no token for this pod: {error}"),
+                )
+            } else {
+                format!("the metadata server has no token for this pod: {error}")
             };
             let source = source.into();
             if error.is::<Denied>() || is_absent {

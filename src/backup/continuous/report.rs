@@ -168,9 +168,10 @@ impl State {
 
     pub fn finish_listing(&mut self, mut listing: Listing, known: Known) {
         for (key, exists) in self.changed.drain(..) {
-            match exists {
-                true => listing.contents.keys.insert(key),
-                false => listing.contents.keys.remove(&key),
+            if exists {
+                listing.contents.keys.insert(key)
+            } else {
+                listing.contents.keys.remove(&key)
             };
         }
         listing.contents.defects = self

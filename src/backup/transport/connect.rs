@@ -102,9 +102,10 @@ impl Connector {
             tracing::debug!(%error, "cannot limit the unsent data of a socket");
         }
         let io = Box::new(Watched::new(socket, self.stall_timeout));
-        match is_secure(url) {
-            true => self.handshake(io, url).await,
-            false => Ok(io),
+        if is_secure(url) {
+            self.handshake(io, url).await
+        } else {
+            Ok(io)
         }
     }
 

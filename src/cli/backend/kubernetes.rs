@@ -97,17 +97,19 @@ impl Kubernetes {
     /// The APIs that cover all selected namespaces.
     fn apis<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(&self) -> Vec<Api<K>> {
         let namespaced = |name: &String| Api::namespaced(self.client.clone(), name);
-        match self.namespaces.is_empty() {
-            true => vec![Api::all(self.client.clone())],
-            false => self.namespaces.iter().map(namespaced).collect(),
+        if self.namespaces.is_empty() {
+            vec![Api::all(self.client.clone())]
+        } else {
+            self.namespaces.iter().map(namespaced).collect()
         }
     }
 
     async fn observer(&self, cluster: &KnownCluster) -> anyhow::Result<KubernetesObserver> {
         let object = cluster.require_object()?.clone();
-        let environment: Arc<dyn Environment> = match self.is_in_pod_network {
-            true => Arc::new(SystemEnvironment),
-            false => Arc::new(ForwardingEnvironment::new(self.api(cluster))),
+        let environment: Arc<dyn Environment> = if self.is_in_pod_network {
+            Arc::new(SystemEnvironment)
+        } else {
+            Arc::new(ForwardingEnvironment::new(self.api(cluster)))
         };
         plan::open_live(&self.client, object, environment).await
     }

@@ -318,16 +318,17 @@ fn connect(directory: &Path, known: &KnownCluster) -> anyhow::Result<MemberConne
         let path = tls.join(name);
         std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
     };
-    let access = match tls.join("ca.crt").exists() {
-        true => Some(Access {
+    let access = if tls.join("ca.crt").exists() {
+        Some(Access {
             ca_bundle: read("ca.crt")?,
             identity: Identity {
                 // An external cluster may need none.
                 certificate: read("client.crt").unwrap_or_default(),
                 key: read("client.key").unwrap_or_default(),
             },
-        }),
-        false => None,
+        })
+    } else {
+        None
     };
     let scheme = if access.is_some() { "https" } else { "http" };
     let endpoints = record.volumes.iter().map(|(name, volume)| MemberEndpoint {

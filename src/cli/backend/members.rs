@@ -84,11 +84,12 @@ impl MemberConnections {
     /// The error if no member could be used, from the errors of all.
     pub fn failure(errors: &[String], is_denied: bool) -> anyhow::Error {
         let errors = errors.join("; ");
-        match is_denied {
-            true => anyhow::anyhow!(
+        if is_denied {
+            anyhow::anyhow!(
                 "access is denied ({errors}): with --endpoints, check --user and ETCDCTL_PASSWORD, or --cacert, --cert and --key"
-            ),
-            false => anyhow::anyhow!("no member responds: {errors}"),
+            )
+        } else {
+            anyhow::anyhow!("no member responds: {errors}")
         }
     }
 

@@ -70,9 +70,10 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         return dry_run::print(&*backend, &known, &action, Vec::new(), output).await;
     }
     eprintln!("{name}: created");
-    let status = match options.change.no_wait {
-        true => EtcdBackupStatus::default(),
-        false => wait_for(&*backend, &known, &name, &options.change).await?,
+    let status = if options.change.no_wait {
+        EtcdBackupStatus::default()
+    } else {
+        wait_for(&*backend, &known, &name, &options.change).await?
     };
     let failed = matches!(status.phase, Some(BackupPhase::Failed | BackupPhase::Unusable));
     let outcome = Outcome { name, status };

@@ -341,9 +341,10 @@ fn steps(
         step(
             "the cluster is healthy",
             Some(unhealthy.is_empty() && alarms.is_empty()),
-            match unhealthy.is_empty() && alarms.is_empty() {
-                true => format!("{} members", all.len()),
-                false => format!("not healthy: {}; alarms: {}", unhealthy.join(", "), alarms.len()),
+            if unhealthy.is_empty() && alarms.is_empty() {
+                format!("{} members", all.len())
+            } else {
+                format!("not healthy: {}; alarms: {}", unhealthy.join(", "), alarms.len())
             },
             Vec::new(),
         ),

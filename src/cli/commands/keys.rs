@@ -192,9 +192,12 @@ struct Versions {
 }
 
 fn source_names(excerpt: &Excerpt) -> Vec<String> {
-    let names = excerpt.parts.iter().map(|part| match part.first < part.last {
-        true => format!("revisions {} to {} from {}", part.first, part.last, part.source),
-        false => format!("revision {} from {}", part.last, part.source),
+    let names = excerpt.parts.iter().map(|part| {
+        if part.first < part.last {
+            format!("revisions {} to {} from {}", part.first, part.last, part.source)
+        } else {
+            format!("revision {} from {}", part.last, part.source)
+        }
     });
     names.collect()
 }

@@ -22,16 +22,18 @@ pub struct PlanOptions {
 }
 
 pub async fn run(selection: &Selection, options: &PlanOptions, output: Format) -> anyhow::Result<ExitCode> {
-    let (file, texts) = match options.file.as_os_str() == "-" {
-        true => (Path::new("stdin"), read_stdin()?),
-        false => (options.file.as_path(), read_texts(&options.file)?),
+    let (file, texts) = if options.file.as_os_str() == "-" {
+        (Path::new("stdin"), read_stdin()?)
+    } else {
+        (options.file.as_path(), read_texts(&options.file)?)
     };
     let report = selection.backend().await?.plan_manifest(file, texts).await?;
     table::print(&report, output, |_| text(&report, selection.directory()))?;
     let changes = !report.backups.is_empty() || report.clusters.iter().any(|cluster| !cluster.steps.is_empty());
-    Ok(match changes && options.exit_code {
-        true => ExitCode::from(2),
-        false => ExitCode::SUCCESS,
+    Ok(if changes && options.exit_code {
+        ExitCode::from(2)
+    } else {
+        ExitCode::SUCCESS
     })
 }
 

@@ -299,12 +299,13 @@ async fn request_and_wait(
         offer.filter(|offer| annotation == RECOVER_ANNOTATION && offer.hash != value && !offer.acting)
     };
     let done = |now: &KnownCluster| done(now) || other_plan(now).is_some();
-    let (known, done) = match request.change.no_wait {
-        true => (known.clone(), false),
-        false => (
+    let (known, done) = if request.change.no_wait {
+        (known.clone(), false)
+    } else {
+        (
             follow(backend, &known.name, &request.change, progress, done).await?,
             true,
-        ),
+        )
     };
     let explain = backend.command("explain", &known);
     if let Some(offer) = other_plan(&known) {
@@ -322,13 +323,16 @@ async fn request_and_wait(
         leader: known.status.leader.clone(),
         cluster: known.name,
     };
-    table::print(&outcome, output, |_| match outcome.done {
-        true => format!(
-            "{}: done; members {}, leader {}\n",
-            outcome.cluster,
-            outcome.members.join(", "),
-            outcome.leader.as_deref().unwrap_or("none")
-        ),
-        false => format!("{}: requested; {explain} shows the progress\n", outcome.cluster),
+    table::print(&outcome, output, |_| {
+        if outcome.done {
+            format!(
+                "{}: done; members {}, leader {}\n",
+                outcome.cluster,
+                outcome.members.join(", "),
+                outcome.leader.as_deref().unwrap_or("none")
+            )
+        } else {
+            format!("{}: requested; {explain} shows the progress\n", outcome.cluster)
+        }
     })
 }

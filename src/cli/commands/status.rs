@@ -299,9 +299,10 @@ fn row(member: &MemberStatus, place: Option<String>, now: i64) -> [Cell; 11] {
         member
             .db_size
             .map_or_else(dash, |size| plain(bytes(u64::try_from(size).unwrap_or(0)))),
-        match member.alarms.is_empty() {
-            true => dash(),
-            false => (member.alarms.join(","), Paint::Bad),
+        if member.alarms.is_empty() {
+            dash()
+        } else {
+            (member.alarms.join(","), Paint::Bad)
         },
         certificate,
         member

@@ -438,9 +438,10 @@ pub fn member(member: &MemberStatus, pid: Option<i32>, now: Timestamp) -> Member
 
 pub fn usage(usage: &Usage, measured: Timestamp) -> UsageData {
     let largest = usage.prefixes.iter().take(PREFIXES_MAX).map(|prefix| PrefixData {
-        prefix: match prefix.prefix.is_empty() {
-            true => "others".to_owned(),
-            false => prefix.prefix.escape_debug().to_string(),
+        prefix: if prefix.prefix.is_empty() {
+            "others".to_owned()
+        } else {
+            prefix.prefix.escape_debug().to_string()
         },
         keys: prefix.keys,
         bytes: prefix.bytes,

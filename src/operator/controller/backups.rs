@@ -460,9 +460,10 @@ impl<'a> KubernetesBackups<'a> {
             );
         for (field, name) in named {
             if self.secrets().get_metadata_opt(&name).await?.is_none() {
-                let why = match is_object_name(&name) {
-                    true => format!("{field}: Secret {name:?} does not exist in this namespace: create it"),
-                    false => format!("{field}: {name:?} is not a valid Secret name: use only a-z, 0-9, - and ."),
+                let why = if is_object_name(&name) {
+                    format!("{field}: Secret {name:?} does not exist in this namespace: create it")
+                } else {
+                    format!("{field}: {name:?} is not a valid Secret name: use only a-z, 0-9, - and .")
                 };
                 return Ok(Some(if field.ends_with(KEY_FIELD) {
                     Obstacle::KeyMissing(why)
@@ -611,9 +612,10 @@ impl BackupRuntime for KubernetesBackups<'_> {
             .filter(|name| *name != STORED_OBJECT_FINALIZER)
             .cloned()
             .collect();
-        match left.len() < object.finalizers().len() {
-            true => self.put_finalizers(object, &left).await,
-            false => Ok(()),
+        if left.len() < object.finalizers().len() {
+            self.put_finalizers(object, &left).await
+        } else {
+            Ok(())
         }
     }
 

@@ -64,9 +64,10 @@ impl Requeue {
             () = clock::sleep(pause) => WakeReason::Timer,
             _ = self.stop.wait_for(|stop| *stop) => WakeReason::Shutdown,
         };
-        match *self.stop.borrow() {
-            true => WakeReason::Shutdown,
-            false => reason,
+        if *self.stop.borrow() {
+            WakeReason::Shutdown
+        } else {
+            reason
         }
     }
 

@@ -247,9 +247,10 @@ async fn apply(member: &Member, change: AccessChange, users: &Users) -> Result<(
                     .clients
                     .iter()
                     .any(|client| client.name == user && client.password.is_some());
-            let (password, options) = match has_password {
-                true => (password_of(&user), None),
-                false => (String::new(), Some(UserAddOptions::new().with_no_pwd())),
+            let (password, options) = if has_password {
+                (password_of(&user), None)
+            } else {
+                (String::new(), Some(UserAddOptions::new().with_no_pwd()))
             };
             member
                 .auth("user add", |mut auth| async move {

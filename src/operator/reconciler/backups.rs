@@ -324,9 +324,10 @@ async fn obstacle(
     purpose: Purpose,
 ) -> Result<Option<Obstacle>, Error> {
     let problems: Vec<String> = convert::check_backup(object).iter().map(ToString::to_string).collect();
-    match purpose == Purpose::Take && !problems.is_empty() {
-        true => Ok(Some(Obstacle::Invalid(problems.join("; ")))),
-        false => runtime.obstacle(&purpose.view(object), purpose).await,
+    if purpose == Purpose::Take && !problems.is_empty() {
+        Ok(Some(Obstacle::Invalid(problems.join("; "))))
+    } else {
+        runtime.obstacle(&purpose.view(object), purpose).await
     }
 }
 

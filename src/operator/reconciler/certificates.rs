@@ -32,9 +32,10 @@ pub const PEER_CLIENT: &str = "peer-client";
 
 /// The field that names the Secret with the adopted CA of a side.
 pub fn first_ca_field(side: Side) -> &'static str {
-    match side == PEER {
-        true => "spec.bootstrap.adopt.peerCASecretRef or caSecretRef",
-        false => "spec.bootstrap.adopt.caSecretRef",
+    if side == PEER {
+        "spec.bootstrap.adopt.peerCASecretRef or caSecretRef"
+    } else {
+        "spec.bootstrap.adopt.caSecretRef"
     }
 }
 

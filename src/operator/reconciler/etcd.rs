@@ -89,9 +89,10 @@ async fn observe(
     match confirmed {
         Ok(()) => {
             report.linearizable = true;
-            match seen.disk_full {
-                true => (Some(report), HealthStatus::Unhealthy, "its disk is full".to_owned()),
-                false => (Some(report), HealthStatus::Healthy, String::new()),
+            if seen.disk_full {
+                (Some(report), HealthStatus::Unhealthy, "its disk is full".to_owned())
+            } else {
+                (Some(report), HealthStatus::Healthy, String::new())
             }
         }
         Err(error) => (Some(report), HealthStatus::Unhealthy, error.to_string()),

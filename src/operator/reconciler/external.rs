@@ -283,11 +283,12 @@ async fn peer_problem(connections: &Connections, url: &str, peer: &PeerProbe, at
     );
     let error = shaken.await.err()?;
     // etcd checks the address after the handshake, and closes the connection without an alert.
-    Some(match error.is_closed() && peer.is_bound_to_members {
-        true => PeerProblem::Unchecked(
+    Some(if error.is_closed() && peer.is_bound_to_members {
+        PeerProblem::Unchecked(
             "the old members accept the certificate only from addresses that match its names, so this is checked when the first learner joins".into(),
-        ),
-        false => PeerProblem::Rejected(error.to_string()),
+        )
+    } else {
+        PeerProblem::Rejected(error.to_string())
     })
 }
 

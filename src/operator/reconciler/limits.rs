@@ -65,10 +65,11 @@ impl LimitSync {
         for (name, result) in join_all(calls).await {
             match result {
                 Ok(usage) if has_limits => reports.extend(usage),
-                Err(error) if has_limits => state.problems.push(match is_unsupported(&error) {
-                    true => format!("{name} does not enforce the limits of clients: it runs etcd, or an earlier release of the server"),
-                    false => format!("{name} may not have the current limits of clients: {error}"),
-                }),
+                Err(error) if has_limits => state.problems.push(if is_unsupported(&error) {
+format!("{name} does not enforce the limits of clients: it runs etcd, or an earlier release of the server")
+} else {
+format!("{name} may not have the current limits of clients: {error}")
+}),
                 Err(error) if !is_unsupported(&error) => {}
                 Ok(_) | Err(_) => drop(self.cleared.insert(name)),
             }

@@ -12,9 +12,10 @@ use super::{Exit, Session, prompt};
 use crate::command_line::Invocation;
 
 fn check_argument_count(run: &Session, count: usize, text: &str) -> Result<(), Exit> {
-    match run.call.arguments.len() == count {
-        true => Ok(()),
-        false => Err(Exit::arguments(text)),
+    if run.call.arguments.len() == count {
+        Ok(())
+    } else {
+        Err(Exit::arguments(text))
     }
 }
 
@@ -160,9 +161,10 @@ pub(super) async fn user(run: &mut Session, command: &str) -> Result<(), Exit> {
         }
         "passwd" => {
             check_argument_count(run, 1, "user passwd command requires user name as its argument")?;
-            let password = match run.call.bool("interactive") {
-                true => new_password(&name)?,
-                false => password_from_stdin(),
+            let password = if run.call.bool("interactive") {
+                new_password(&name)?
+            } else {
+                password_from_stdin()
             };
             let (client, printer) = run.client().await?;
             let request = pb::AuthUserChangePasswordRequest {

@@ -101,12 +101,11 @@ async fn check_prefix_is_empty(client: &Client, prefix: &str, hint: &str) -> Res
         limit: 1,
         ..Default::default()
     };
-    match range(client, &request).await?.kvs.is_empty() {
-        true => Ok(()),
-        false => {
-            let prefix = quote(prefix.as_bytes());
-            Err(Exit::new(INVALID_INPUT, format!("prefix {prefix} has keys. {hint}")))
-        }
+    if range(client, &request).await?.kvs.is_empty() {
+        Ok(())
+    } else {
+        let prefix = quote(prefix.as_bytes());
+        Err(Exit::new(INVALID_INPUT, format!("prefix {prefix} has keys. {hint}")))
     }
 }
 
@@ -237,10 +236,7 @@ pub(super) async fn perf(run: &mut Session) -> Result<(), Exit> {
         format!("Stddev too high: {deviation:.6}s"),
     );
     print_line(if good { "PASS" } else { "FAIL" });
-    match good {
-        true => Ok(()),
-        false => Err(Exit::silent(ERROR)),
-    }
+    if good { Ok(()) } else { Err(Exit::silent(ERROR)) }
 }
 
 /// Returns the memory usage of the first endpoint's process in bytes.

@@ -243,12 +243,13 @@ impl Client {
             dials.spawn(async move { (index, dial::dial(&endpoint, &options).await) });
             let last = offset + 1 == count;
             loop {
-                let next = match last {
-                    true => dials.join_next().await,
-                    false => match tokio::time::timeout(NEXT_ENDPOINT_AFTER, dials.join_next()).await {
+                let next = if last {
+                    dials.join_next().await
+                } else {
+                    match tokio::time::timeout(NEXT_ENDPOINT_AFTER, dials.join_next()).await {
                         Ok(next) => next,
                         Err(_) => break,
-                    },
+                    }
                 };
                 match next {
                     Some(Ok((index, Ok(connection)))) => return Some((index, connection)),

@@ -66,9 +66,10 @@ pub(super) async fn health(run: &mut Session) -> Result<(), Exit> {
     }
     let bad = healths.iter().any(|health| !health.error.is_empty());
     printer.print(&print::Healths(healths))?;
-    match bad {
-        true => Err(Exit::new(ERROR, "unhealthy cluster")),
-        false => Ok(()),
+    if bad {
+        Err(Exit::new(ERROR, "unhealthy cluster"))
+    } else {
+        Ok(())
     }
 }
 
@@ -138,10 +139,7 @@ pub(super) async fn status(run: &mut Session) -> Result<(), Exit> {
         }
     }
     printer.print(&print::Statuses(statuses))?;
-    match failed {
-        true => Err(Exit::silent(ERROR)),
-        false => Ok(()),
-    }
+    if failed { Err(Exit::silent(ERROR)) } else { Ok(()) }
 }
 
 pub(super) async fn hash_kv(run: &mut Session) -> Result<(), Exit> {
@@ -191,8 +189,5 @@ pub(super) async fn defragment(run: &mut Session) -> Result<(), Exit> {
             }
         }
     }
-    match failed {
-        true => Err(Exit::silent(ERROR)),
-        false => Ok(()),
-    }
+    if failed { Err(Exit::silent(ERROR)) } else { Ok(()) }
 }

@@ -36,9 +36,10 @@ impl Prefixes {
 
     /// The key in the destination: replaces the first occurrence of the prefix.
     fn map(&self, key: &[u8]) -> Vec<u8> {
-        let at = match self.from.is_empty() {
-            true => Some(0),
-            false => key.windows(self.from.len()).position(|window| window == self.from),
+        let at = if self.from.is_empty() {
+            Some(0)
+        } else {
+            key.windows(self.from.len()).position(|window| window == self.from)
         };
         match at {
             Some(at) => [&key[..at], &self.to, &key[at + self.from.len()..]].concat(),
@@ -47,9 +48,10 @@ impl Prefixes {
     }
 
     fn range(&self) -> (Bytes, Bytes) {
-        match self.from.is_empty() {
-            true => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
-            false => (self.from.clone().into(), prefix_end(&self.from).into()),
+        if self.from.is_empty() {
+            (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"))
+        } else {
+            (self.from.clone().into(), prefix_end(&self.from).into())
         }
     }
 }

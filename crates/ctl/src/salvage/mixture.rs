@@ -117,9 +117,12 @@ fn write_keys(context: &Context, writer: &mut DatabaseWriter, survey: &Survey) -
         .filter(is_kept)
         .map(|newest| newest.revision)
         .collect();
-    survey.for_each_record(context, |revision, record| match pending.remove(&revision) {
-        true => writer.put(Bucket::Key, record.key, record.value),
-        false => Ok(()),
+    survey.for_each_record(context, |revision, record| {
+        if pending.remove(&revision) {
+            writer.put(Bucket::Key, record.key, record.value)
+        } else {
+            Ok(())
+        }
     })?;
     Ok(pending.len())
 }

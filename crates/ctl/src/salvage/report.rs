@@ -39,10 +39,11 @@ impl Report {
     pub(super) fn conclude(&mut self) {
         self.complete = self.uncertain.is_empty();
         if !self.complete {
-            self.uncertain.push(match self.auth_enabled {
-                true => "Authentication is enabled in the snapshot. The latest changes of users, passwords and roles may be missing.".into(),
-                false => "Authentication is disabled in the snapshot. If the cluster used it, enable it before clients can connect.".into(),
-            });
+            self.uncertain.push(if self.auth_enabled {
+"Authentication is enabled in the snapshot. The latest changes of users, passwords and roles may be missing.".into()
+} else {
+"Authentication is disabled in the snapshot. If the cluster used it, enable it before clients can connect.".into()
+});
         }
     }
 }

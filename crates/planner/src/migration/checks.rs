@@ -104,9 +104,10 @@ fn health(view: &ClusterView<'_>, old: &[&Member]) -> Option<String> {
     let unhealthy = unhealthy.unwrap_or_else(|| "no member confirms a read".into());
     let mut reports = old.iter().filter_map(|m| m.report.as_ref()).peekable();
     let is_leaderless = reports.peek().is_some() && reports.all(|report| report.leader.is_none());
-    Some(match is_leaderless {
-        true => format!("the old cluster has no quorum: repair it first ({unhealthy})"),
-        false => format!("{unhealthy}: check bootstrap.adopt.endpoints and the network"),
+    Some(if is_leaderless {
+        format!("the old cluster has no quorum: repair it first ({unhealthy})")
+    } else {
+        format!("{unhealthy}: check bootstrap.adopt.endpoints and the network")
     })
 }
 

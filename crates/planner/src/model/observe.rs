@@ -155,9 +155,10 @@ impl World {
         member.external_url = Some(format!("http://{}:2379", m.name));
         member.volume.member_id = m.disk.as_ref().map(|disk| disk.id).or(m.volume.member_id);
         member.data = if responds { Data::Present } else { Data::Unknown };
-        member.process = match responds {
-            true => Process::Running { since: START },
-            false => Process::Unknown { since: m.health.1 },
+        member.process = if responds {
+            Process::Running { since: START }
+        } else {
+            Process::Unknown { since: m.health.1 }
         };
         member.in_service = responds;
         member.health = Health {

@@ -204,12 +204,13 @@ pub fn offer(view: &ClusterView<'_>, journal: &Journal, next: Next) -> Next {
                 backup: request.name,
                 problem: run.and_then(|run| run.problem.clone()),
             };
-            match run.is_none_or(|run| run.phase.open()) {
-                true => Next::Wait {
+            if run.is_none_or(|run| run.phase.open()) {
+                Next::Wait {
                     reason,
                     requeue_after: super::REQUEUE,
-                },
-                false => Next::Blocked { reason },
+                }
+            } else {
+                Next::Blocked { reason }
             }
         }
     }

@@ -52,9 +52,10 @@ impl<S: Storage> Raft<S> {
         };
         // If the window is full, only an empty message may be sent.
         let window_open = progress.state != ProgressState::Replicate || !progress.inflights.is_full();
-        let entries = match window_open {
-            false => Ok(Vec::new()),
-            true => self.log.entries(progress.next, self.max_msg_size),
+        let entries = if window_open {
+            self.log.entries(progress.next, self.max_msg_size)
+        } else {
+            Ok(Vec::new())
         };
         let entries = match entries {
             Ok(entries) if entries.is_empty() && !send_if_empty => return Ok(false),

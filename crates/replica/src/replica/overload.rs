@@ -56,9 +56,10 @@ impl<D: Disk> Replica<D> {
 
     /// Bytes of the entries that are not durable or not applied here, as far as they are limited.
     fn backlog(&self) -> u64 {
-        let last = match self.is_leader() {
-            true => self.durable_index(),
-            false => self.raft.committed(),
+        let last = if self.is_leader() {
+            self.durable_index()
+        } else {
+            self.raft.committed()
         };
         self.overload.unpersisted + self.raft.storage().payload_size(self.applied(), last)
     }

@@ -27,9 +27,10 @@ impl<D: Disk> Replica<D> {
 
     /// Forwarded requests wait like those of this member, because raft would drop them during a leadership transfer.
     pub(super) fn queue_forwarded(&mut self, entries: Vec<Entry>, scope: Scope, now: Uptime) {
-        let scope = match mutant::planted(Bug::ForwardBoundProposals) {
-            true => Scope::Unattended,
-            false => scope,
+        let scope = if mutant::planted(Bug::ForwardBoundProposals) {
+            Scope::Unattended
+        } else {
+            scope
         };
         if !self.is_overloaded() {
             for entry in entries {

@@ -116,9 +116,10 @@ impl<'de> Visitor<'de> for Loader<'de> {
     }
 
     fn visit_borrowed_str<E: Error>(self, value: &'de str) -> Result<Value, E> {
-        match self.is_quoted(value) {
-            true => self.visit_str(value),
-            false => Ok(resolve(value)),
+        if self.is_quoted(value) {
+            self.visit_str(value)
+        } else {
+            Ok(resolve(value))
         }
     }
 

@@ -247,13 +247,14 @@ impl Api {
         if user.options.is_some_and(|options| options.no_password) {
             return Err(Error::Refused(Refusal::NoPasswordUser));
         }
-        match auth
+        if auth
             .passwords
             .verify(password.to_owned(), user.password.to_vec())
             .await?
         {
-            true => Ok(revision),
-            false => Err(Error::Refused(Refusal::AuthFailed)),
+            Ok(revision)
+        } else {
+            Err(Error::Refused(Refusal::AuthFailed))
         }
     }
 }

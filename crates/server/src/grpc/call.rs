@@ -401,9 +401,10 @@ pub(super) async fn leader_lost(handle: Handle) {
 pub(super) async fn close_reason(member: Arc<Member>, requires_leader: bool) -> Error {
     let mut stop = member.stop.clone();
     let leader_lost = async {
-        match requires_leader {
-            true => leader_lost(member.handle.clone()).await,
-            false => std::future::pending().await,
+        if requires_leader {
+            leader_lost(member.handle.clone()).await
+        } else {
+            std::future::pending().await
         }
     };
     tokio::select! {

@@ -145,10 +145,7 @@ async fn campaign(client: &LocalClient, request: CampaignRequest) -> Result<Camp
         rev: header_revision(&txn),
         lease,
     };
-    let existing = match txn.succeeded {
-        true => None,
-        false => first_key(&txn, 0),
-    };
+    let existing = if txn.succeeded { None } else { first_key(&txn, 0) };
     if let Some(kv) = existing {
         leader.rev = kv.create_revision;
     }
@@ -173,9 +170,10 @@ async fn proclaim(client: &LocalClient, leader: &LeaderKey, value: Bytes) -> Res
         ..TxnRequest::default()
     };
     let response = client.txn(request).await?;
-    match response.succeeded {
-        true => Ok(response.header),
-        false => Err(Error::Internal(NOT_LEADER.into())),
+    if response.succeeded {
+        Ok(response.header)
+    } else {
+        Err(Error::Internal(NOT_LEADER.into()))
     }
 }
 

@@ -21,9 +21,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 impl Api {
     fn serving_status(&self) -> ServingStatus {
         let defragmenting = self.member.metrics.defrag_inflight.get() > 0;
-        match self.member.config.features.stop_grpc_on_defrag && defragmenting {
-            true => ServingStatus::NotServing,
-            false => ServingStatus::Serving,
+        if self.member.config.features.stop_grpc_on_defrag && defragmenting {
+            ServingStatus::NotServing
+        } else {
+            ServingStatus::Serving
         }
     }
 }

@@ -123,9 +123,10 @@ impl Api {
             caller = self.caller(metadata).await;
         }
         let result = async {
-            let _permit = match request.needs_permit() {
-                true => Some(self.queue.acquire(request.encoded_len()).await?),
-                false => None,
+            let _permit = if request.needs_permit() {
+                Some(self.queue.acquire(request.encoded_len()).await?)
+            } else {
+                None
             };
             self.member.raise_if_no_space(request.check_quota(&self.member)).await?;
             request.execute(self, &caller).await

@@ -54,9 +54,10 @@ async fn acquire(client: &LocalClient, request: LockRequest) -> Result<LockRespo
             failure: vec![get(&key), owner],
         })
         .await?;
-    let revision = match txn.succeeded {
-        true => header_revision(&txn),
-        false => first_key(&txn, 0).map_or(0, |kv| kv.create_revision),
+    let revision = if txn.succeeded {
+        header_revision(&txn)
+    } else {
+        first_key(&txn, 0).map_or(0, |kv| kv.create_revision)
     };
     if first_key(&txn, 1).is_none_or(|owner| owner.create_revision == revision) {
         let header = txn.header;

@@ -114,9 +114,12 @@ impl Gateway {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         let body = Limited::new(body, self.body_bytes_max).collect().await;
-        let body = body.map_err(|error| match error.is::<http_body_util::LengthLimitError>() {
-            true => too_large(self.body_bytes_max),
-            false => Status::invalid_argument(error.to_string()),
+        let body = body.map_err(|error| {
+            if error.is::<http_body_util::LengthLimitError>() {
+                too_large(self.body_bytes_max)
+            } else {
+                Status::invalid_argument(error.to_string())
+            }
         })?;
         json::read(&body.to_bytes(), method.input())
     }

@@ -30,16 +30,22 @@ impl Check {
 
     async fn run(self, member: &Member) -> Result<(), String> {
         match self {
-            Check::DataCorruption => match member.alarms().iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
-                true => Err("alarm activated: CORRUPT".into()),
-                false => Ok(()),
-            },
+            Check::DataCorruption => {
+                if member.alarms().iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
+                    Err("alarm activated: CORRUPT".into())
+                } else {
+                    Ok(())
+                }
+            }
             Check::SerializableRead => read(member, true).await,
             Check::LinearizableRead => read(member, false).await,
-            Check::NonLearner => match member.is_learner() {
-                true => Err("not supported for learner".into()),
-                false => Ok(()),
-            },
+            Check::NonLearner => {
+                if member.is_learner() {
+                    Err("not supported for learner".into())
+                } else {
+                    Ok(())
+                }
+            }
         }
     }
 }

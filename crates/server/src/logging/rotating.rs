@@ -44,9 +44,10 @@ impl RotatingFile {
 
     fn rotate(&mut self, now: &Zoned) -> io::Result<()> {
         let (prefix, suffix) = self.affixes();
-        let now = match self.rotation.localtime {
-            true => now.clone(),
-            false => now.with_time_zone(TimeZone::UTC),
+        let now = if self.rotation.localtime {
+            now.clone()
+        } else {
+            now.with_time_zone(TimeZone::UTC)
         };
         let name = format!("{prefix}{}{suffix}", now.strftime("%Y-%m-%dT%H-%M-%S%.3f"));
         fs::rename(&self.path, self.path.with_file_name(name))?;

@@ -75,9 +75,10 @@ impl Member {
         if self.leader() == 0 || !is_local && self.handle.active_since(id).is_none() {
             return Ok(());
         }
-        match is_local {
-            true => self.handle.drain().await?,
-            false => self.transport.client().drain(&member.peer_ur_ls, id).await?,
+        if is_local {
+            self.handle.drain().await?
+        } else {
+            self.transport.client().drain(&member.peer_ur_ls, id).await?
         }
         // The leadership may have moved, and a new leader ignores membership changes until it has applied its log.
         self.handle.read_barrier().await

@@ -209,9 +209,10 @@ impl Member {
     pub(crate) fn check_not_corrupt(&self) -> Result<(), Error> {
         let is_own =
             |alarm: &AlarmMember| alarm.alarm() == AlarmType::Corrupt && alarm.member_id == self.handle.member_id();
-        match self.handle.membership().alarms.iter().any(is_own) {
-            true => Err(Error::Refused(Refusal::Corrupt)),
-            false => Ok(()),
+        if self.handle.membership().alarms.iter().any(is_own) {
+            Err(Error::Refused(Refusal::Corrupt))
+        } else {
+            Ok(())
         }
     }
 

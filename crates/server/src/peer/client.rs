@@ -155,9 +155,10 @@ impl PeerClient {
             .body(body)
             .map_err(io::Error::other)?;
         let headers = request.headers_mut();
-        let host = match parsed.scheme.is_unix() {
-            true => dial::server_name(&parsed),
-            false => &parsed.address,
+        let host = if parsed.scheme.is_unix() {
+            dial::server_name(&parsed)
+        } else {
+            &parsed.address
         };
         set_header(headers, "host", host)?;
         if let Some(credentials) = proxy.flatten() {

@@ -111,13 +111,12 @@ fn proxy_failed(to: &str, error: &(dyn Error + 'static)) -> io::Error {
 
 /// The name that the certificate of a peer must be valid for.
 pub(super) fn server_name(url: &Url) -> &str {
-    match url.scheme.is_unix() {
-        false => url.host(),
+    if url.scheme.is_unix() {
         // As in etcd, whose sockets are named like `localhost:2380`.
-        true => {
-            let name = url.address.rsplit('/').next().unwrap_or_default();
-            name.rsplit_once(':').map_or(name, |(host, _)| host)
-        }
+        let name = url.address.rsplit('/').next().unwrap_or_default();
+        name.rsplit_once(':').map_or(name, |(host, _)| host)
+    } else {
+        url.host()
     }
 }
 

@@ -121,9 +121,10 @@ impl Server {
         self.monitors.shutdown().await;
         while self.client_tasks.join_next().await.is_some() {}
         member.handle.stop();
-        let ended = match self.ended.is_terminated() {
-            true => ExitReason::Stopped,
-            false => (&mut self.ended).await.unwrap_or(ExitReason::Stopped),
+        let ended = if self.ended.is_terminated() {
+            ExitReason::Stopped
+        } else {
+            (&mut self.ended).await.unwrap_or(ExitReason::Stopped)
         };
         self.stop_peers.send_replace(true);
         let peer_tasks = async { while self.peer_tasks.join_next().await.is_some() {} };

@@ -35,9 +35,10 @@ pub(super) fn bind(config: &Config) -> Result<Sockets, BindError> {
     let bind_all = |flag, urls: &[Url]| -> Result<Vec<Listener>, BindError> {
         urls.iter().map(|url| Listener::bind(flag, url, options)).collect()
     };
-    let protocols = match config.listen_client_http_urls.is_empty() {
-        true => ClientProtocols::GrpcAndHttp,
-        false => ClientProtocols::Grpc,
+    let protocols = if config.listen_client_http_urls.is_empty() {
+        ClientProtocols::GrpcAndHttp
+    } else {
+        ClientProtocols::Grpc
     };
     // An http and an https URL can have the same address.
     let bind_shared = |flag, urls: &[Url]| -> Result<Vec<Listener>, BindError> {

@@ -59,9 +59,10 @@ pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Re
             return Ok(());
         }
     }
-    let registered = match names.is_empty() {
-        true => Vec::new(),
-        false => reverse_lookup::names(from).await,
+    let registered = if names.is_empty() {
+        Vec::new()
+    } else {
+        reverse_lookup::names(from).await
     };
     if registered
         .iter()
@@ -69,12 +70,13 @@ pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Re
     {
         return Ok(());
     }
-    match names.is_empty() {
-        true => Err(format!("x509: certificate is valid for {addresses:?}, not {from}")),
-        false => Err(format!(
+    if names.is_empty() {
+        Err(format!("x509: certificate is valid for {addresses:?}, not {from}"))
+    } else {
+        Err(format!(
             "tls: {:?} does not match any of DNSNames {names:?}",
             from.to_string()
-        )),
+        ))
     }
 }
 

@@ -14,9 +14,10 @@ pub(super) fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, E
     let chain = CertificateDer::pem_slice_iter(&text)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| Error::file(path, format!("malformed PEM certificate: {error}")))?;
-    match chain.is_empty() {
-        true => Err(Error::file(path, "contains no PEM certificate")),
-        false => Ok(chain),
+    if chain.is_empty() {
+        Err(Error::file(path, "contains no PEM certificate"))
+    } else {
+        Ok(chain)
     }
 }
 

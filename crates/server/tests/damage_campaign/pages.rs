@@ -92,9 +92,10 @@ pub fn damage(path: &Path, earlier: &[u8], damage: Damage, rng: &mut StdRng) -> 
     }
     let pages: Vec<&[u8]> = file.chunks(PAGE).take(places.len()).collect();
     loop {
-        let id = match rng.random() {
-            true => rng.random_range(0..pages.len()),
-            false => *by_place.values().choose(rng).unwrap().choose(rng).unwrap(),
+        let id = if rng.random() {
+            rng.random_range(0..pages.len())
+        } else {
+            *by_place.values().choose(rng).unwrap().choose(rng).unwrap()
         };
         let mut page = pages[id].to_vec();
         match damage {

@@ -526,9 +526,10 @@ fn sort_ties(request: &[u8], message: Bytes) -> Bytes {
     }
     if request.keys_only && request.sort_target == SortTarget::Value as i32 {
         // The response does not contain the values it is sorted by.
-        match response.more {
-            true => response.kvs.clear(),
-            false => response.kvs.sort_by(|a, b| a.key.cmp(&b.key)),
+        if response.more {
+            response.kvs.clear()
+        } else {
+            response.kvs.sort_by(|a, b| a.key.cmp(&b.key))
         }
         return response.encode_to_vec().into();
     }

@@ -111,9 +111,10 @@ impl Directory {
                 // Zeros from exactly the end of a record on cannot be distinguished from a shorter log.
                 let is_in_record = |at: &usize| !at.is_multiple_of(8) && !self.segment[at - 1..=*at].contains(&0);
                 let at = (log_len - rng.random_range(100..20_000)..).find(is_in_record).unwrap();
-                match rng.random() {
-                    true => self.segment.truncate(at),
-                    false => self.segment[at..].fill(0),
+                if rng.random() {
+                    self.segment.truncate(at)
+                } else {
+                    self.segment[at..].fill(0)
                 }
             }
             Damage::ZeroedLogPage => self.segment[rng.random_range(0..log_len / PAGE - 1) * PAGE..][..PAGE].fill(0),

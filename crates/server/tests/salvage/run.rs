@@ -191,9 +191,10 @@ impl Salvaged {
         let data_dir = self.restore(Command::new(tool("etcdutl")), &identity);
         let flags = ["--heartbeat-interval=10", "--election-timeout=100"];
         let member = Member::start(&tool("etcd"), &identity, &data_dir, &flags).await;
-        let request = match self.report["authEnabled"] == true {
-            true => with_token(&log_in(&member.channel).await.unwrap(), everything()),
-            false => tonic::Request::new(everything()),
+        let request = if self.report["authEnabled"] == true {
+            with_token(&log_in(&member.channel).await.unwrap(), everything())
+        } else {
+            tonic::Request::new(everything())
         };
         let response = KvClient::new(member.channel.clone())
             .range(request)

@@ -178,9 +178,10 @@ pub fn apply(
         }
         for (other, owned) in managers.iter_mut().filter(|(other, _)| other.as_str() != manager) {
             if owned.iter().any(|own| overlaps(own, path)) {
-                match force {
-                    true => owned.retain(|own| !overlaps(own, path)),
-                    false => conflicts.push(format!(".{} of {other}", path.join("."))),
+                if force {
+                    owned.retain(|own| !overlaps(own, path))
+                } else {
+                    conflicts.push(format!(".{} of {other}", path.join(".")))
                 }
             }
         }

@@ -77,9 +77,10 @@ impl ApiRequest {
             (&Method::GET, None) => return self.list(state),
             (&Method::DELETE, Some(_)) => {
                 let (object, gone) = store.delete(&key, &self.delete_options())?;
-                return Ok(match gone {
-                    true => json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"}),
-                    false => object.as_ref().clone(),
+                return Ok(if gone {
+                    json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"})
+                } else {
+                    object.as_ref().clone()
                 });
             }
             (&Method::POST, _) => {
@@ -131,15 +132,14 @@ impl ApiRequest {
 
     fn get(&self, state: &State) -> Result<Value, ApiError> {
         let (key, revision) = (self.key(), self.read_revision(state));
-        let found = match revision == state.store.revision {
-            true => state.store.get(&key),
-            false => {
-                let objects = state
-                    .store
-                    .list_at(key.plural, self.path.namespace.as_deref(), revision);
-                let mut matching = objects.into_iter().filter(|(known, _)| *known == key);
-                matching.next().map(|(_, object)| object)
-            }
+        let found = if revision == state.store.revision {
+            state.store.get(&key)
+        } else {
+            let objects = state
+                .store
+                .list_at(key.plural, self.path.namespace.as_deref(), revision);
+            let mut matching = objects.into_iter().filter(|(known, _)| *known == key);
+            matching.next().map(|(_, object)| object)
         };
         let found = found.ok_or_else(|| ApiError::not_found(&key))?;
         Ok(found.as_ref().clone())

@@ -121,9 +121,10 @@ impl Service {
             value.unwrap_or_default().to_owned()
         };
         let content_type = header("content-type");
-        let body = match bytes.is_empty() {
-            true => Value::Null,
-            false => serde_json::from_slice(&bytes).or_else(|_| serde_yaml::from_slice(&bytes))?,
+        let body = if bytes.is_empty() {
+            Value::Null
+        } else {
+            serde_json::from_slice(&bytes).or_else(|_| serde_yaml::from_slice(&bytes))?
         };
         // An apply creates a missing object, unless it names a uid.
         let may_create =

@@ -344,9 +344,10 @@ impl Store {
             }
             return Ok(Arc::new(after));
         }
-        let event = match is_finalized(key, &after) {
-            true => EventType::Deleted,
-            false => EventType::Modified,
+        let event = if is_finalized(key, &after) {
+            EventType::Deleted
+        } else {
+            EventType::Modified
         };
         Ok(self.commit(key, event, after, managers))
     }
@@ -485,9 +486,10 @@ impl Store {
             return;
         }
         managed_fields::update(&mut managers, "kubernetes/update", &before, &after, false);
-        let event = match is_finalized(key, &after) {
-            true => EventType::Deleted,
-            false => EventType::Modified,
+        let event = if is_finalized(key, &after) {
+            EventType::Deleted
+        } else {
+            EventType::Modified
         };
         if after.get("spec") != before.get("spec") {
             bump_generation(&mut after);

@@ -56,9 +56,10 @@ async fn run(world: World, request: ApiRequest, mut revision: u64, lines: mpsc::
             if world.drops_event(request.caller, &change) {
                 continue;
             }
-            let sent = match request.metadata_only {
-                true => send(event.as_str(), &metadata_only(&object)),
-                false => send(event.as_str(), &object),
+            let sent = if request.metadata_only {
+                send(event.as_str(), &metadata_only(&object))
+            } else {
+                send(event.as_str(), &object)
             };
             if !sent {
                 return;

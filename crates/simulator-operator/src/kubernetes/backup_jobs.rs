@@ -84,9 +84,10 @@ pub(super) fn check(state: &State, pod: &Value) -> Result<String, String> {
 }
 
 pub(super) fn probe(state: &State) -> Result<String, String> {
-    match state.etcd.store_down {
-        true => Err(outcome(STORE_DOWN, None)),
-        false => Ok(json!({"status": {}}).to_string()),
+    if state.etcd.store_down {
+        Err(outcome(STORE_DOWN, None))
+    } else {
+        Ok(json!({"status": {}}).to_string())
     }
 }
 

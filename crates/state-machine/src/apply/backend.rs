@@ -231,12 +231,13 @@ impl<D: Disk> StateMachine<D> {
     }
 
     fn downgrade_set(&mut self, request: &membershippb::DowngradeInfoSetRequest, actions: &mut Vec<Action>) {
-        let info = match request.enabled {
-            true => DowngradeInfo {
+        let info = if request.enabled {
+            DowngradeInfo {
                 target_version: request.ver.clone(),
                 enabled: true,
-            },
-            false => DowngradeInfo::default(),
+            }
+        } else {
+            DowngradeInfo::default()
         };
         let json = to_go_json(&info).expect("strings and booleans always serialize");
         self.backend

@@ -291,9 +291,10 @@ fn add(fixture: &mut Fixture, id: u64, is_learner: bool) -> crate::ConfChangeOut
         is_promote: false,
     }
     .to_json();
-    let kind = match is_learner {
-        true => ConfChangeType::ConfChangeAddLearnerNode,
-        false => ConfChangeType::ConfChangeAddNode,
+    let kind = if is_learner {
+        ConfChangeType::ConfChangeAddLearnerNode
+    } else {
+        ConfChangeType::ConfChangeAddNode
     };
     fixture.change(kind, id, context)
 }

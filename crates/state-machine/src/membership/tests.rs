@@ -34,9 +34,10 @@ fn add(member: &Member, is_promote: bool) -> ConfChange {
         is_promote,
     }
     .to_json();
-    let kind = match member.is_learner && !is_promote {
-        true => ConfChangeType::ConfChangeAddLearnerNode,
-        false => ConfChangeType::ConfChangeAddNode,
+    let kind = if member.is_learner && !is_promote {
+        ConfChangeType::ConfChangeAddLearnerNode
+    } else {
+        ConfChangeType::ConfChangeAddNode
     };
     change(kind, member.id, context)
 }

@@ -100,9 +100,10 @@ impl<D: Disk> ReadView<D> {
             return 0;
         }
         let (range, mut changes) = (KeyRange::new(&request.key, &request.range_end), Vec::new());
-        match self.index.changes_since(range, from, INDEXED_CHANGES_MAX, &mut changes) {
-            true => changes.iter().map(|change| change.size.bytes()).sum(),
-            false => self.totals(range).stored_bytes,
+        if self.index.changes_since(range, from, INDEXED_CHANGES_MAX, &mut changes) {
+            changes.iter().map(|change| change.size.bytes()).sum()
+        } else {
+            self.totals(range).stored_bytes
         }
     }
 }

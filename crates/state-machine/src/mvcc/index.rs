@@ -76,14 +76,16 @@ impl History {
             || mutant::planted(Bug::LowerRevisionAfterCompactedTombstone)
             || mutant::planted(Bug::LowerRevisionAfterUnfinishedCompaction)
         {
-            return match modification.tombstone {
-                true => (after, None),
-                false => (last, Some(modification)),
+            return if modification.tombstone {
+                (after, None)
+            } else {
+                (last, Some(modification))
             };
         }
-        match modification.tombstone && modification.revision.main < at {
-            true => (after, None),
-            false => (last, Some(modification)),
+        if modification.tombstone && modification.revision.main < at {
+            (after, None)
+        } else {
+            (last, Some(modification))
         }
     }
 

@@ -264,9 +264,10 @@ impl<D: Disk> ReadView<D> {
         }
         let next = found.get(len).map(|entry| entry.key.clone());
         found.truncate(len);
-        let kvs = match with_values {
-            true => self.load_all(&found)?,
-            false => found.into_iter().map(key_only).collect(),
+        let kvs = if with_values {
+            self.load_all(&found)?
+        } else {
+            found.into_iter().map(key_only).collect()
         };
         Ok(Page { kvs, next, work })
     }
@@ -300,9 +301,10 @@ impl<D: Disk> ReadView<D> {
             revision: self.current,
             ..ResponseHeader::default()
         });
-        let (found, count) = match request.count_only {
-            true => (Vec::new(), self.index.count(range, revision)),
-            false => self.index.select(range, revision, fetch_limit(request), total),
+        let (found, count) = if request.count_only {
+            (Vec::new(), self.index.count(range, revision))
+        } else {
+            self.index.select(range, revision, fetch_limit(request), total)
         };
         let response = RangeResponse {
             header,
@@ -334,9 +336,10 @@ impl<D: Disk> ReadView<D> {
         } else {
             sort(&mut found, request);
             found.truncate(limit);
-            match request.keys_only {
-                true => self.without_values(found)?,
-                false => self.load_all(&found)?,
+            if request.keys_only {
+                self.without_values(found)?
+            } else {
+                self.load_all(&found)?
             }
         };
         if request.keys_only {

@@ -199,13 +199,12 @@ fn previous_of<D: Disk>(view: &ReadView<D>, key: &[u8], revision: i64) -> Result
     if mutant::planted(Bug::ReturnCurrentKvAsPrevious) {
         return Ok(view.get(key)?.map(copy_of));
     }
-    match revision - 1 < view.compact_revision() {
-        true => Ok(None),
-        false => {
-            // A large value is most of its page.
-            let own = |kv: KeyValue| if kv.value.len() < PAGE_BYTES { copy_of(kv) } else { kv };
-            Ok(view.get_at(key, revision - 1)?.map(own))
-        }
+    if revision - 1 < view.compact_revision() {
+        Ok(None)
+    } else {
+        // A large value is most of its page.
+        let own = |kv: KeyValue| if kv.value.len() < PAGE_BYTES { copy_of(kv) } else { kv };
+        Ok(view.get_at(key, revision - 1)?.map(own))
     }
 }
 

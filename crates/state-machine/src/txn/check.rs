@@ -158,9 +158,10 @@ impl<'a> Writes<'a> {
     }
 
     fn check_deletes(&self, key: &[u8]) -> Result<(), Error> {
-        match self.reach(key).is_some_and(|end| (key, false) < end) {
-            true => Err(Error::DuplicateKey),
-            false => Ok(()),
+        if self.reach(key).is_some_and(|end| (key, false) < end) {
+            Err(Error::DuplicateKey)
+        } else {
+            Ok(())
         }
     }
 
@@ -189,9 +190,10 @@ impl<'a> Writes<'a> {
 /// The end of a deletion. Like etcd, this check treats the end of an open range (one zero byte) as a key, so such a
 /// deletion is empty.
 fn end_of(delete: &DeleteRangeRequest) -> End<'_> {
-    match delete.range_end.is_empty() {
-        true => (&delete.key, true),
-        false => (&delete.range_end, false),
+    if delete.range_end.is_empty() {
+        (&delete.key, true)
+    } else {
+        (&delete.range_end, false)
     }
 }
 

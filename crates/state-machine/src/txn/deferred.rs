@@ -29,9 +29,10 @@ pub(super) struct DeferredRead {
 
 impl Deferred {
     pub(super) fn response(partial: Response, reads: Vec<DeferredRead>) -> apply::Response {
-        match reads.is_empty() {
-            true => partial.into(),
-            false => apply::Response::Deferred(Box::new(Deferred { partial, reads })),
+        if reads.is_empty() {
+            partial.into()
+        } else {
+            apply::Response::Deferred(Box::new(Deferred { partial, reads }))
         }
     }
 

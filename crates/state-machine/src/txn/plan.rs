@@ -77,9 +77,10 @@ impl Plan {
     }
 
     fn select_branch(&mut self, txn: TxnRequest, succeeded: bool) -> Step {
-        let branch = match succeeded || mutant::planted(Bug::IgnoreFailedCompares) {
-            true => txn.success,
-            false => txn.failure,
+        let branch = if succeeded || mutant::planted(Bug::IgnoreFailedCompares) {
+            txn.success
+        } else {
+            txn.failure
         };
         let operations = branch.len();
         self.unplanned.extend(branch.into_iter().rev().map(|op| op.request));
@@ -90,9 +91,10 @@ impl Plan {
 /// Whether all compares hold. Returns `None` if the budget ends first, and leaves the remaining ones in the request.
 fn decide<D: Disk>(view: &ReadView<D>, txn: &mut TxnRequest, budget: &mut Budget) -> Result<Option<bool>, Error> {
     for position in 0..txn.compare.len() {
-        let holds = match budget.is_spent() {
-            true => None,
-            false => compare::evaluate(view, &mut txn.compare[position], budget)?,
+        let holds = if budget.is_spent() {
+            None
+        } else {
+            compare::evaluate(view, &mut txn.compare[position], budget)?
         };
         if holds != Some(true) {
             txn.compare.drain(..position);

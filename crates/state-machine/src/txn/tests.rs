@@ -181,9 +181,12 @@ fn rejects_puts_of_deleted_keys() {
     let keys = ["a", "b", "c", "d"];
     let ends: [&[u8]; 5] = [b"", b"a", b"b", b"c", b"d"];
     let ranges: Vec<_> = keys.iter().flat_map(|key| ends.map(|end| (*key, end))).collect();
-    let holds = |(from, end): (&str, &[u8]), key: &str| match end.is_empty() {
-        true => key == from,
-        false => key >= from && key.as_bytes() < end,
+    let holds = |(from, end): (&str, &[u8]), key: &str| {
+        if end.is_empty() {
+            key == from
+        } else {
+            key >= from && key.as_bytes() < end
+        }
     };
     for first in &ranges {
         for second in &ranges {

@@ -153,8 +153,8 @@ pub(super) async fn run(
         outcome.warning = wait_until_recorded(backend, now.clone()).await;
         (outcome.done, outcome.revision) = (true, now.status.revision);
     }
-    table::print(&outcome, output, |_| match outcome.done {
-        true => {
+    table::print(&outcome, output, |_| {
+        if outcome.done {
             let replayed = plan.target.map(|target| format!(", replayed up to {target}"));
             format!(
                 "{}{name}: restored from {}{}\n",
@@ -166,11 +166,12 @@ pub(super) async fn run(
                 outcome.backup,
                 replayed.unwrap_or_default()
             )
+        } else {
+            format!(
+                "{name}: the restore is approved; {} shows its progress\n",
+                backend.command("explain", known)
+            )
         }
-        false => format!(
-            "{name}: the restore is approved; {} shows its progress\n",
-            backend.command("explain", known)
-        ),
     })
 }
 

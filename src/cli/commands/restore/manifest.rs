@@ -76,13 +76,14 @@ pub(super) fn add(
         spec["clusterRef"]["name"] = into.into();
         // The name of a policy has at most 40 characters.
         let name = format!("{into}-{}", policy.name_any());
-        let name = match name.len() > 40 {
-            true => format!(
+        let name = if name.len() > 40 {
+            format!(
                 "{}-{:.7}",
                 format!("{name:.32}").trim_end_matches(['-', '.']),
                 short_hash(&name)
-            ),
-            false => name,
+            )
+        } else {
+            name
         };
         plan.policies.push(object("EtcdBackup", &name, spec));
     }

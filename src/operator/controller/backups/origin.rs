@@ -87,13 +87,14 @@ impl KubernetesBackups<'_> {
         };
         let serving = serving.filter(|member| inputs.voters.contains(&member.name));
         let (external, own): (Vec<_>, Vec<_>) = serving.partition(|member| member.client_url.is_some());
-        let external = match is_recorder {
-            true => status
+        let external = if is_recorder {
+            status
                 .members
                 .iter()
                 .filter(|member| member.client_url.is_some())
-                .collect(),
-            false => external,
+                .collect()
+        } else {
+            external
         };
         let has_service = is_recorder && spec.external.is_none();
         if own.is_empty() && external.is_empty() && !has_service {
@@ -125,9 +126,10 @@ impl KubernetesBackups<'_> {
                 .unwrap_or(&self.context.runtime.settings.cluster_domain),
         );
         let scheme = if spec.tls.insecure { "http" } else { "https" };
-        let hosts: Vec<String> = match is_recorder {
-            true => vec![names.client_host()],
-            false => own.iter().map(|member| names.member_host(&member.name)).collect(),
+        let hosts: Vec<String> = if is_recorder {
+            vec![names.client_host()]
+        } else {
+            own.iter().map(|member| names.member_host(&member.name)).collect()
         };
         let endpoints = hosts.iter().map(|host| format!("{scheme}://{host}:2379")).collect();
         Ok(Origin {

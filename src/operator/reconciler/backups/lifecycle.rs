@@ -83,9 +83,10 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
             (attempt.purpose, attempt.number) == (job.attempt.purpose, job.attempt.number)
                 && (attempt.purpose != Purpose::Check || attempt.basis == job.attempt.basis)
         };
-        return match attempt.as_ref().is_some_and(is_current) {
-            true => follow(object, job),
-            false => Next::DeleteJob(job.clone()),
+        return if attempt.as_ref().is_some_and(is_current) {
+            follow(object, job)
+        } else {
+            Next::DeleteJob(job.clone())
         };
     }
     let Some(attempt) = attempt else {
@@ -205,10 +206,11 @@ fn follow(object: &EtcdBackup, job: &Job) -> Next {
         JobState::Running => BackupPhase::Running,
         JobState::Verifying => BackupPhase::Verifying,
     };
-    match attempt.purpose == Purpose::Take && (object.phase() != phase || object.pod_problem().is_some()) {
-        true => Next::SetPhase(phase),
+    if attempt.purpose == Purpose::Take && (object.phase() != phase || object.pod_problem().is_some()) {
+        Next::SetPhase(phase)
+    } else {
         // The end of a pod is an event, but its deadline and the failure of its node are not.
-        false => Next::Wait(REQUEUE_WAITING),
+        Next::Wait(REQUEUE_WAITING)
     }
 }
 

@@ -70,9 +70,10 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         }
     }
 
-    let (next_report, event) = match is_deleting {
-        true => (None, None),
-        false => recorder::reconcile(runtime, object, (&policy, &runs), &mut status).await?,
+    let (next_report, event) = if is_deleting {
+        (None, None)
+    } else {
+        recorder::reconcile(runtime, object, (&policy, &runs), &mut status).await?
     };
     // A recorder asks for a snapshot itself.
     let catch_up = || {
@@ -84,9 +85,10 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     if let Some(request) = due.create.clone().or_else(catch_up).filter(|_| !is_deleting) {
         runtime.create(object, &request).await?;
     }
-    let (next_probe, probe_event) = match is_deleting {
-        true => (RESYNC, None),
-        false => probe::reconcile(runtime, object, &policy, &mut status).await?,
+    let (next_probe, probe_event) = if is_deleting {
+        (RESYNC, None)
+    } else {
+        probe::reconcile(runtime, object, &policy, &mut status).await?
     };
     let newest = runs.iter().max_by_key(|run| run.scheduled);
     let completed = runs.iter().filter(|run| run.phase == Phase::Completed);

@@ -33,9 +33,10 @@ pub(super) async fn reconcile(
 ) -> Result<(Duration, Option<Event>), Error> {
     let (now, settings) = (runtime.now(), settings(object));
     let is_outdated = status.probe.as_ref().is_none_or(|last| last.settings != settings);
-    let wait = match policy.suspended {
-        true => RESYNC,
-        false => time_until_due(object, &settings, policy.created, now),
+    let wait = if policy.suspended {
+        RESYNC
+    } else {
+        time_until_due(object, &settings, policy.created, now)
     };
     let last = status.probe.as_ref().map_or("", |last| &last.time);
     let attempt = Attempt {

@@ -107,9 +107,10 @@ impl Applied {
                     .known
                     .get(&key)
                     .is_some_and(|known| known.hash == hash && known.resource_version == live.resource_version());
-                match same {
-                    true => live,
-                    false => write(api, object, Some(&live)).await?,
+                if same {
+                    live
+                } else {
+                    write(api, object, Some(&live)).await?
                 }
             }
             None if creation == Creation::Exclusive => api.create(&post(), object).await?,

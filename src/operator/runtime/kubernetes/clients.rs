@@ -113,14 +113,16 @@ impl KubernetesRuntime {
             }
         }
         if let Err(failure) = self.delete_other_clients(clients, in_use).await {
-            match problems.is_empty() {
-                true => return Err(failure),
-                false => problems.push(failure.to_string()),
+            if problems.is_empty() {
+                return Err(failure);
+            } else {
+                problems.push(failure.to_string())
             }
         }
-        match problems.is_empty() {
-            true => Ok(()),
-            false => Err(Failure::Other(problems.join("; "))),
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::Other(problems.join("; ")))
         }
     }
 
@@ -368,18 +370,20 @@ impl KubernetesRuntime {
         let own = self.observer.render.desired.namespace.clone();
         let mut places: Vec<Api<Secret>> = vec![self.secrets_in(&own)];
         let allowed = &self.shared.settings.client_namespaces;
-        match allowed.iter().any(|name| name == "*") {
-            true => places = vec![Api::all(self.client.clone())],
-            false => places.extend(
+        if allowed.iter().any(|name| name == "*") {
+            places = vec![Api::all(self.client.clone())]
+        } else {
+            places.extend(
                 allowed
                     .iter()
                     .filter(|name| **name != own)
                     .map(|name| self.secrets_in(name)),
-            ),
+            )
         }
-        let selector = match mutant::planted(Bug::ListAllSecrets) {
-            true => ListParams::default(),
-            false => ListParams::default().labels(&format!("{CLIENT_OF}={}", self.observer.render.desired.uid)),
+        let selector = if mutant::planted(Bug::ListAllSecrets) {
+            ListParams::default()
+        } else {
+            ListParams::default().labels(&format!("{CLIENT_OF}={}", self.observer.render.desired.uid))
         };
         let mut clients = BTreeSet::new();
         for place in places {

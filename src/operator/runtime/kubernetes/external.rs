@@ -29,9 +29,10 @@ impl KubernetesObserver {
         }
         let external = render.desired.external_source();
         let endpoints = external.map_or(&[][..], |external| &external.endpoints);
-        let field = match render.desired.is_external() {
-            true => "spec.external",
-            false => "spec.bootstrap.adopt",
+        let field = if render.desired.is_external() {
+            "spec.external"
+        } else {
+            "spec.bootstrap.adopt"
         };
         for url in endpoints {
             address::check_host(address::host(url))

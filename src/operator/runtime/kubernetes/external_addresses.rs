@@ -86,9 +86,10 @@ fn external_addresses(settings: &ClientService, service: Option<&Service>, tls: 
     let mut external_addresses = ExternalAddresses::default();
     for (host, port) in written.chain(balancer) {
         let scheme = if tls { "https" } else { "http" };
-        let endpoint = match host.contains(':') {
-            true => format!("{scheme}://[{host}]:{port}"),
-            false => format!("{scheme}://{host}:{port}"),
+        let endpoint = if host.contains(':') {
+            format!("{scheme}://[{host}]:{port}")
+        } else {
+            format!("{scheme}://{host}:{port}")
         };
         if !external_addresses.endpoints.contains(&endpoint) {
             external_addresses.endpoints.push(endpoint);

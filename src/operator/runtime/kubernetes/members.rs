@@ -140,9 +140,10 @@ impl KubernetesRuntime {
             if mutant::planted(Bug::DeletePodByCachedName) {
                 return self.delete_cached_pod(member).await;
             }
-            let live = match mutant::planted(Bug::ReadPodFromCacheBeforeDelete) {
-                true => pods.get_with(member, &kube::api::GetParams::any()).await.ok(),
-                false => self.observer.find(member).await?,
+            let live = if mutant::planted(Bug::ReadPodFromCacheBeforeDelete) {
+                pods.get_with(member, &kube::api::GetParams::any()).await.ok()
+            } else {
+                self.observer.find(member).await?
             };
             let Some(pod) = live else {
                 return Ok(first);

@@ -205,9 +205,10 @@ pub fn pending_reason(pod: &Pod, container: &str) -> String {
 pub fn end_reason(pod: &Pod) -> String {
     let parts = pod.status.iter().flat_map(|status| [&status.reason, &status.message]);
     let parts: Vec<&str> = parts.filter_map(Option::as_deref).collect();
-    match parts.is_empty() {
-        true => containers::blocking_init_container(pod).unwrap_or_else(|| "its pod ended".to_owned()),
-        false => parts.join(": "),
+    if parts.is_empty() {
+        containers::blocking_init_container(pod).unwrap_or_else(|| "its pod ended".to_owned())
+    } else {
+        parts.join(": ")
     }
 }
 

@@ -37,16 +37,18 @@ impl Reader {
 
 impl<K: Clone + DeserializeOwned + std::fmt::Debug> ReadApi<K> {
     pub async fn get_opt(&self, name: &str) -> kube::Result<Option<K>> {
-        match is_object_name(name) {
-            true => self.0.get_opt(name).await,
-            false => Ok(None),
+        if is_object_name(name) {
+            self.0.get_opt(name).await
+        } else {
+            Ok(None)
         }
     }
 
     pub async fn get_metadata_opt(&self, name: &str) -> kube::Result<Option<PartialObjectMeta<K>>> {
-        match is_object_name(name) {
-            true => self.0.get_metadata_opt(name).await,
-            false => Ok(None),
+        if is_object_name(name) {
+            self.0.get_metadata_opt(name).await
+        } else {
+            Ok(None)
         }
     }
 

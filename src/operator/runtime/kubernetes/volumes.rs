@@ -36,9 +36,10 @@ pub fn usable_bytes(claim: &PersistentVolumeClaim) -> Option<u64> {
     let status = claim.status.as_ref()?;
     let mut conditions = status.conditions.iter().flatten();
     // Only the file system is missing, which grows when the member restarts.
-    match conditions.any(|condition| condition.type_ == "FileSystemResizePending" && condition.status == "True") {
-        true => requested_bytes(claim),
-        false => storage(status.capacity.as_ref()),
+    if conditions.any(|condition| condition.type_ == "FileSystemResizePending" && condition.status == "True") {
+        requested_bytes(claim)
+    } else {
+        storage(status.capacity.as_ref())
     }
 }
 

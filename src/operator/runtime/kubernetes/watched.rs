@@ -71,9 +71,10 @@ impl Watched {
         K: Resource<DynamicType = ()>,
     {
         let versions = self.versions::<K>();
-        match versions.is_synced() {
-            true => versions.version(key).as_deref() == version,
-            false => clock::since(read) < RESYNC_INTERVAL,
+        if versions.is_synced() {
+            versions.version(key).as_deref() == version
+        } else {
+            clock::since(read) < RESYNC_INTERVAL
         }
     }
 

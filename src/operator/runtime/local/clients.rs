@@ -31,9 +31,10 @@ impl LocalRuntime {
             }
         }
         // The credentials of a client with a problem may still be in use.
-        match problems.is_empty() {
-            true => Ok(delete_others(&self.observer.layout.file("clients"), &kept)?),
-            false => Err(runtime::Error::runtime(problems.join("; "))),
+        if problems.is_empty() {
+            Ok(delete_others(&self.observer.layout.file("clients"), &kept)?)
+        } else {
+            Err(runtime::Error::runtime(problems.join("; ")))
         }
     }
 

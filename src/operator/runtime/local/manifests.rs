@@ -214,9 +214,10 @@ impl Manifests {
 
 /// The text of a file, or of all YAML and JSON files of a directory.
 pub fn read_texts(path: &Path) -> Result<Vec<(PathBuf, String)>, Error> {
-    let files = match path.is_dir() {
-        true => manifest_files(path)?,
-        false => vec![path.to_owned()],
+    let files = if path.is_dir() {
+        manifest_files(path)?
+    } else {
+        vec![path.to_owned()]
     };
     let read = |file: PathBuf| {
         let bytes = std::fs::read(&file).map_err(files::failed("read", &file))?;

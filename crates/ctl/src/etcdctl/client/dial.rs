@@ -105,12 +105,13 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// The same message as etcd's client, where it is known.
 pub(super) async fn dial(endpoint: &str, options: &DialOptions) -> Result<Connection, String> {
     let connecting = connect(endpoint, options);
-    let connected = match options.timeout.is_zero() {
-        true => connecting.await,
-        false => timeout(options.timeout, connecting).await.unwrap_or_else(|_| {
+    let connected = if options.timeout.is_zero() {
+        connecting.await
+    } else {
+        timeout(options.timeout, connecting).await.unwrap_or_else(|_| {
             let address = Target::parse(endpoint).authority;
             Err(format!("dial tcp {address}: i/o timeout"))
-        }),
+        })
     };
     connected.map_err(|reason| format!("connection error: desc = \"transport: {reason}\""))
 }

@@ -51,9 +51,10 @@ fn system_roots() -> Result<Roots, String> {
             roots.add(certificate).ok();
         }
     }
-    match roots.is_empty() {
-        true => Err("the system's CA bundle was not found; specify one with --cacert".into()),
-        false => Ok(roots),
+    if roots.is_empty() {
+        Err("the system's CA bundle was not found; specify one with --cacert".into())
+    } else {
+        Ok(roots)
     }
 }
 

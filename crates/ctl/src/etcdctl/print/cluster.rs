@@ -65,9 +65,10 @@ fn list(values: Vec<Json>) -> Json {
 
 fn member_json(member: &pb::Member, hex: bool) -> Json {
     let object = Object::new();
-    let object = match hex {
-        true => object.always("ID", Json::text(format!("{:x}", member.id))),
-        false => object.number("ID", member.id),
+    let object = if hex {
+        object.always("ID", Json::text(format!("{:x}", member.id)))
+    } else {
+        object.number("ID", member.id)
     };
     object
         .text("name", &member.name)

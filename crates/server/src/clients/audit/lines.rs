@@ -24,9 +24,10 @@ pub(super) enum Outcome {
 
 impl Outcome {
     pub fn of_error(error: &Error) -> Outcome {
-        match error.is_timeout() || *error == Error::Stopped {
-            true => Outcome::Unknown,
-            false => Outcome::Rejected(error.to_string()),
+        if error.is_timeout() || *error == Error::Stopped {
+            Outcome::Unknown
+        } else {
+            Outcome::Rejected(error.to_string())
         }
     }
 }

@@ -53,9 +53,10 @@ fn recovers_the_last_committed_state_after_a_power_cut() {
                     let mut write = store.write(&mut backend);
                     for _ in 0..rng.below(4) {
                         let key = rng.key();
-                        match rng.chance(3) {
-                            true => drop(write.delete_range(KeyRange::Key(&key))),
-                            false => drop(write.put(key, vec![b'v'; rng.below(300) as usize].into(), 0)),
+                        if rng.chance(3) {
+                            drop(write.delete_range(KeyRange::Key(&key)))
+                        } else {
+                            drop(write.put(key, vec![b'v'; rng.below(300) as usize].into(), 0))
                         }
                     }
                     write.end();

@@ -268,9 +268,10 @@ fn unsync_watchers<D: Disk>(shared: &Shared<D>, changes: &Changes) {
 }
 
 fn until_spent(budget: &Budget) -> ControlFlow<()> {
-    match budget.is_spent() {
-        true => ControlFlow::Break(()),
-        false => ControlFlow::Continue(()),
+    if budget.is_spent() {
+        ControlFlow::Break(())
+    } else {
+        ControlFlow::Continue(())
     }
 }
 

@@ -177,9 +177,10 @@ impl Watchers {
     }
 
     fn unregister(&mut self, id: WatcherId, watcher: &Watcher) {
-        match watcher.synced {
-            true => self.synced.remove(&watcher.keys, id),
-            false => drop(self.unsynced.remove(&(watcher.next, id))),
+        if watcher.synced {
+            self.synced.remove(&watcher.keys, id)
+        } else {
+            drop(self.unsynced.remove(&(watcher.next, id)))
         }
     }
 
@@ -306,9 +307,10 @@ impl Watchers {
         let mut has_gap = false;
         stream.queue.retain(|delivery| match delivery {
             Delivery::Events { watch_id, events, .. } => {
-                let is_denied = match stream.watchers.contains_key(watch_id) {
-                    true => denied.contains_key(watch_id),
-                    false => events.iter().any(|event| denial(&event.kv.key, b"").is_some()),
+                let is_denied = if stream.watchers.contains_key(watch_id) {
+                    denied.contains_key(watch_id)
+                } else {
+                    events.iter().any(|event| denial(&event.kv.key, b"").is_some())
                 };
                 has_gap |= is_denied;
                 !is_denied

@@ -13,9 +13,10 @@ pub(super) fn scraped(facts: &Facts) -> Finding {
         .filter(|member| member.samples.is_none())
         .map(|member| member.name.as_str())
         .collect();
-    let seen = match without.is_empty() {
-        true => format!("{} members", facts.members.len()),
-        false => format!("no metrics from {}", joined(&without)),
+    let seen = if without.is_empty() {
+        format!("{} members", facts.members.len())
+    } else {
+        format!("no metrics from {}", joined(&without))
     };
     let fix = "let Prometheus scrape /metrics of every member; --listen-metrics-urls=http://0.0.0.0:2381 serves it on a separate port";
     finding(
@@ -52,12 +53,13 @@ pub(super) fn leader_changes(facts: &Facts) -> Finding {
 fn latency(facts: &Facts, check: &'static str, histogram: &str, limit: f64, fix: &str) -> Finding {
     let Some((seconds, count)) = worst(facts, histogram) else {
         let single = histogram.contains("peer") && facts.list.len() == 1;
-        let (verdict, seen) = match single {
-            true => (Verdict::Pass, "single member".to_owned()),
-            false => (
+        let (verdict, seen) = if single {
+            (Verdict::Pass, "single member".to_owned())
+        } else {
+            (
                 Verdict::Unseen,
                 format!("fewer than {OBSERVATIONS_MIN} observations yet"),
-            ),
+            )
         };
         return finding(Section::Monitoring, check, verdict, seen, "run the command again later");
     };
@@ -126,12 +128,12 @@ pub(super) fn outliers(facts: &Facts) -> Finding {
     if found.is_empty() && !load.unknown.is_empty() {
         return unseen(Section::Monitoring, check, &load.unknown.join("; "), fix);
     }
-    let seen = match found.is_empty() {
-        true => load
-            .clients
+    let seen = if found.is_empty() {
+        load.clients
             .first()
-            .map_or("no requests".to_owned(), |row| row.headline()),
-        false => found[..found.len().min(3)].join("; "),
+            .map_or("no requests".to_owned(), |row| row.headline())
+    } else {
+        found[..found.len().min(3)].join("; ")
     };
     finding(Section::Monitoring, check, pass_if(found.is_empty()), seen, fix)
 }

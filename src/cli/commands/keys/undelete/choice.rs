@@ -41,9 +41,10 @@ async fn search(sources: &Sources, excerpt: &Excerpt, mut criteria: Criteria) ->
         let ttls = futures_util::future::try_join_all(queries).await?;
         (criteria.live_leases).extend(ids.iter().zip(ttls).filter_map(|(id, ttl)| ttl.map(|_| *id)));
     }
-    match criteria.live_leases.is_empty() {
-        true => Ok(found),
-        false => Ok(deletions::find(excerpt, &sources.filter, &criteria)?),
+    if criteria.live_leases.is_empty() {
+        Ok(found)
+    } else {
+        Ok(deletions::find(excerpt, &sources.filter, &criteria)?)
     }
 }
 

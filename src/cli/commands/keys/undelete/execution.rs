@@ -157,9 +157,10 @@ impl Execution<'_> {
             let Change {
                 key, mut value, lease, ..
             } = self.excerpt.change(write.offset)?;
-            match is_detached {
-                true => value = kubernetes::with_owners(&value, None).context(MALFORMED)?,
-                false => self.ensure_owner(write)?,
+            if is_detached {
+                value = kubernetes::with_owners(&value, None).context(MALFORMED)?
+            } else {
+                self.ensure_owner(write)?
             }
             puts.push(GuardedPut {
                 key,
@@ -174,9 +175,10 @@ impl Execution<'_> {
             let write = &self.writes[index];
             let is_ours =
                 |present: KeyValue| present.value == put.value || (!write.is_present && has_uid(&present, &write.uid));
-            match succeeded || self.get(&put.key).await?.is_some_and(is_ours) {
-                true => self.outcomes[index] = Outcome::Written,
-                false => self.fail(index, CONFLICT),
+            if succeeded || self.get(&put.key).await?.is_some_and(is_ours) {
+                self.outcomes[index] = Outcome::Written
+            } else {
+                self.fail(index, CONFLICT)
             }
         }
         Ok(())
@@ -193,9 +195,10 @@ impl Execution<'_> {
             let mut is_attached =
                 !kubernetes::metadata(&present.value).is_some_and(|found| found.lacks_owners(&write.owners));
             if !is_attached {
-                let value = match kubernetes::with_owners(&old, None).as_ref() == Some(&present.value) {
-                    true => old.clone(),
-                    false => kubernetes::with_owners(&present.value, Some(&old)).context(MALFORMED)?,
+                let value = if kubernetes::with_owners(&old, None).as_ref() == Some(&present.value) {
+                    old.clone()
+                } else {
+                    kubernetes::with_owners(&present.value, Some(&old)).context(MALFORMED)?
                 };
                 let put = GuardedPut {
                     key: present.key,
@@ -223,9 +226,10 @@ impl Execution<'_> {
                 let has_stayed = present.is_some_and(|present| {
                     kubernetes::metadata(&present.value).is_none_or(|found| found.uid == *uid && !found.is_terminating)
                 });
-                match has_stayed {
-                    true => self.outcomes[index] = Outcome::Restored,
-                    false => self.fail(index, LOST),
+                if has_stayed {
+                    self.outcomes[index] = Outcome::Restored
+                } else {
+                    self.fail(index, LOST)
                 }
             }
         }

@@ -159,9 +159,10 @@ impl Plan {
             "  ",
             limit,
         ));
-        let title = match self.restores_deleted_later {
-            true => "deleted later, and restored too (--deletion instead of --at restores one deletion only):",
-            false => "deleted later, and not restored:",
+        let title = if self.restores_deleted_later {
+            "deleted later, and restored too (--deletion instead of --at restores one deletion only):"
+        } else {
+            "deleted later, and not restored:"
         };
         lines.extend(groups(title, &self.deleted_later, limit));
         lines.extend(

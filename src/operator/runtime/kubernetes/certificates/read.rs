@@ -140,9 +140,10 @@ impl KubernetesObserver {
     ) -> Result<Option<Secret>, Failure> {
         if let Some((Some(secret), at)) = self.secrets.known.get(name) {
             let version = secret.metadata.resource_version.as_deref();
-            let is_current = match is_watched(secret.as_ref()) {
-                true => self.watched.is_unchanged::<Secret>(&self.key(name), version, *at),
-                false => clock::since(*at) < USER_SECRET_INTERVAL,
+            let is_current = if is_watched(secret.as_ref()) {
+                self.watched.is_unchanged::<Secret>(&self.key(name), version, *at)
+            } else {
+                clock::since(*at) < USER_SECRET_INTERVAL
             };
             if is_current {
                 return Ok(Some(Secret::clone(secret)));

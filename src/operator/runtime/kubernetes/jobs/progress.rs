@@ -61,9 +61,10 @@ impl Progress {
 
 /// The name of the container that runs the job.
 pub(super) fn container(pod: &Pod) -> &'static str {
-    match pods::is_data_job(pod) {
-        true => containers::JOB,
-        false => containers::BACKUP,
+    if pods::is_data_job(pod) {
+        containers::JOB
+    } else {
+        containers::BACKUP
     }
 }
 
@@ -75,11 +76,12 @@ pub fn progress(pod: &Pod, nodes: &Cache<Node>, now: Timestamp) -> Progress {
     let (name, node) = (pod.name_any(), pods::node_name(pod));
     let is_overdue = deadline(pod).is_some_and(|deadline| deadline < now);
     if nodes.get(&Key::new("", &node)).is_some_and(|node| is_down(&node)) {
-        return match is_overdue {
-            true => Progress::Failed(JobFailure::NodeLost(node)),
-            false => Progress::Unreachable(format!(
+        return if is_overdue {
+            Progress::Failed(JobFailure::NodeLost(node))
+        } else {
+            Progress::Unreachable(format!(
                 "pod {name} is on node {node}, which is not ready: repair or delete the node"
-            )),
+            ))
         };
     }
     match (containers::is_running(pod, container(pod)), is_overdue) {
