@@ -149,6 +149,12 @@ impl Error {
         }
     }
 
+    /// Whether it shows a wrong setting, a missing permission or damage, and not an outage.
+    pub fn is_lasting(&self) -> bool {
+        let is_refusal = matches!(self.cause(), Some(store::Cause::Forbidden | store::Cause::Untrusted));
+        is_refusal || !self.retryable() || self.defect().is_some()
+    }
+
     /// Whether a retry may succeed without manual action.
     pub fn retryable(&self) -> bool {
         match self {

@@ -64,7 +64,7 @@ mod tests {
         let is_read = |mib: i64, checked: Option<(u8, &str)>, today: u8| {
             let mut object = EtcdBackup::new("one", serde_yaml::from_str("destination: {}").unwrap());
             let condition = |(_, status): (u8, &str)| Condition {
-                kind: ConditionType::Restorable.into(),
+                kind: ConditionType::Restorable.to_string(),
                 status: status.into(),
                 reason: String::new(),
                 message: String::new(),

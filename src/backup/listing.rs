@@ -18,8 +18,10 @@ pub struct Listing {
     pub location: StoreLocation,
     pub prefix: String,
     pub contents: Contents,
-    /// Why manifests could not be read that a later refresh may get.
+    /// Why the store has not returned some manifests. They may be intact, and newer than all others.
     pub incomplete: Option<String>,
+    /// That will last until someone changes a permission or a setting.
+    pub is_denied: bool,
 }
 
 impl Listing {
@@ -34,6 +36,7 @@ impl Listing {
             prefix,
             contents,
             incomplete: None,
+            is_denied: false,
         }
     }
 
@@ -49,7 +52,7 @@ impl Listing {
     pub async fn refresh(&mut self) -> Result<(), Error> {
         let (store, contents) = (&self.location.store, &mut self.contents);
         contents.keys = store.list(&self.prefix).await?.into_iter().collect();
-        self.incomplete = None;
+        (self.incomplete, self.is_denied) = (None, false);
         let keys = &contents.keys;
         contents
             .manifests
@@ -77,8 +80,9 @@ impl Listing {
                     break;
                 }
                 Err(error) => {
-                    if error.defect().is_none() && error.retryable() {
+                    if error.defect().is_none() && (error.retryable() || error.cause().is_some()) {
                         self.incomplete = Some(format!("the manifest of {artifact}: {error}"));
+                        self.is_denied = error.is_lasting();
                     } else {
                         contents.unreadable.insert(artifact, error.to_string());
                     }

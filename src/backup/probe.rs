@@ -23,6 +23,8 @@ pub(super) enum Failure {
     List(Error),
     #[error("a restore could not read the backups: {0}")]
     Read(Error),
+    #[error("a restore could not read all backups: {0}")]
+    Denied(String),
 }
 
 impl Failure {
@@ -32,9 +34,9 @@ impl Failure {
             Failure::Write(error) => (ConditionReason::WriteFailed, error),
             Failure::List(error) => (ConditionReason::ListingFailed, error),
             Failure::Read(error) => (ConditionReason::ReadFailed, error),
+            Failure::Denied(_) => return Some(ConditionReason::ReadFailed),
         };
-        let is_proven = !error.retryable() || error.defect().is_some() || error.cause() == Some(Cause::Forbidden);
-        is_proven.then_some(reason)
+        error.is_lasting().then_some(reason)
     }
 }
 
@@ -72,10 +74,11 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), Failur
         .await
         .map_err(Failure::Read)?;
     let listing = Listing::read(location, Some(key)).await.map_err(Failure::Read)?;
-    // It has the cause of a manifest that could not be read for the moment.
-    listing
-        .incomplete
-        .map_or(Ok(()), |why| Err(Failure::Read(Error::Tool(why))))
+    match listing.incomplete {
+        None => Ok(()),
+        Some(why) if listing.is_denied => Err(Failure::Denied(why)),
+        Some(why) => Err(Failure::Read(Error::Tool(why))),
+    }
 }
 
 /// Fails unless the listing of `prefix` has an object that is known to exist.

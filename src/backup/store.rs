@@ -120,6 +120,8 @@ pub(super) enum IncompleteListing {
     NoToken,
     #[error("the response is not a listing")]
     NotAListing,
+    #[error("the listing ends early")]
+    Cut,
 }
 
 impl IncompleteListing {

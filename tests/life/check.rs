@@ -246,7 +246,7 @@ pub fn conditions(world: &World, conditions: &[Condition]) -> Result<(), Violati
     let status = |kind: &str| {
         conditions
             .iter()
-            .find(|known| known.kind == kind)
+            .find(|known| known.kind.name() == kind)
             .map(|known| known.status)
     };
     let id = world.cluster.model.head().position.0;

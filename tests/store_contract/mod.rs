@@ -133,6 +133,9 @@ async fn absent_forbidden_and_incomplete_are_told_apart(location: &StoreLocation
     proxy.set(Quirk::TruncatedListing);
     assert_cause(store.list("quirks/").await, Cause::Incomplete);
 
+    proxy.set(Quirk::CutListing);
+    assert_cause(store.list("quirks/").await, Cause::Incomplete);
+
     proxy.set(Quirk::PageInsteadOfListing);
     store.list("quirks/").await.unwrap_err();
 

@@ -3,7 +3,7 @@
 use super::backends::{BUCKET, Backend};
 use super::proxy::Quirk;
 use quorate::api::EtcdBackup;
-use quorate::api::status::Condition;
+use quorate::api::status::{Condition, EtcdClusterStatus};
 use quorate::cli::s3_server::{ACCESS_KEY, SECRET_KEY};
 use test_support::{LocalCluster, wait_for};
 
@@ -54,4 +54,51 @@ async fn credentials_that_may_only_write_are_reported_and_keep_working() {
     local.write_manifest(&manifest("immediate: true"));
     let (policy, _) = wait_for_reason(&local, "yearly.json", "Restorable", "Proven");
     assert_eq!(policy.status.unwrap().message, None);
+}
+
+/// The denied backup may be the newest one, so a rebuild must not take the other one without approval.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_denied_backup_makes_the_store_unread() {
+    let backend = Backend::embedded().await;
+    let proxy = backend.proxy();
+    let destination = backend.destination(&proxy, BUCKET);
+    let object = |kind: &str, name: &str, spec: &str| {
+        format!(
+            "---\n{{apiVersion: quorate.dev/v1alpha1, kind: {kind}, metadata: {{name: {name}}}, spec: {{{spec}}}}}\n"
+        )
+    };
+    let backup = |name: &str, settings: &str| {
+        object(
+            "EtcdBackup",
+            name,
+            &format!("clusterRef: {{name: db}}, destination: {destination}, {settings}"),
+        )
+    };
+    let secret = format!(
+        "{{apiVersion: v1, kind: Secret, metadata: {{name: keys}}, stringData: {{accessKeyID: {ACCESS_KEY}, secretAccessKey: {SECRET_KEY}}}}}\n"
+    );
+    let mut first = LocalCluster::new(env!("CARGO_BIN_EXE_quorate"));
+    let backups = backup("readable", "") + &backup("denied", "");
+    first.write_manifest(&format!(
+        "{secret}{}{backups}",
+        object("EtcdCluster", "db", "replicas: 1")
+    ));
+    first.start_operator();
+    wait_for_reason(&first, "readable.json", "Ready", "Stored");
+    wait_for_reason(&first, "denied.json", "Ready", "Stored");
+    drop(first);
+
+    proxy.set(Quirk::SomeDenied);
+    let mut rebuilt = LocalCluster::new(env!("CARGO_BIN_EXE_quorate"));
+    let spec = "replicas: 1, bootstrap: {restore: {backupRef: {name: yearly}, optional: true}}";
+    let policy = backup("yearly", "schedule: '@yearly'");
+    rebuilt.write_manifest(&format!("{secret}{}{policy}", object("EtcdCluster", "db", spec)));
+    rebuilt.start_operator();
+    wait_for_reason(&rebuilt, "yearly.json", "Restorable", "ReadFailed");
+    wait_for("the rebuild waits for a person", || {
+        let text = std::fs::read_to_string(rebuilt.cluster().join("status.yaml")).ok()?;
+        let status: EtcdClusterStatus = serde_yaml::from_str(&text).ok()?;
+        assert_eq!(status.cluster_id, None, "{text}");
+        status.plan?.blocked_by.filter(|why| why.contains("denied"))
+    });
 }

@@ -27,12 +27,16 @@ pub enum Quirk {
     NoListing,
     /// The credentials may list, but not read.
     NoReading,
+    /// Objects whose name has `denied` may not be read, as after a change of the KMS key.
+    SomeDenied,
     /// The credentials may only write.
     OnlyWriting,
     /// Google's S3 interface.
     DeletionOfMissingFails,
     /// A server without continuation tokens.
     TruncatedListing,
+    /// A proxy that ends a listing early, and gives it a matching length.
+    CutListing,
     /// A web server that has one page for every path.
     PageInsteadOfListing,
     /// A server that lists another directory than the one that objects are written to.
@@ -158,9 +162,18 @@ async fn respond(upstream: Upstream, quirk: Quirk, request: Request<Incoming>) -
     match quirk {
         Quirk::NoListing if is_listing => return deny(),
         Quirk::NoReading if is_read => return deny(),
+        Quirk::SomeDenied if is_read && head.uri.path().contains("denied") => return deny(),
         Quirk::OnlyWriting if is_listing || is_read || is_deletion => return deny(),
         Quirk::DeletionOfMissingFails if head.method == Method::DELETE => return refuse(404, "NoSuchKey"),
         Quirk::TruncatedListing if is_listing => return listing("<IsTruncated>true</IsTruncated>"),
+        Quirk::CutListing if is_listing => {
+            let root = if is_azure {
+                "EnumerationResults"
+            } else {
+                "ListBucketResult"
+            };
+            return Ok(reply(200, format!("<{root}><IsTruncated>false</IsTruncated>")));
+        }
         Quirk::EmptyListing if is_listing => return listing("<IsTruncated>false</IsTruncated>"),
         Quirk::PageInsteadOfListing if is_listing => return Ok(reply(200, "<html><body>Log in</body></html>".into())),
         Quirk::Unavailable => return refuse(503, "SlowDown"),

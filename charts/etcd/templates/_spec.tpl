@@ -2,6 +2,12 @@
 {{- define "quorate.etcd.mergedSpec" -}}
 {{- $spec := include "quorate.etcd.spec" . | fromYaml }}
 {{- with $spec.Error }}{{ fail (print "the values do not form an EtcdCluster: " .) }}{{ end }}
+{{- /* A null removes a field. For these, it is more likely a key whose content was commented out. */}}
+{{- range $key, $value := .Values.cluster }}
+  {{- if and (kindIs "invalid" $value) (hasKey $spec $key) (has $key (list "auth" "bootstrap" "options" "replicas" "storage")) }}
+    {{- include "quorate.etcd.failWith" (list (printf "cluster.%s has no value, which would remove the chart's setting: give it one, or remove the key" $key)) }}
+  {{- end }}
+{{- end }}
 {{- include "quorate.etcd.merge" (dict "into" $spec "from" .Values.cluster) }}
 {{- /* A pod accepts `cpu: 0.5`, but a quantity in a custom resource must be an integer or a string. */}}
 {{- range pick ($spec.resources | default dict) "requests" "limits" }}{{ include "quorate.etcd.stringify" (. | default dict) }}{{ end }}

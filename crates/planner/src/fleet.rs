@@ -81,7 +81,7 @@ pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> T
     };
     if let Some((name, _)) = others
         .iter()
-        .find(|(_, other)| other.and_then(RolloutStatus::part) == Some(RolloutPhase::Failed))
+        .find(|(_, other)| other.and_then(RolloutStatus::phase) == Some(RolloutPhase::Failed))
     {
         return Turn::Halted((*name).to_owned());
     }

@@ -841,7 +841,7 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
                 percent,
                 external,
             } => {
-                let quota = if external {
+                let quota = if *external {
 "--quota-backend-bytes of the members"
 } else {
 "options.quotaBackendBytes (and storage.size)"

@@ -64,8 +64,9 @@ pub async fn run(k8s: &Kubernetes, seed: u64, duration: Duration) -> anyhow::Res
         }
         downtime += round_downtime;
         println!(
-            "      healed in {:.0?}; {round_downtime:.0?} without quorum; {}",
-            ended.elapsed(),
+            "      healed in {} s; {} s without quorum; {}",
+            heal_times[number - 1].as_secs(),
+            round_downtime.as_secs(),
             footprint(&clusters).await?
         );
     }
@@ -87,8 +88,9 @@ pub async fn run(k8s: &Kubernetes, seed: u64, duration: Duration) -> anyhow::Res
         .flat_map(Summary::acknowledged_revisions)
         .count();
     Ok(format!(
-        "0 of {acknowledged} acknowledged writes lost; {downtime:.0?} without quorum in {CLUSTERS} clusters; time to heal: {}; \
+        "0 of {acknowledged} acknowledged writes lost; {} s without quorum in {CLUSTERS} clusters; time to heal: {}; \
          at the end: {footprint}",
+        downtime.as_secs(),
         summarize(&heal_times)
     ))
 }
@@ -115,15 +117,13 @@ async fn wait_ready(cluster: &Cluster) -> anyhow::Result<()> {
 async fn footprint(clusters: &[Cluster]) -> anyhow::Result<String> {
     let (mut objects, mut volumes, mut member_memory) = (0, 0, 0.0_f64);
     for cluster in clusters {
-        let kinds = "pods,pvc,secrets,configmaps,services,pdb,etcdbackups";
-        let all = cluster.k8s.list(&["-n", &cluster.namespace, kinds]).await?;
-        let is_volume = |object: &&serde_json::Value| {
-            object["kind"] == "PersistentVolumeClaim" && object["metadata"]["deletionTimestamp"].is_null()
-        };
-        let claims = all.iter().filter(is_volume).count();
         // The surplus is deleted just after the cluster has healed.
-        ensure!(claims <= 2 * VOLUMES_MAX, "{} has {claims} volumes", cluster.namespace);
-        objects += all.len();
+        let count = || count_objects(cluster);
+        let (all, claims) = cluster
+            .k8s
+            .wait_until(HEAL_TIMEOUT, "old volumes are deleted", count)
+            .await?;
+        objects += all;
         volumes += claims;
         for pod in cluster.pods().await? {
             let pid = super::life::process(&pod.name).ok();
@@ -135,6 +135,18 @@ async fn footprint(clusters: &[Cluster]) -> anyhow::Result<String> {
     Ok(format!(
         "operator {operator_memory:.0} MiB, largest member {member_memory:.0} MiB, {objects} objects with {volumes} volumes"
     ))
+}
+
+/// The number of objects in a cluster's namespace, and of the volumes among them. Fails if it has too many volumes.
+async fn count_objects(cluster: &Cluster) -> anyhow::Result<(usize, usize)> {
+    let kinds = "pods,pvc,secrets,configmaps,services,pdb,etcdbackups";
+    let all = cluster.k8s.list(&["-n", &cluster.namespace, kinds]).await?;
+    let is_volume = |object: &&serde_json::Value| {
+        object["kind"] == "PersistentVolumeClaim" && object["metadata"]["deletionTimestamp"].is_null()
+    };
+    let claims = all.iter().filter(is_volume).count();
+    ensure!(claims <= VOLUMES_MAX, "{} has {claims} volumes", cluster.namespace);
+    Ok((all.len(), claims))
 }
 
 /// Destroys all volumes once everything is archived, and compares the restored data with the writes.

@@ -46,6 +46,9 @@ fn check_page(page: &str) -> Result<(), IncompleteListing> {
     if !page.contains("ListBucketResult") && !page.contains("EnumerationResults") {
         return Err(IncompleteListing::NotAListing);
     }
+    if xml::is_cut(page.as_bytes()) {
+        return Err(IncompleteListing::Cut);
+    }
     let is_truncated = element("IsTruncated").is_some_and(|value| value == "true");
     if is_truncated && element("NextContinuationToken").is_none_or(|token| token.is_empty()) {
         Err(IncompleteListing::NoToken)

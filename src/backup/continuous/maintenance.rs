@@ -202,7 +202,11 @@ async fn delete_garbage(recording: &Recording) -> Result<(), Error> {
         let mut garbage = timeline.redundant(is_verified);
         // While nothing is recorded, the archive may be all that is left of the cluster.
         let is_recording = recording.state().stored.is_some_and(|(_, (_, time))| time > horizon);
-        if let Some((id, uid)) = cluster.as_ref().filter(|_| is_recording) {
+        // A manifest that was not read may show that the timeline belongs to another cluster.
+        if let Some((id, uid)) = &cluster
+            && is_recording
+            && listing.incomplete.is_none()
+        {
             garbage.extend(
                 listing
                     .contents

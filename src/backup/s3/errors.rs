@@ -4,7 +4,7 @@ use aws_credential_types::provider::error::CredentialsError;
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 
 use super::{Bucket, CA_FIELD, ENDPOINT_FIELD};
-use crate::backup::store::{Cause, Error, NETWORK_REMEDY, TRUST_REMEDY, causes, root_cause};
+use crate::backup::store::{Cause, Error, IncompleteListing, NETWORK_REMEDY, TRUST_REMEDY, causes, root_cause};
 use crate::backup::transport;
 
 pub(super) const LISTING: &str = "listing";
@@ -24,6 +24,9 @@ impl Bucket {
         let credentials = causes(&error).find_map(|cause| cause.downcast_ref::<CredentialsError>());
         let (cause, field, remedy) = match (credentials, transport::cause_of(&error), status) {
             (Some(error), ..) => self.without_credentials(error),
+            _ if causes(&error).any(|cause| cause.is::<IncompleteListing>()) => {
+                (Cause::Incomplete, ENDPOINT_FIELD, IncompleteListing::REMEDY)
+            }
             (_, Some(Cause::Untrusted), _) => (Cause::Untrusted, CA_FIELD, TRUST_REMEDY),
             (_, Some(cause), _) => (cause, ENDPOINT_FIELD, NETWORK_REMEDY),
             (_, _, Some(status)) => self.refusal(doing, status, code),

@@ -1,7 +1,10 @@
 //! Lets the clients of the AWS SDK use the transport.
+//!
+//! Invariant: a listing that ends early never reaches the SDK, which would take it for a whole page.
 
 use super::{Transport, cause_of};
-use crate::backup::store::Cause;
+use crate::backup::store::{Cause, IncompleteListing};
+use crate::backup::xml;
 use aws_smithy_runtime_api::client::http::{
     HttpConnector, HttpConnectorFuture, SharedHttpClient, SharedHttpConnector, http_client_fn,
 };
@@ -25,13 +28,28 @@ impl HttpConnector for Transport {
         HttpConnectorFuture::new(async move {
             let request = request.try_into_http1x();
             let request = request.map_err(|error| ConnectorError::user(error.into()))?;
+            let mut parameters = request.uri().query().unwrap_or_default().split('&');
+            let is_listing = parameters.any(|parameter| matches!(parameter, "list-type=2" | "versions"));
             let response = transport.send(request.map(BodyExt::boxed)).await;
             let response = response.map_err(|failure| match failure.cause {
                 // The SDK retries errors of this kind.
                 Cause::Unreachable => ConnectorError::io(failure.into()),
                 _ => ConnectorError::other(failure.into(), None),
             })?;
-            HttpResponse::try_from(response.map(SdkBody::from_body_1_x))
+            let (head, body) = response.into_parts();
+            let mut body = SdkBody::from_body_1_x(body);
+            if is_listing && head.status.is_success() {
+                let page = body
+                    .collect()
+                    .await
+                    .map_err(|error| ConnectorError::other(error, None))?
+                    .to_bytes();
+                if xml::is_cut(&page) {
+                    return Err(ConnectorError::other(IncompleteListing::Cut.into(), None));
+                }
+                body = page.into();
+            }
+            HttpResponse::try_from(http::Response::from_parts(head, body))
                 .map_err(|error| ConnectorError::other(error.into(), None))
         })
     }

@@ -14,13 +14,22 @@ pub(super) fn read(variable: Option<&OsStr>) -> Result<Kubeconfig, KubeconfigErr
     let listed = std::env::split_paths(variable.unwrap_or_default());
     let files: Vec<PathBuf> = listed.filter(|file| file.exists()).collect();
     if files.is_empty() {
-        return Kubeconfig::read();
+        return Kubeconfig::read().map_err(|error| without_excerpt(error, "~/.kube/config".into()));
     }
     files.iter().try_fold(Kubeconfig::default(), |merged, file| {
-        let mut next = Kubeconfig::read_from(file)?;
+        let mut next = Kubeconfig::read_from(file).map_err(|error| without_excerpt(error, file.clone()))?;
         next.current_context.take_if(|name| name.is_empty());
         merged.merge(next)
     })
+}
+
+/// A syntax error quotes lines of the file, which may contain a token.
+fn without_excerpt(error: KubeconfigError, file: PathBuf) -> KubeconfigError {
+    let KubeconfigError::Parse(syntax) = &error else {
+        return error;
+    };
+    let first_line = syntax.to_string().lines().next().unwrap_or_default().to_owned();
+    KubeconfigError::ReadConfig(std::io::Error::other(first_line), file)
 }
 
 /// In Go, an empty string is the same as a field that is not set.
@@ -59,6 +68,17 @@ pub(super) fn normalize(file: &mut Kubeconfig) {
         for secret in [&mut user.client_key_data, &mut user.token, &mut user.password] {
             secret.take_if(|secret| secret.expose_secret().is_empty());
         }
+        // Go prefers the file to `token`, and trims its content.
+        if let Some(text) = user
+            .token_file
+            .as_ref()
+            .and_then(|path| std::fs::read_to_string(path).ok())
+        {
+            user.token = None;
+            if text.trim() != text {
+                (user.token, user.token_file) = (Some(text.trim().into()), None);
+            }
+        }
     }
 }
 
@@ -73,4 +93,26 @@ pub(super) fn complete_server(config: &mut kube::Config) {
     if let (None, Ok(url)) = (config.cluster_url.scheme(), completed.parse()) {
         config.cluster_url = url;
     }
+}
+
+#[test]
+fn token_file_is_trimmed_and_preferred() {
+    let token = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&token, "from-file\n").unwrap();
+    let text = format!(
+        "users: [{{name: a, user: {{token: inline, tokenFile: {:?}}}}}]",
+        token.path()
+    );
+    let mut file = Kubeconfig::from_yaml(&text).unwrap();
+    normalize(&mut file);
+    let user = file.auth_infos.remove(0).auth_info.unwrap();
+    assert_eq!(user.token.unwrap().expose_secret(), "from-file");
+}
+
+#[test]
+fn syntax_error_does_not_show_a_token() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "users:\n- {name: a, user: {token: hidden}}\nusers: []\n").unwrap();
+    let error = anyhow::Error::from(read(Some(file.path().as_os_str())).unwrap_err());
+    assert!(!format!("{error:#}").contains("hidden"), "{error:#}");
 }

@@ -507,7 +507,7 @@ impl Script {
             .iter()
             .filter(|c| c.kind != ConditionType::DataVerified || c.status == ConditionStatus::False)
         {
-            if (c.status == ConditionStatus::True) != good.contains(&c.kind.as_str()) {
+            if (c.status == ConditionStatus::True) != good.contains(&c.kind.name()) {
                 let _ = writeln!(out, "{}={} {}: {}", c.kind, c.status, c.reason, c.message);
             }
         }

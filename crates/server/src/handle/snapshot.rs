@@ -88,6 +88,8 @@ impl Drop for PartialFile {
     fn drop(&mut self) {
         // The path is empty after `persist`. The disk may be the reason for the failure, so no task waits for it.
         let path = std::mem::take(&mut self.0);
-        tokio::task::spawn_blocking(move || std::fs::remove_file(path).ok());
+        if !path.as_os_str().is_empty() {
+            tokio::task::spawn_blocking(move || std::fs::remove_file(path).ok());
+        }
     }
 }

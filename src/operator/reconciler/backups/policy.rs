@@ -262,7 +262,7 @@ mod tests {
         assert_eq!(convert::run(&new).unwrap().scheduled, Timestamp(7));
         for phase in [BackupPhase::Running, BackupPhase::Completed, BackupPhase::Unusable] {
             assert_eq!(
-                successor(&policy("new"), &child(7, phase, Some(ConditionReason::Retrying))),
+                successor(&policy("new"), &child(7, phase, Some(ConditionReason::Retrying.name()))),
                 None
             );
         }
@@ -276,11 +276,11 @@ mod tests {
         };
         assert_eq!(after_failure(BackupPhase::Running, None).unwrap(), "LastBackupFailed");
         assert_eq!(
-            after_failure(BackupPhase::Pending, Some(ConditionReason::Queued)).unwrap(),
+            after_failure(BackupPhase::Pending, Some(ConditionReason::Queued.name())).unwrap(),
             "LastBackupFailed"
         );
         assert_eq!(
-            after_failure(BackupPhase::Pending, Some(ConditionReason::PodBlocked)).unwrap(),
+            after_failure(BackupPhase::Pending, Some(ConditionReason::PodBlocked.name())).unwrap(),
             ConditionReason::PodBlocked
         );
         assert_eq!(after_failure(BackupPhase::Completed, None), None);

@@ -54,9 +54,9 @@ fn recovers_the_last_committed_state_after_a_power_cut() {
                     for _ in 0..rng.below(4) {
                         let key = rng.key();
                         if rng.chance(3) {
-                            drop(write.delete_range(KeyRange::Key(&key)))
+                            write.delete_range(KeyRange::Key(&key));
                         } else {
-                            drop(write.put(key, vec![b'v'; rng.below(300) as usize].into(), 0))
+                            write.put(key, vec![b'v'; rng.below(300) as usize].into(), 0);
                         }
                     }
                     write.end();

@@ -180,7 +180,7 @@ impl Watchers {
         if watcher.synced {
             self.synced.remove(&watcher.keys, id)
         } else {
-            drop(self.unsynced.remove(&(watcher.next, id)))
+            self.unsynced.remove(&(watcher.next, id));
         }
     }
 
