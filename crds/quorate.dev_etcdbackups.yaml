@@ -29,9 +29,9 @@ spec:
     - jsonPath: .status.artifact.revision
       name: Revision
       type: integer
-    - jsonPath: .status.artifact.sizeBytes
+    - jsonPath: .status.artifact.size
       name: Size
-      type: integer
+      type: string
     - jsonPath: .status.verified.time
       name: Verified
       type: date
@@ -41,6 +41,10 @@ spec:
     - jsonPath: .status.conditions[?(@.status=="False")].reason
       name: Problem
       type: string
+    - jsonPath: .status.artifact.sizeBytes
+      name: Bytes
+      priority: 1
+      type: integer
     - jsonPath: .status.conditions[?(@.status=="False")].message
       name: Message
       priority: 1
@@ -93,7 +97,7 @@ spec:
                 - none
                 type: string
               concurrencyPolicy:
-                description: '`Forbid`: no backup is started while another one of this policy is in progress.'
+                description: 'Deprecated: omit it. `Forbid` is the only value: no backup is started while another one of this policy is in progress.'
                 enum:
                 - Forbid
                 type: string
@@ -426,7 +430,7 @@ spec:
                 type: boolean
               method:
                 default: full
-                description: '`Full`: a snapshot of the whole key space. Default: Full.'
+                description: 'Deprecated: omit it. `Full` is the only value: a snapshot of the whole key space. Default: Full.'
                 enum:
                 - Full
                 - full
@@ -1670,6 +1674,9 @@ spec:
                     description: Revision of the key space.
                     format: int64
                     type: integer
+                  size:
+                    description: The same with a unit, for people. Backups of earlier releases lack it.
+                    type: string
                   sizeBytes:
                     description: Stored size in bytes.
                     format: int64

@@ -26,6 +26,7 @@ fn listed_bugs_and_tests_exist() {
         };
         assert!(Bug::named(bug).is_some(), "no such bug: {line}");
         let package = crates.join(package.trim_start_matches("quorate-"));
+        let test = test.rsplit("::").next().unwrap();
         let exists = ["src", "tests"].iter().any(|part| has_test(&package.join(part), test));
         assert!(exists, "no such test: {line}");
     }
