@@ -8,7 +8,7 @@ out=${1:?usage: release/site.sh DIR}
 command -v mdbook > /dev/null || { echo "release/site.sh: install mdbook (cargo install --locked mdbook)" >&2; exit 1; }
 rm -rf "$out/src"
 mkdir -p "$out/src"
-cp -r --parents ./*.md LICENSE docs config/samples charts/*/README.md charts/*/*values.yaml charts/quorate/monitoring "$out/src"
+cp -r --parents ./*.md LICENSE docs config/samples config/tutorial charts/*/README.md charts/*/*values.yaml charts/quorate/monitoring "$out/src"
 mv "$out/src/docs/SUMMARY.md" "$out/src"
 sed -i -E 's#\]\(#](docs/#; s#docs/\.\./##' "$out/src/SUMMARY.md"
 # mdBook writes README.md as index.html, but does not change the links to it.

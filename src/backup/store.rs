@@ -125,7 +125,7 @@ pub(super) enum IncompleteListing {
 }
 
 impl IncompleteListing {
-    pub const REMEDY: &str = "use the endpoint of a server that implements listings with continuation tokens";
+    pub const REMEDY: &str = "use the endpoint of a server that implements listings with continuation tokens, and check the proxies on the way to it";
 }
 
 /// Reads the next part of an upload to `uri`. Only the last one is smaller than [`PART`].

@@ -67,13 +67,24 @@ fn explain(mut steps: Vec<Step>, mut violation: Violation) -> String {
 fn every_life_keeps_its_data_restorable() {
     let (first, count) = (setting("QUORATE_SEED", 0), setting("QUORATE_SEEDS", SAMPLE));
     let mut totals: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut failures = Vec::new();
     for seed in first..first + count {
-        let steps = steps::generate(seed);
-        let counts = run(&steps, None)
-            .unwrap_or_else(|violation| panic!("QUORATE_SEED={seed} QUORATE_SEEDS=1\n{}", explain(steps, violation)));
-        for (event, count) in counts {
-            *totals.entry(event).or_default() += count;
+        match run(&steps::generate(seed), None) {
+            Ok(counts) => {
+                for (event, count) in counts {
+                    *totals.entry(event).or_default() += count;
+                }
+            }
+            Err(violation) => {
+                println!("seed {seed}: {:?}: {}", violation.rule, violation.detail);
+                failures.push((seed, violation));
+            }
         }
+    }
+    let failed = failures.len();
+    if let Some((seed, violation)) = failures.into_iter().next() {
+        let explanation = explain(steps::generate(seed), violation);
+        panic!("{failed} of {count} seeds failed. The first: QUORATE_SEED={seed} QUORATE_SEEDS=1\n{explanation}");
     }
     println!("{count} seeds from {first}: {totals:#?}");
     // A step that cannot be taken is skipped, so a broken simulation could pass without testing anything.

@@ -22,7 +22,7 @@
   verbs: [patch]
 # Whether the next pod of a member fits a full quota, before the current one is stopped.
 - apiGroups: [""]
-  resources: [resourcequotas]
+  resources: [resourcequotas, limitranges]
   verbs: [list]
 # Volumes. They have no owner: only the operator deletes them, and only as spec.storage and spec.deletionPolicy say.
 - apiGroups: [""]

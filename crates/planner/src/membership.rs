@@ -155,7 +155,11 @@ impl<'a> VoterSet<'a> {
 /// Starts a listed member that has never run: a learner that was just added, or an initial member that was not started
 /// before the cluster had formed. Its volume is empty, so it has never voted.
 fn start_listed(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
-    let member = view.list.iter().filter_map(|l| view.member_for(l)).find(|m| {
+    // A learner whose pod is rejected would otherwise be retried after its purpose has ended.
+    let is_useful = |m: &Member| voter_set.needs_member() && view.spec.storage.accepts(&m.volume.classes);
+    let listed = view.list.iter();
+    let mut useful = listed.filter_map(|l| view.member_for(l).filter(|m| !l.learner || is_useful(m)));
+    let member = useful.find(|m| {
         m.data == Data::Fresh && !m.volume.deleted && processes::start_backoff(m, view).is_some_and(|p| p.is_zero())
     })?;
     let replaced = voter_set.to_replace.first();

@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - A move is carried out like any replacement. One that only spreads the voters starts only while all are healthy and caught up.
-//! - A move that finds no node is abandoned. While a node seems to have room, it is retried after [`RETRY_INTERVAL`] at the earliest.
+//! - A move that finds no node is abandoned. While a node seems to have room, it is retried after a pause.
 //! - A drain evicts pods at once, so evictions of members with such volumes are held in advance. They are allowed once it is known that
 //!   a member cannot be moved. A lack of room counts only after [`ROOM_WAIT`].
 
@@ -20,6 +20,8 @@ use super::{journal::Journal, migration, safety};
 
 /// Pause after a move that found no node.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
+/// The same for a cordoned node. A drain may evict the member in the second half of this time.
+const CORDON_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// A new member that does not run after this time is given up.
 const SCHEDULING_MAX: Duration = Duration::from_secs(300);
 /// A rolling upgrade drains the next node as soon as the previous one is back. Its taints are removed a little later.
@@ -125,7 +127,12 @@ impl<'a> Move<'a> {
             Some(_) => is_recent && self.has_room(view),
             None => {
                 let is_calm = || safety::reason_unsafe_to_disrupt(view, self.member, SETTLED_FOR).is_none();
-                (since_start.is_none_or(|time| time >= RETRY_INTERVAL) || was_interrupted(view))
+                let pause = if self.is_cordoned {
+                    CORDON_RETRY_INTERVAL
+                } else {
+                    RETRY_INTERVAL
+                };
+                (since_start.is_none_or(|time| time >= pause) || was_interrupted(view))
                     && self.has_room(view)
                     && (self.is_cordoned || is_calm())
             }

@@ -183,14 +183,29 @@ impl<'a> Resolver<'a> {
             node.parent
                 .is_some_and(|parent| parent.cluster_id == id.0 || parent.lineage == id.to_string())
         };
-        let child = || self.graph.nodes().filter(is_child).min_by_key(|node| node.rank());
-        match self.graph.node(id).or_else(child) {
-            Some(node) => Ok(Some(node)),
-            None => Err(Cause::UnknownClusterId {
-                id,
-                choices: self.describe(self.graph.tips(|node| self.is_in_origin(node))),
-            }),
+        if let Some(node) = self.graph.node(id) {
+            return Ok(Some(node));
         }
+        let children: Vec<&Node<'a>> = self.graph.nodes().filter(is_child).collect();
+        // A lineage is named after its first EtcdCluster, so such a child is the same cluster, and not a copy of it.
+        let is_same_cluster = |node: &&Node<'a>| node.uid == node.parent.map(|parent| parent.lineage.as_str());
+        if let Some(node) = children.iter().copied().find(is_same_cluster) {
+            return Ok(Some(node));
+        }
+        let Some(first) = children.iter().copied().min_by_key(|node| node.rank()) else {
+            let choices = self.describe(self.graph.tips(|node| self.is_in_origin(node)));
+            return Err(Cause::UnknownClusterId { id, choices });
+        };
+        let is_copy = |node: &&Node<'a>| self.graph.head(node).id != self.graph.head(first).id;
+        let tips = self
+            .graph
+            .tips(|node| self.is_in_origin(node) && self.graph.are_related(first, node));
+        if children.iter().any(is_copy) && tips.len() > 1 {
+            return Err(Cause::Forked {
+                sides: self.describe(tips),
+            });
+        }
+        Ok(Some(first))
     }
 
     /// The current branch of the subject.

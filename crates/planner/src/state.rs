@@ -240,7 +240,7 @@ pub enum Scheduling {
     Allowed,
     /// It is being drained, or is about to be.
     Cordoned,
-    /// The selector, the affinity or the tolerations in the spec exclude it.
+    /// The selector, the affinity or the tolerations in the spec exclude it, and it is not cordoned.
     Excluded,
 }
 

@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! - Data is never chosen from a result that answers another question, or from before the event that raised the question.
+//! - When one store becomes readable, the others that have failed are asked again before data is chosen.
 //! - A survey that fails, cannot start or takes too long leaves its store unread. It never makes the store look empty.
 
 use crate::continuous::Target;
@@ -117,6 +118,9 @@ pub struct Survey {
     /// How many surveys have started with this basis since the last one that needed no retry.
     pub count: u32,
     pub last: Option<Finding>,
+    /// When the store was last read after a failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovered: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -127,6 +131,11 @@ pub struct Finding {
 }
 
 impl Survey {
+    fn failed_at(&self) -> Option<Timestamp> {
+        let last = self.last.as_ref()?;
+        matches!(last.outcome, Outcome::Failed(_)).then_some(last.at)
+    }
+
     fn id(&self) -> String {
         short_hash(&format!(
             "{} {:?} {} {}",
@@ -296,6 +305,18 @@ impl Inquiry {
         }
     }
 
+    /// Whether another store has just become readable since this one last failed. Both may have had one cause, such as a Secret or
+    /// the network, so this one is asked again before it counts as unread.
+    fn may_have_recovered(&self, view: &ClusterView<'_>, journal: &Journal, store: &KnownStore) -> bool {
+        let Some(failed) = self.survey(journal, store).and_then(Survey::failed_at) else {
+            return false;
+        };
+        let surveys = journal.surveys.iter().filter(|survey| survey.purpose == self.purpose);
+        let patience = PATIENCE.min(view.spec.repair.after);
+        let mut recoveries = surveys.filter_map(|survey| survey.recovered);
+        recoveries.any(|at| at > failed && view.now.since(at) < patience)
+    }
+
     pub fn resolve(&self, view: &ClusterView<'_>, journal: &Journal, survivor: Option<Survivor>) -> Answer {
         let source = |store| Source {
             store,
@@ -314,8 +335,11 @@ impl Inquiry {
         let resolved = resolver::resolve(&self.subject, &sources, survivor, &self.request);
         // A store that has failed for an earlier question is being asked again, and may be the only one with the data.
         let is_asked_again = |store: &KnownStore| resolved.is_err() && self.is_asked_again(view, journal, store);
-        let is_pending =
-            |source: &&Source<'_>| matches!(source.reading, Reading::Pending) || is_asked_again(source.store);
+        let is_pending = |source: &&Source<'_>| {
+            matches!(source.reading, Reading::Pending)
+                || is_asked_again(source.store)
+                || self.may_have_recovered(view, journal, source.store)
+        };
         let mut pending: Vec<String> = sources
             .iter()
             .filter(is_pending)
@@ -353,6 +377,9 @@ pub(crate) fn collect(view: &ClusterView<'_>, journal: &mut Journal) {
     for survey in journal.surveys.iter_mut().filter(|survey| survey.is_running) {
         if let Some(Progress::Ended(outcome)) = progress(view, survey) {
             survey.is_running = false;
+            if survey.failed_at().is_some() && matches!(outcome, Outcome::Read(_)) {
+                survey.recovered = Some(view.now);
+            }
             survey.last = Some(Finding {
                 basis: survey.basis.clone(),
                 at: view.now,
@@ -391,6 +418,7 @@ pub(crate) fn advance(
             continue;
         }
         let basis = inquiry.basis(view, store);
+        let recovered = known.as_ref().and_then(|known| known.recovered);
         let start = |count, last| Survey {
             store: store.id.clone(),
             purpose: inquiry.purpose,
@@ -399,6 +427,7 @@ pub(crate) fn advance(
             is_running: true,
             count,
             last,
+            recovered,
         };
         let survey = match known {
             None => start(1, None),
@@ -418,6 +447,7 @@ pub(crate) fn advance(
                 };
                 match answered {
                     None => start(1, known.last),
+                    Some(_) if inquiry.may_have_recovered(view, journal, store) => start(count, known.last),
                     Some(at) if view.now < at || view.now.since(at) >= pause => start(count, known.last),
                     Some(_) => Survey {
                         is_running: false,

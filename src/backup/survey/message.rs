@@ -125,6 +125,11 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
                 assign(joint, Role::Joint);
             }
         }
+        // Its writes make a new cluster ask for approval before it goes back.
+        let has_writes = |node: &&&Node<'_>| node.parent.is_some() && node.last_revision > node.start();
+        if let (None, Some(written)) = (identity, lineage.iter().rfind(has_writes)) {
+            assign(written.id, Role::Needed);
+        }
         // The last one has the highest revision.
         for node in [*head, graph.origin(head)].into_iter().chain(lineage.last().copied()) {
             assign(node.id, Role::Needed);

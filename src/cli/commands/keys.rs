@@ -17,6 +17,7 @@ use super::{Format, Selection};
 use crate::backup::continuous::parse_when;
 use crate::planner::Timestamp;
 use crate::planner::continuous::Target;
+use crate::planner::resolver::history::Discarded;
 use anyhow::{Context, bail};
 use archive::Change;
 use clap::Args;
@@ -222,7 +223,7 @@ pub(super) async fn history(selection: &Selection, options: &HistoryOptions, out
     }?;
     let is_enough =
         |excerpt: &Excerpt| Ok(excerpt.parts.iter().any(|part| part.first <= start.max(1)) || excerpt.newest(limit)?.1);
-    let excerpt = sources.changes(&is_enough, &is_enough).await;
+    let excerpt = sources.changes(Discarded::Include, &is_enough, &is_enough).await;
     let filter = sources.close().await;
     let excerpt = excerpt?;
     let (changes, has_more) = excerpt.newest(limit)?;

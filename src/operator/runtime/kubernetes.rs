@@ -24,6 +24,7 @@
 //! digest    detects changed values (pure)          fleet          the turns of all clusters for updates
 //! image_trial  tries an image before a member runs it   labels   restores the labels of members' pods
 //! successor evidence that a member can start again   quota          what ResourceQuotas admit (pure)
+//! references what a kubelet would wait for
 //! scheduling  which nodes can run a member (pure)
 //! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
 //! ```
@@ -72,6 +73,7 @@ mod predecessor;
 mod quota;
 pub(crate) mod reader;
 mod record;
+pub(crate) mod references;
 mod releases;
 pub mod render;
 mod resources;

@@ -1,7 +1,7 @@
 //! Chooses the stored objects from which the history of a cluster is read. The inventories must list their parts.
 
-use super::{Cause, Choice, Note, Part, Refusal, Request, Resolver, Route, Source, Subject, Unread};
-use crate::continuous::Target;
+use super::{Cause, Choice, Note, Part, Refusal, Request, Resolver, Route, Source, Subject, Survivor, Unread};
+use crate::continuous::{Target, Window};
 use crate::prelude::*;
 use crate::{ClusterId, Timestamp};
 use core::cmp::Reverse;
@@ -26,13 +26,22 @@ pub struct History {
 struct Owned<'a> {
     read: Read,
     part: &'a Part,
+    /// The windows of its branch next to the requested target.
+    nearest: &'a [Window],
 }
 
-/// The state at a target. If that is not stored, the nearest earlier state is returned with a note.
-pub fn state(subject: &Subject, sources: &[Source<'_>], target: Target) -> Result<History, Refusal> {
+/// The state at a target. If that is not stored, the nearest earlier state is returned with a note. `observed` is the running cluster.
+pub fn state(
+    subject: &Subject,
+    sources: &[Source<'_>],
+    observed: Option<Survivor>,
+    target: Target,
+) -> Result<History, Refusal> {
     let resolver = Resolver::new(subject, sources);
     let unread = resolver.unread(None);
-    let refusal = match super::resolve(subject, sources, None, &Request::State(target)).map(|found| found.choice) {
+    // For the latest state, it would be taken for a source.
+    let observed = if target == Target::Latest { None } else { observed };
+    let refusal = match super::resolve(subject, sources, observed, &Request::State(target)).map(|found| found.choice) {
         Ok(Choice::Backup(plan)) => {
             let read = Read {
                 store: plan.store,
@@ -48,11 +57,34 @@ pub fn state(subject: &Subject, sources: &[Source<'_>], target: Target) -> Resul
         Err(refusal) => refusal,
     };
     let owned = owned_parts(&resolver).map_err(|cause| resolver.refuse(cause))?;
-    let read = nearest(owned.into_iter().flatten().collect(), target, &refusal.cause).ok_or(refusal)?;
+    let mut owned: Vec<Owned<'_>> = owned.into_iter().flatten().collect();
+    if let Target::Time(time) = target {
+        drop_discarded(&resolver, &mut owned, time);
+    }
+    let read = nearest(owned, target, &refusal.cause).ok_or(refusal)?;
     Ok(History {
         reads: vec![read],
         unread,
     })
+}
+
+/// Removes what a rollback before `time` has discarded.
+fn drop_discarded(resolver: &Resolver<'_>, owned: &mut Vec<Owned<'_>>, time: Timestamp) {
+    let Ok(head) = resolver.head() else { return };
+    let graph = &resolver.graph;
+    let mut branches = graph.shares(head).into_iter().filter_map(|share| graph.node(share.id));
+    let Some(current) = branches.rfind(|node| node.span.is_some_and(|(from, _)| from <= time)) else {
+        return;
+    };
+    let line = graph.line(current);
+    owned.retain_mut(|found| {
+        let Some(ancestor) = line.iter().find(|ancestor| Some(ancestor.id) == found.read.cluster_id) else {
+            return false;
+        };
+        let route = &mut found.read.route;
+        route.revision = route.revision.min(ancestor.cut.limit());
+        route.snapshot.revision <= route.revision
+    });
 }
 
 fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &Cause) -> Option<Read> {
@@ -85,7 +117,15 @@ fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &Cause) -> Option<R
         (Target::Time(time), _) => {
             owned.retain(|found| found.read.route.snapshot.taken <= time);
             for found in owned.iter_mut().filter(|found| found.part.to > time) {
-                found.read.route = Route::to_snapshot(found.read.route.snapshot.clone());
+                let route = &found.read.route;
+                found.read.route = match last_timed(found.nearest, route, time) {
+                    Some(window) => Route {
+                        revision: window.last,
+                        notes: Vec::new(),
+                        ..route.clone()
+                    },
+                    None => Route::to_snapshot(route.snapshot.clone()),
+                };
             }
             let branch = owned.last()?.read.cluster_id;
             let own = owned.into_iter().filter(|found| found.read.cluster_id == branch);
@@ -93,8 +133,12 @@ fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &Cause) -> Option<R
         }
     };
     let mut read = found.read;
+    let window = match target {
+        Target::Time(time) => last_timed(found.nearest, &read.route, time),
+        Target::Revision(_) | Target::Latest => None,
+    };
     let time = if read.route.timeline.is_some() {
-        found.part.to
+        window.map_or(found.part.to, |window| window.to)
     } else {
         read.route.snapshot.taken
     };
@@ -102,10 +146,35 @@ fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &Cause) -> Option<R
     Some(read)
 }
 
+/// The window that ends before `time`, if a route passes its end after the snapshot.
+fn last_timed<'a>(nearest: &'a [Window], route: &Route, time: Timestamp) -> Option<&'a Window> {
+    let is_passed = |window: &Window| route.snapshot.revision < window.last && window.last <= route.revision;
+    nearest
+        .iter()
+        .find(|window| window.is_timed && window.to <= time && is_passed(window))
+}
+
+/// What becomes of the changes that a rollback has discarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Discarded {
+    Include,
+    Omit,
+}
+
 /// The fewest parts that have the changes since a time, from all stores.
-pub fn changes(subject: &Subject, sources: &[Source<'_>], since: Timestamp) -> Result<History, Refusal> {
+pub fn changes(
+    subject: &Subject,
+    sources: &[Source<'_>],
+    since: Timestamp,
+    discarded: Discarded,
+) -> Result<History, Refusal> {
     let resolver = Resolver::new(subject, sources);
     let mut branches = owned_parts(&resolver).map_err(|cause| resolver.refuse(cause))?;
+    if discarded == Discarded::Omit {
+        for parts in &mut branches {
+            drop_discarded(&resolver, parts, Timestamp(u64::MAX));
+        }
+    }
     let is_before = |found: &Owned<'_>| found.read.route.snapshot.taken <= since;
     let first = branches.iter().rposition(|parts| parts.iter().any(is_before));
     let mut reads = Vec::new();
@@ -168,6 +237,7 @@ fn owned_parts<'a>(resolver: &Resolver<'a>) -> Result<Vec<Vec<Owned<'a>>>, Cause
                     },
                 },
                 part,
+                nearest: &branch.nearest,
             }));
         }
         parts.sort_by_key(|found| (found.read.route.snapshot.revision, found.read.route.snapshot.taken));

@@ -284,7 +284,12 @@ fn history_joins_the_stores_and_leaves_out_a_clone() {
     );
     let reads = |subject: &Subject, since| {
         let found = with_sources(&[Some(&first), Some(&second)], |sources| {
-            history::changes(subject, sources, Timestamp::from_seconds(since))
+            history::changes(
+                subject,
+                sources,
+                Timestamp::from_seconds(since),
+                history::Discarded::Include,
+            )
         });
         Vec::from_iter(
             found
@@ -310,7 +315,7 @@ fn revision_that_never_existed_has_no_nearest_state() {
     ];
     let state = |revision| {
         let found = with_sources(&[Some(&store)], |sources| {
-            history::state(&known(0xb, "x"), sources, Target::Revision(revision))
+            history::state(&known(0xb, "x"), sources, None, Target::Revision(revision))
         });
         found.ok().map(|found| found.reads[0].route.revision)
     };
@@ -410,4 +415,61 @@ fn writes_of_the_cluster_refute_that_it_has_stayed_idle() {
         });
         assert_eq!(resolved.is_ok(), is_resolved, "{resolved:?}");
     }
+}
+
+#[test]
+fn time_in_a_gap_gets_the_last_archived_state_before_it() {
+    let mut store = [with_parts(branch(0xa, "x", None, 90, (1, 90)), &[(1, 90)])];
+    store[0].nearest = vec![Window::instant(ClusterId(0xa), 40, Timestamp::from_seconds(40))];
+    let target = Target::Time(Timestamp::from_seconds(42));
+    let found = with_sources(&[Some(&store)], |sources| {
+        history::state(&known(0xa, "x"), sources, None, target)
+    });
+    assert_eq!(found.unwrap().reads[0].route.revision, 40);
+}
+
+#[test]
+fn expired_cluster_id_does_not_select_a_drill() {
+    let drill = Branch {
+        cluster: "db-drill".into(),
+        ..branch(0xd, "y", Some((0xa, 5, M + 5)), M + 8, (10, 20))
+    };
+    let continued = |uid| {
+        [
+            branch(0xb, uid, Some((0xa, 9, 2 * M)), 2 * M + 1, (30, 40)),
+            drill.clone(),
+        ]
+    };
+    check(
+        &new(Some(0xa)),
+        &[Some(&continued("x"))],
+        &Request::LATEST,
+        "b@2000000001",
+    );
+    check(
+        &new(Some(0xa)),
+        &[Some(&continued("z"))],
+        &Request::LATEST,
+        "the lineage has forked",
+    );
+}
+
+#[test]
+fn time_after_a_rollback_does_not_get_what_it_discarded() {
+    let store = [
+        with_parts(branch(0xa, "x", None, 20, (1, 20)), &[(5, 5), (20, 20)]),
+        with_parts(branch(0xb, "x", Some((0xa, 5, M)), 0, (30, 30)), &[]),
+    ];
+    let state = |seconds| {
+        let target = Target::Time(Timestamp::from_seconds(seconds));
+        let found = with_sources(&[Some(&store)], |sources| {
+            history::state(&known(0xb, "x"), sources, None, target)
+        });
+        found.unwrap().reads[0].route.revision
+    };
+    assert_eq!([state(25), state(40)], [20, 5]);
+    let changes = with_sources(&[Some(&store)], |sources| {
+        history::changes(&known(0xb, "x"), sources, Timestamp(0), history::Discarded::Omit)
+    });
+    assert_eq!(changes.unwrap().reads.last().unwrap().route.revision, 5);
 }

@@ -31,6 +31,7 @@ pub const KINDS: &[Kind] = &[
     kind("secrets", "v1", "Secret", true, false),
     kind("configmaps", "v1", "ConfigMap", true, false),
     kind("services", "v1", "Service", true, true),
+    kind("limitranges", "v1", "LimitRange", true, false),
     kind("resourcequotas", "v1", "ResourceQuota", true, true),
     kind("serviceaccounts", "v1", "ServiceAccount", true, false),
     kind("events", "events.k8s.io/v1", "Event", true, false),

@@ -32,6 +32,8 @@ pub struct RepairChecks {
 struct Stage {
     generation: Option<i64>,
     voters: BTreeSet<u64>,
+    /// A learner that catches up is progress too.
+    has_healthy_learner: bool,
     /// By member.
     templates: BTreeMap<String, String>,
 }
@@ -51,9 +53,8 @@ pub(super) fn check(state: &mut State, key: &Key, cluster: &Value) {
         return;
     };
     let voters = data.voters();
-    let healthy = voters
-        .intersection(&state.etcd.healthy_members(data.cluster_id))
-        .count();
+    let healthy_members = state.etcd.healthy_members(data.cluster_id);
+    let healthy = voters.intersection(&healthy_members).count();
     let processes = state.etcd.processes_of(data.cluster_id);
     let running = processes
         .filter(|(_, _, data)| voters.contains(&data.member_id))
@@ -77,6 +78,7 @@ pub(super) fn check(state: &mut State, key: &Key, cluster: &Value) {
     let stage = Stage {
         generation: cluster["metadata"]["generation"].as_i64(),
         voters,
+        has_healthy_learner: healthy_members.len() > healthy,
         templates: names.iter().filter_map(template).collect(),
     };
     if running < state.checks.repair.voters_min {

@@ -11,6 +11,7 @@ use crate::cli::describe;
 use crate::planner::Timestamp;
 use crate::planner::continuous::Target;
 use crate::planner::resolver::Subject;
+use crate::planner::resolver::history::Discarded;
 use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
@@ -199,6 +200,7 @@ impl Sources {
     /// The changes up to now, from further and further back until they are enough.
     pub async fn changes(
         &mut self,
+        discarded: Discarded,
         is_live_enough: Sufficiency<'_>,
         is_enough: Sufficiency<'_>,
     ) -> anyhow::Result<Excerpt> {
@@ -217,7 +219,7 @@ impl Sources {
             };
         }
         for since in [SystemEnvironment.timestamp().0.saturating_sub(LOOK_BACK), 0] {
-            let file = match self.stored(Span::Since(Timestamp(since))).await {
+            let file = match self.stored(Span::Since(Timestamp(since), discarded)).await {
                 Ok(file) => file,
                 Err(error) if found.is_none() => return Err(error),
                 Err(error) => {

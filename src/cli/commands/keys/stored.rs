@@ -11,8 +11,8 @@ use crate::cli::backend::{Backend, HistoryStore, KnownCluster};
 use crate::cli::describe;
 use crate::planner::Timestamp;
 use crate::planner::continuous::Target;
-use crate::planner::resolver::history::{self as resolver, History};
-use crate::planner::resolver::{Defect, KnownStore, Request, Scope, Source, Subject};
+use crate::planner::resolver::history::{self as resolver, Discarded, History};
+use crate::planner::resolver::{Defect, KnownStore, Request, Scope, Source, Subject, Survivor};
 use crate::planner::survey::Outcome;
 use anyhow::{Context, anyhow, bail};
 use history::Filter;
@@ -24,7 +24,7 @@ pub(super) enum Span {
     /// One part that ends at the target, or at the nearest earlier state that is stored.
     At(Target),
     /// All parts that are needed for the changes since this time, oldest first.
-    Since(Timestamp),
+    Since(Timestamp, Discarded),
 }
 
 struct OpenStore {
@@ -70,6 +70,7 @@ impl OpenStore {
 #[derive(Default)]
 pub(super) struct Stored {
     subject: Subject,
+    observed: Option<Survivor>,
     stores: Vec<OpenStore>,
     /// The user has named one snapshot.
     file: Option<(StoreLocation, String)>,
@@ -83,6 +84,7 @@ impl Stored {
         };
         Stored {
             subject,
+            observed: None,
             file: location.key.clone().map(|key| (location.clone(), key)),
             stores: vec![OpenStore::new(known, Ok(Box::new(location)))],
         }
@@ -106,6 +108,7 @@ impl Stored {
         };
         Stored {
             subject,
+            observed: cluster.observed(),
             stores: all.stores.known.iter().filter_map(open).collect(),
             file: None,
         }
@@ -126,7 +129,7 @@ impl Stored {
     pub async fn read(&mut self, filter: &Filter, span: Span, out: &File) -> anyhow::Result<()> {
         let target = match span {
             Span::At(target) => target,
-            Span::Since(_) => Target::Latest,
+            Span::Since(..) => Target::Latest,
         };
         if let Some((location, key)) = &self.file {
             return Ok(query::read_file(location, key, target, Writer::new(filter, out.try_clone()?)?).await?);
@@ -176,8 +179,8 @@ impl Stored {
             reading: outcome.reading(),
         }));
         let history = match span {
-            Span::At(target) => resolver::state(&self.subject, &sources, target),
-            Span::Since(time) => resolver::changes(&self.subject, &sources, time),
+            Span::At(target) => resolver::state(&self.subject, &sources, self.observed, target),
+            Span::Since(time, discarded) => resolver::changes(&self.subject, &sources, time, discarded),
         };
         history.map_err(|refusal| anyhow!("{refusal}"))
     }

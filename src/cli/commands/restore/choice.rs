@@ -13,7 +13,9 @@ use crate::backup::stores::ClusterStores;
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::describe;
 use crate::planner::continuous::Target;
-use crate::planner::resolver::{self, Choice, KnownStore, Refusal, Request, Resolution, RestorePlan, Source, Subject};
+use crate::planner::resolver::{
+    self, Choice, KnownStore, Refusal, Request, Resolution, RestorePlan, Source, Subject, Survivor,
+};
 use crate::planner::survey::Outcome;
 use anyhow::{Context, bail};
 use kube::ResourceExt;
@@ -139,7 +141,7 @@ impl Chooser<'_> {
             Outcome::Read(inventory)
         };
         let outcomes: Vec<Outcome> = all.stores.known.iter().map(claims).collect();
-        resolve(all, &outcomes, &subject, request)
+        resolve(all, &outcomes, &subject, request, None)
     }
 
     /// The status is seconds behind a recorder that works, so its last window is extended to the target.
@@ -194,7 +196,7 @@ impl Chooser<'_> {
         let outcome =
             |read: anyhow::Result<_>| read.map_or_else(|error| Outcome::Failed(describe::error(error)), Outcome::Read);
         let outcomes: Vec<Outcome> = read.into_iter().map(outcome).collect();
-        resolve(all, &outcomes, subject, request).map_err(|refusal| {
+        resolve(all, &outcomes, subject, request, self.cluster.observed()).map_err(|refusal| {
             if refusal.unread.len() < outcomes.len() {
                 return refusal.into();
             }
@@ -212,11 +214,14 @@ fn resolve(
     outcomes: &[Outcome],
     subject: &Subject,
     request: &Request,
+    observed: Option<Survivor>,
 ) -> Result<Resolution, Refusal> {
+    // For the latest state, it would be taken for a source.
+    let observed = if *request == Request::LATEST { None } else { observed };
     let stores = all.stores.known.iter().zip(outcomes);
     let sources = Vec::from_iter(stores.map(|(store, outcome)| Source {
         store,
         reading: outcome.reading(),
     }));
-    resolver::resolve(subject, &sources, None, request)
+    resolver::resolve(subject, &sources, observed, request)
 }

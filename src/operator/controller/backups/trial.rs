@@ -5,9 +5,9 @@ use super::pod::{self, Origin};
 use crate::api::EtcdBackup;
 use crate::operator::reconciler::backups::{Admission, Attempt, Purpose};
 use crate::operator::reconciler::runtime::Error;
-use crate::operator::runtime::kubernetes::jobs;
 use crate::operator::runtime::kubernetes::reader::Reader;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, PodSpec, Secret};
+use crate::operator::runtime::kubernetes::{jobs, references};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodSpec};
 
 impl KubernetesBackups<'_> {
     /// Submits the pod as a dry run, and looks for the objects that a kubelet would wait for.
@@ -33,46 +33,22 @@ impl KubernetesBackups<'_> {
             Err(error) => return Err(error.into()),
         }
         let missing = self.missing_reference(&pod.spec.unwrap_or_default()).await?;
-        Ok(missing.map_or(Admission::Accepted, |(field, kind, name)| {
-            Admission::Rejected(format!(
-                "{field}: {kind} {name:?} does not exist in this namespace: create it"
-            ))
-        }))
+        Ok(missing.map_or(Admission::Accepted, Admission::Rejected))
     }
 
-    /// The field, kind and name of an object that the pod needs and that does not exist.
-    async fn missing_reference(&self, pod: &PodSpec) -> kube::Result<Option<(&'static str, &'static str, String)>> {
+    /// Describes an object that the pod needs and that does not exist.
+    async fn missing_reference(&self, pod: &PodSpec) -> kube::Result<Option<String>> {
         let reader = Reader::new(self.context.clients.backups.clone());
         let volumes = pod.volumes.iter().flatten();
         for claim in volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref()) {
             let claims = reader.namespaced::<PersistentVolumeClaim>(self.namespace);
             if claims.get_metadata_opt(&claim.claim_name).await?.is_none() {
-                let name = claim.claim_name.clone();
-                return Ok(Some(("spec.destination.pvc", "PersistentVolumeClaim", name)));
+                return Ok(Some(format!(
+                    "spec.destination.pvc: PersistentVolumeClaim {:?} does not exist in this namespace: create it",
+                    claim.claim_name
+                )));
             }
         }
-        const ENV: &str = "spec.podTemplate.spec.env";
-        for container in &pod.containers {
-            for variable in container.env.iter().flatten() {
-                let Some(source) = &variable.value_from else { continue };
-                if let Some(key) = source.secret_key_ref.as_ref().filter(|key| key.optional != Some(true)) {
-                    let secrets = reader.namespaced::<Secret>(self.namespace);
-                    if secrets.get_metadata_opt(&key.name).await?.is_none() {
-                        return Ok(Some((ENV, "Secret", key.name.clone())));
-                    }
-                }
-                if let Some(key) = source
-                    .config_map_key_ref
-                    .as_ref()
-                    .filter(|key| key.optional != Some(true))
-                {
-                    let maps = reader.namespaced::<ConfigMap>(self.namespace);
-                    if maps.get_metadata_opt(&key.name).await?.is_none() {
-                        return Ok(Some((ENV, "ConfigMap", key.name.clone())));
-                    }
-                }
-            }
-        }
-        Ok(None)
+        references::missing_variable(&reader, self.namespace, pod).await
     }
 }

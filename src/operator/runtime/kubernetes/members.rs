@@ -208,6 +208,7 @@ impl KubernetesRuntime {
         // An earlier attempt may have changed the spec of the pod, and not its container.
         let is_unchanged = resources::equal(&current, &desired) && pods::resize_rejection(&live).is_none();
         if !same_shape || !(is_unchanged || self.resize_pod(member, &current, &desired).await?) {
+            self.check_variables(&live, &next).await?;
             self.check_nodes(member, &desired).await?;
             return Ok(false);
         }

@@ -22,10 +22,11 @@ const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";
 pub(super) fn of_node(node: &Node, pod: &PodSpec) -> Scheduling {
     let is_lasting = |taint: &Taint| !taint.key.starts_with(CONDITION_TAINT_PREFIX) && !is_drain_taint(taint);
     let is_unschedulable = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
-    if !is_selected(node, pod) || untolerated(node, pod).any(is_lasting) {
-        Scheduling::Excluded
-    } else if is_unschedulable || taints(node).any(is_drain_taint) {
+    // A drain waits for the operator, whether the node is also excluded or not.
+    if is_unschedulable || taints(node).any(is_drain_taint) {
         Scheduling::Cordoned
+    } else if !is_selected(node, pod) || untolerated(node, pod).any(is_lasting) {
+        Scheduling::Excluded
     } else {
         Scheduling::Allowed
     }
@@ -33,7 +34,25 @@ pub(super) fn of_node(node: &Node, pod: &PodSpec) -> Scheduling {
 
 /// Whether a node takes such a pod now, if it is ready and has room.
 pub(super) fn admits(node: &Node, pod: &PodSpec) -> bool {
-    of_node(node, pod) == Scheduling::Allowed && untolerated(node, pod).all(|taint| taint.key == NOT_READY_TAINT)
+    of_node(node, pod) == Scheduling::Allowed
+        && untolerated(node, pod).all(|taint| taint.key == NOT_READY_TAINT)
+        && required_topology_keys(pod).all(|key| node.labels().contains_key(key))
+}
+
+/// The labels without which a node meets neither a required spread nor a required affinity to other pods.
+fn required_topology_keys(pod: &PodSpec) -> impl Iterator<Item = &String> {
+    let spreads = pod.topology_spread_constraints.iter();
+    let spreads = spreads.filter(|spread| spread.when_unsatisfiable == "DoNotSchedule");
+    let affinity = pod.affinity.iter().flat_map(|affinity| &affinity.pod_affinity);
+    let terms = affinity.flat_map(|affinity| {
+        affinity
+            .required_during_scheduling_ignored_during_execution
+            .iter()
+            .flatten()
+    });
+    spreads
+        .map(|spread| &spread.topology_key)
+        .chain(terms.map(|term| &term.topology_key))
 }
 
 /// Whether a node without other pods would have room. It has to be read live, because the cache omits its size.
@@ -119,12 +138,34 @@ mod tests {
     }
 
     #[test]
+    fn required_spread_needs_its_label() {
+        for (key, mode, is_admitted) in [
+            ("disk", "DoNotSchedule", true),
+            ("rack", "DoNotSchedule", false),
+            ("rack", "ScheduleAnyway", true),
+        ] {
+            let text =
+                format!("topologySpreadConstraints: [{{maxSkew: 1, topologyKey: {key}, whenUnsatisfiable: {mode}}}]");
+            assert_eq!(
+                admits(&node("{}"), &serde_yaml::from_str(&text).unwrap()),
+                is_admitted,
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
     fn taints_exclude_cordon_or_only_delay() {
         let pod: PodSpec =
             serde_yaml::from_str("tolerations: [{key: a, operator: Exists}, {key: b, value: x}]").unwrap();
         for (spec, scheduling, is_admitted) in [
             ("{}", Allowed, true),
             ("{unschedulable: true}", Cordoned, false),
+            (
+                "{unschedulable: true, taints: [{key: c, effect: NoSchedule}]}",
+                Cordoned,
+                false,
+            ),
             (
                 "{taints: [{key: karpenter.sh/disrupted, effect: NoSchedule}]}",
                 Cordoned,

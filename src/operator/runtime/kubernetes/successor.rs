@@ -3,12 +3,14 @@
 //! Invariant: an error is never such evidence. The member keeps running, and the failure says why.
 
 use super::resources::{self, with_defaults};
-use super::{Failure, KubernetesRuntime, apply, containers, nodes, pod_security, quota, scheduling};
+use super::{Failure, KubernetesRuntime, apply, containers, nodes, pod_security, quota, references, scheduling};
 use crate::operator::reconciler::runtime::Observer;
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, ResourceQuota, ResourceRequirements};
+use k8s_openapi::api::core::v1::{LimitRange, Node, PersistentVolumeClaim, Pod, ResourceQuota, ResourceRequirements};
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
 use mutant::Bug;
+
+type Amounts = std::collections::BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>;
 
 pub(super) fn keeps_running(because: impl std::fmt::Display) -> Failure {
     Failure::Other(format!(
@@ -31,7 +33,8 @@ impl KubernetesRuntime {
             Err(_) if mutant::planted(Bug::TakeDryRunErrorAsPermission) => Ok(rendered),
             // It may only lack room for both pods at once.
             Err(error) if quota::is_exceeded(&error) => {
-                self.check_quotas(live, &expected_pod(live, next, &rendered), error)
+                let expected = self.with_limit_ranges(live, rendered.clone()).await?;
+                self.check_quotas(live, &expected_pod(live, next, &expected), error)
                     .await?;
                 Ok(rendered)
             }
@@ -39,6 +42,41 @@ impl KubernetesRuntime {
                 "its new pod cannot be created: {}",
                 Failure::Api(error)
             ))),
+        }
+    }
+
+    /// Adds the defaults of the namespace, if the new pod omits a request or a limit that the `live` one has.
+    async fn with_limit_ranges(
+        &self,
+        live: &Pod,
+        rendered: ResourceRequirements,
+    ) -> Result<ResourceRequirements, Failure> {
+        let current = resources::of_pod(live).unwrap_or_default();
+        let omits = |old: &Option<Amounts>, new: &Option<Amounts>| {
+            let mut names = old.iter().flat_map(Amounts::keys);
+            names.any(|name| !new.as_ref().is_some_and(|new| new.contains_key(name)))
+        };
+        if !omits(&current.limits, &rendered.limits) && !omits(&current.requests, &rendered.requests) {
+            return Ok(rendered);
+        }
+        match self.api::<LimitRange>().list(&ListParams::default()).await {
+            Ok(ranges) => Ok(apply_defaults(rendered, &ranges.items)),
+            Err(error) => Err(keeps_running(format!(
+                "a ResourceQuota is full, and the LimitRanges cannot be read: {}",
+                Failure::Api(error)
+            ))),
+        }
+    }
+
+    /// Fails if a variable of the next pod has no source.
+    pub(super) async fn check_variables(&self, live: &Pod, next: &Pod) -> Result<(), Failure> {
+        let (namespace, pod) = (
+            live.namespace().unwrap_or_default(),
+            next.spec.clone().unwrap_or_default(),
+        );
+        match references::missing_variable(&self.observer.reader, &namespace, &pod).await? {
+            Some(problem) => Err(keeps_running(format!("its new pod could not start: {problem}"))),
+            None => Ok(()),
         }
     }
 
@@ -98,7 +136,7 @@ impl KubernetesRuntime {
         }
         Err(keeps_running(match only {
             Some(node) => format!(
-                "its volume is bound to node {node}, which is cordoned, tainted or too small for its new pod: correct that, or \
+                "its volume is bound to node {node}, which is cordoned, tainted, too small or not matched by spec.podTemplate: correct that, or \
                  replace the member with kubectl quorate replace"
             ),
             None => format!(
@@ -107,6 +145,28 @@ impl KubernetesRuntime {
             ),
         }))
     }
+}
+
+/// Fills in what a container omits, as the admission plugin LimitRanger does.
+fn apply_defaults(mut resources: ResourceRequirements, ranges: &[LimitRange]) -> ResourceRequirements {
+    let items = ranges
+        .iter()
+        .flat_map(|range| &range.spec)
+        .flat_map(|spec| &spec.limits);
+    for item in items.filter(|item| item.type_ == "Container") {
+        for (amounts, defaults) in [
+            (&mut resources.limits, &item.default),
+            (&mut resources.requests, &item.default_request),
+        ] {
+            for (name, amount) in defaults.iter().flatten() {
+                amounts
+                    .get_or_insert_default()
+                    .entry(name.clone())
+                    .or_insert_with(|| amount.clone());
+            }
+        }
+    }
+    resources
 }
 
 /// What admission is expected to make of `next`: what it has added to `live`, and the new resources.
@@ -132,4 +192,26 @@ fn expected_pod(live: &Pod, next: &Pod, rendered: &ResourceRequirements) -> Pod 
             .extend(rendered.limits.clone().unwrap_or_default());
     }
     pod
+}
+
+#[test]
+fn removed_limit_gets_the_default_of_the_namespace() {
+    let pod = |resources: &str| -> Pod {
+        serde_yaml::from_str(&format!(
+            "spec: {{containers: [{{name: {}, resources: {resources}}}]}}",
+            containers::MEMBER
+        ))
+        .unwrap()
+    };
+    let (live, next) = (
+        pod("{requests: {memory: 64Mi}, limits: {memory: 256Mi}}"),
+        pod("{requests: {memory: 64Mi}}"),
+    );
+    let range = "spec: {limits: [{type: Container, default: {memory: 1Gi}, defaultRequest: {memory: 8Mi}}]}";
+    let resources = apply_defaults(
+        resources::of_pod(&next).unwrap(),
+        &[serde_yaml::from_str(range).unwrap()],
+    );
+    let expected = pod("{requests: {memory: 64Mi}, limits: {memory: 1Gi}}");
+    assert_eq!(expected_pod(&live, &next, &resources), expected);
 }

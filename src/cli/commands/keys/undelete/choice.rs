@@ -7,6 +7,7 @@ use crate::cli::commands::keys::source_names;
 use crate::cli::commands::keys::sources::Sources;
 use crate::cli::describe;
 use crate::planner::continuous::Target;
+use crate::planner::resolver::history::Discarded;
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use history::Excerpt;
@@ -77,7 +78,9 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
         Ok(is_whole || complete(excerpt)? == Some(Shape::Namespace))
     };
     let excerpt = sources
-        .changes(&is_live_enough, &|excerpt| Ok(complete(excerpt)?.is_some()))
+        .changes(Discarded::Omit, &is_live_enough, &|excerpt| {
+            Ok(complete(excerpt)?.is_some())
+        })
         .await?;
     let Deletions { runs, selected, .. } = search(sources, &excerpt, criteria.clone()).await?;
     let searched = source_names(&excerpt).join(", and in ");
@@ -135,7 +138,7 @@ pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Pla
     (plan.revision, plan.source) = (state.revision, state.source.clone());
     let (revision, mut detached) = (state.revision, HashSet::new());
     let reaches = move |excerpt: &Excerpt| anyhow::Ok(excerpt.parts.iter().any(|part| part.first <= revision));
-    match sources.changes(&reaches, &reaches).await {
+    match sources.changes(Discarded::Omit, &reaches, &reaches).await {
         Ok(excerpt) => {
             let mut is_first = true;
             for run in search(sources, &excerpt, Criteria::default()).await?.runs {
