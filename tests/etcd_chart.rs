@@ -342,6 +342,7 @@ fn ambiguous_values_and_unknown_switches_are_rejected() {
         ),
         ("{pdb: {maxUnavailable: 2}}", "pdb.maxUnavailable is not supported"),
         ("{cluster: {auth: null}}", "cluster.auth has no value"),
+        ("{cluster: {bootstrap: null}}", "cluster.bootstrap has no value"),
         ("{statefulset: {replicaCount: 2}}", "replicaCount cannot be 2"),
         (
             "{statefulset: {replicaCount: 3}, replicaCount: 5}",

@@ -38,7 +38,7 @@ rules:
   resources: [pods/resize]
   verbs: [patch]
 - apiGroups: [""]
-  resources: [resourcequotas]
+  resources: [resourcequotas, limitranges]
   verbs: [list]
 - apiGroups: [""]
   resources: [persistentvolumeclaims]

@@ -67,12 +67,11 @@ impl Listing {
             }
         }
         let mut results = futures_util::stream::iter(reads).buffer_unordered(CONCURRENCY);
-        let mut failure = None;
+        let (mut failure, mut absent) = (None, Vec::new());
         while let Some((result, artifact)) = results.next().await {
             match result {
                 Ok(manifest) => drop(contents.manifests.insert(artifact, manifest)),
-                // It was deleted after the listing.
-                Err(Error::Missing { .. }) => {}
+                Err(Error::Missing { .. }) => absent.push(format!("{artifact}{SUFFIX}")),
                 // Each further batch might stall as long.
                 Err(error) if error.cause() == Some(Cause::Stalled) => {
                     self.incomplete = Some(format!("the manifest of {artifact}: {error}"));
@@ -89,6 +88,20 @@ impl Listing {
                     failure = error.defect().is_none().then_some(error).or(failure);
                 }
             }
+        }
+        // Only a second listing shows that they were deleted after the first one.
+        if !absent.is_empty() && failure.is_none() {
+            let listed = store.list(&self.prefix).await?;
+            absent.retain(|key| listed.binary_search(key).is_ok());
+        }
+        if let Some(key) = absent.first() {
+            let why = || {
+                format!(
+                    "{} is listed, but the store reports that it does not exist",
+                    store.uri(key)
+                )
+            };
+            self.incomplete.get_or_insert_with(why);
         }
         match failure {
             Some(error) if contents.manifests.is_empty() => Err(error),

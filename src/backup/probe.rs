@@ -40,7 +40,8 @@ impl Failure {
     }
 }
 
-/// Writes an object beside the backups of `cluster`, finds it and their manifests, reads it, and deletes it.
+/// Writes an object beside the backups of `cluster`, finds it and their manifests, reads it, opens the newest snapshot,
+/// and deletes the object.
 pub(super) async fn probe(location: &StoreLocation, cluster: &str, policy: &str, spool: &Path) -> Result<(), Failure> {
     let (store, key) = (&location.store, format!("{}{cluster}/{policy}.probe", location.below()));
     write(store, &key, spool).await.map_err(Failure::Write)?;
@@ -74,6 +75,11 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), Failur
         .await
         .map_err(Failure::Read)?;
     let listing = Listing::read(location, Some(key)).await.map_err(Failure::Read)?;
+    // Snapshots may have another KMS key or storage class than small objects. The daily check reads them completely.
+    let manifests = listing.contents.manifests.iter();
+    if let Some((newest, _)) = manifests.max_by_key(|(_, manifest)| manifest.taken_at) {
+        store.get(newest).await.map_err(|error| Failure::Read(error.into()))?;
+    }
     match listing.incomplete {
         None => Ok(()),
         Some(why) if listing.is_denied => Err(Failure::Denied(why)),

@@ -6,6 +6,8 @@
 mod kubeconfig;
 mod security;
 
+pub use kubeconfig::read_file as read_kubeconfig;
+
 use crate::system::proxy::{self, Proxies};
 use anyhow::Context;
 use http::{Request, Response, Uri};

@@ -1,6 +1,6 @@
 //! What a policy of `quorate local` reports about a store that it cannot be restored from.
 
-use super::backends::{BUCKET, Backend};
+use super::backends::{BUCKET, Backend, open};
 use super::proxy::Quirk;
 use quorate::api::EtcdBackup;
 use quorate::api::status::{Condition, EtcdClusterStatus};
@@ -88,7 +88,13 @@ async fn one_denied_backup_makes_the_store_unread() {
     wait_for_reason(&first, "denied.json", "Ready", "Stored");
     drop(first);
 
-    proxy.set(Quirk::SomeDenied);
+    let location = open(destination.clone());
+    proxy.set(Quirk::SnapshotsDenied);
+    assert_eq!(super::probe(&location).await.unwrap(), "ReadFailed");
+    proxy.set(Quirk::ManifestsAbsent);
+    assert!(super::probe(&location).await.unwrap().starts_with("unknown"));
+
+    proxy.set(Quirk::Denied("denied"));
     let mut rebuilt = LocalCluster::new(env!("CARGO_BIN_EXE_quorate"));
     let spec = "replicas: 1, bootstrap: {restore: {backupRef: {name: yearly}, optional: true}}";
     let policy = backup("yearly", "schedule: '@yearly'");

@@ -27,8 +27,12 @@ pub enum Quirk {
     NoListing,
     /// The credentials may list, but not read.
     NoReading,
-    /// Objects whose name has `denied` may not be read, as after a change of the KMS key.
-    SomeDenied,
+    /// Objects whose key contains this may not be read, as after a change of the KMS key.
+    Denied(&'static str),
+    /// Snapshots may not be read, unlike their manifests.
+    SnapshotsDenied,
+    /// A gateway lists manifests, but has cached that they do not exist.
+    ManifestsAbsent,
     /// The credentials may only write.
     OnlyWriting,
     /// Google's S3 interface.
@@ -162,7 +166,11 @@ async fn respond(upstream: Upstream, quirk: Quirk, request: Request<Incoming>) -
     match quirk {
         Quirk::NoListing if is_listing => return deny(),
         Quirk::NoReading if is_read => return deny(),
-        Quirk::SomeDenied if is_read && head.uri.path().contains("denied") => return deny(),
+        Quirk::Denied(part) if is_read && head.uri.path().contains(part) => return deny(),
+        Quirk::SnapshotsDenied if is_read && head.uri.path().ends_with(".db.zst") => return deny(),
+        Quirk::ManifestsAbsent if is_read && head.uri.path().ends_with(".manifest.json") => {
+            return refuse(404, "NoSuchKey");
+        }
         Quirk::OnlyWriting if is_listing || is_read || is_deletion => return deny(),
         Quirk::DeletionOfMissingFails if head.method == Method::DELETE => return refuse(404, "NoSuchKey"),
         Quirk::TruncatedListing if is_listing => return listing("<IsTruncated>true</IsTruncated>"),

@@ -4,7 +4,7 @@
 {{- with $spec.Error }}{{ fail (print "the values do not form an EtcdCluster: " .) }}{{ end }}
 {{- /* A null removes a field. For these, it is more likely a key whose content was commented out. */}}
 {{- range $key, $value := .Values.cluster }}
-  {{- if and (kindIs "invalid" $value) (hasKey $spec $key) (has $key (list "auth" "bootstrap" "options" "replicas" "storage")) }}
+  {{- if and (kindIs "invalid" $value) (or (eq $key "bootstrap") (and (hasKey $spec $key) (has $key (list "auth" "options" "replicas" "storage")))) }}
     {{- include "quorate.etcd.failWith" (list (printf "cluster.%s has no value, which would remove the chart's setting: give it one, or remove the key" $key)) }}
   {{- end }}
 {{- end }}

@@ -8,7 +8,7 @@ use crate::system::kube_client;
 use crate::system::process::Programs;
 use anyhow::{Context, bail};
 use clap::Args;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::KubeConfigOptions;
 use std::path::{Path, PathBuf};
 
 /// Selects clusters on Kubernetes, in a directory of `quorate local up`, or at endpoints.
@@ -85,7 +85,8 @@ impl Selection {
         };
         let config = match &self.kubeconfig {
             Some(file) => {
-                let loaded = Kubeconfig::read_from(file).with_context(|| format!("--kubeconfig {}", file.display()))?;
+                let loaded =
+                    kube_client::read_kubeconfig(file).with_context(|| format!("--kubeconfig {}", file.display()))?;
                 kube_client::load(Some(loaded), &options).await
             }
             None => kube_client::load(None, &options).await,

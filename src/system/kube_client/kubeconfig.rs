@@ -17,10 +17,14 @@ pub(super) fn read(variable: Option<&OsStr>) -> Result<Kubeconfig, KubeconfigErr
         return Kubeconfig::read().map_err(|error| without_excerpt(error, "~/.kube/config".into()));
     }
     files.iter().try_fold(Kubeconfig::default(), |merged, file| {
-        let mut next = Kubeconfig::read_from(file).map_err(|error| without_excerpt(error, file.clone()))?;
+        let mut next = read_file(file)?;
         next.current_context.take_if(|name| name.is_empty());
         merged.merge(next)
     })
+}
+
+pub fn read_file(file: &std::path::Path) -> Result<Kubeconfig, KubeconfigError> {
+    Kubeconfig::read_from(file).map_err(|error| without_excerpt(error, file.to_owned()))
 }
 
 /// A syntax error quotes lines of the file, which may contain a token.
