@@ -341,6 +341,10 @@ fn ambiguous_values_and_unknown_switches_are_rejected() {
             "auth.enabled is not supported: set auth.rbac.create",
         ),
         ("{pdb: {maxUnavailable: 2}}", "pdb.maxUnavailable is not supported"),
+        (
+            "{backup: {schedule: null, destination: {s3: {bucket: b}}}}",
+            "backup.schedule has no value",
+        ),
         ("{cluster: {auth: null}}", "cluster.auth has no value"),
         ("{cluster: {bootstrap: null}}", "cluster.bootstrap has no value"),
         ("{statefulset: {replicaCount: 2}}", "replicaCount cannot be 2"),

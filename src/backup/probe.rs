@@ -77,8 +77,12 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), Failur
     let listing = Listing::read(location, Some(key)).await.map_err(Failure::Read)?;
     // Snapshots may have another KMS key or storage class than small objects. The daily check reads them completely.
     let manifests = listing.contents.manifests.iter();
-    if let Some((newest, _)) = manifests.max_by_key(|(_, manifest)| manifest.taken_at) {
-        store.get(newest).await.map_err(|error| Failure::Read(error.into()))?;
+    let listed = manifests.filter(|(snapshot, _)| listing.contents.keys.contains(*snapshot));
+    if let Some((newest, _)) = listed.max_by_key(|(_, manifest)| manifest.taken_at) {
+        let opened = store.get(newest).await.map_err(|error| Failure::Read(error.into()))?;
+        if opened.is_none() {
+            return Err(Failure::Read(Error::Missing { uri: store.uri(newest) }));
+        }
     }
     match listing.incomplete {
         None => Ok(()),

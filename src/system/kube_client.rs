@@ -58,7 +58,24 @@ pub fn builder(config: Config) -> anyhow::Result<Builder> {
             None => with_connector(&config, tls, tcp),
         }
     };
-    build().context("creating the Kubernetes client")
+    build()
+        .map_err(without_variables)
+        .context("creating the Kubernetes client")
+}
+
+/// kube reports a credential plugin that has failed with its environment, which may contain keys.
+fn without_variables(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref() {
+        Some(kube::Error::Auth(kube::client::AuthError::AuthExecRun { out, .. })) => {
+            let stderr = String::from_utf8_lossy(&out.stderr);
+            anyhow::anyhow!(
+                "the kubeconfig's credential plugin has failed ({}) {}",
+                out.status,
+                stderr.trim()
+            )
+        }
+        _ => error,
+    }
 }
 
 fn through_proxy(config: &Config, tls: ClientConfig, tcp: HttpConnector, url: &Uri) -> anyhow::Result<Builder> {

@@ -2,6 +2,9 @@
 {{- define "quorate.etcd.mergedSpec" -}}
 {{- $spec := include "quorate.etcd.spec" . | fromYaml }}
 {{- with $spec.Error }}{{ fail (print "the values do not form an EtcdCluster: " .) }}{{ end }}
+{{- if and (kindIs "map" .Values.backup) (hasKey .Values.backup "schedule") (not .Values.backup.schedule) }}
+  {{- include "quorate.etcd.failWith" (list "backup.schedule has no value, which would end the backups and the automatic restore: give it one, or remove the key") }}
+{{- end }}
 {{- /* A null removes a field. For these, it is more likely a key whose content was commented out. */}}
 {{- range $key, $value := .Values.cluster }}
   {{- if and (kindIs "invalid" $value) (or (eq $key "bootstrap") (and (hasKey $spec $key) (has $key (list "auth" "options" "replicas" "storage")))) }}

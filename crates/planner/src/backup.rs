@@ -31,6 +31,8 @@ pub struct Policy {
     pub verifies: bool,
     pub retention: Retention,
     pub continuous: Option<Continuous>,
+    /// Why the last test of its store could not read the backups.
+    pub read_failure: Option<String>,
 }
 
 impl Policy {
@@ -459,6 +461,7 @@ mod tests {
             suspended: false,
             verifies: true,
             continuous: None,
+            read_failure: None,
             retention: Retention {
                 keep_last: 2,
                 max_age: None,

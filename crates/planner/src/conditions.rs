@@ -464,6 +464,12 @@ fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Opti
             ));
         }
     };
+    // A survey reads only names and manifests.
+    if let Some(why) = &policies[0].read_failure
+        && policies.iter().all(|policy| policy.read_failure.is_some())
+    {
+        return Some(Draft::new(kind, false, ConditionReason::StoreUnreadable, why));
+    }
     let snapshot = &plan.route.snapshot;
     // The chosen snapshot may be an older one that the archive continues.
     let newest = view

@@ -258,6 +258,7 @@ mod tests {
                 max_age: Some(Duration::from_millis(24 * HOUR)),
                 min_keep: 1,
             },
+            read_failure: None,
             continuous: Some(Continuous {
                 retention: Duration::from_millis(24 * HOUR),
                 ..Continuous::default()

@@ -72,6 +72,8 @@ pub(super) fn normalize(file: &mut Kubeconfig) {
         for secret in [&mut user.client_key_data, &mut user.token, &mut user.password] {
             secret.take_if(|secret| secret.expose_secret().is_empty());
         }
+        // kube panics if a header has a line break.
+        user.token = user.token.take().map(|token| token.expose_secret().trim().into());
         // Go prefers the file to `token`, and trims its content.
         if let Some(text) = user
             .token_file

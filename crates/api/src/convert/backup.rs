@@ -136,6 +136,10 @@ pub fn policy(object: &EtcdBackup, now: Timestamp) -> Option<backup::Policy> {
         suspended: spec.suspend.unwrap_or(false),
         verifies: spec.verify != Verify::None,
         continuous: super::continuous(object),
+        read_failure: object
+            .condition(ConditionType::Restorable)
+            .filter(|test| test.reason == crate::status::ConditionReason::ReadFailed)
+            .map(|test| test.message.clone()),
         retention: backup::Retention {
             keep_last: u32::try_from(retention.keep_last).unwrap_or(1).max(1),
             max_age: retention.max_age.and_then(|age| age.with_days().ok()),

@@ -288,6 +288,7 @@ impl Script {
                 suspended: false,
                 verifies: true,
                 continuous: None,
+                read_failure: None,
                 retention: backup::Retention {
                     keep_last: 7,
                     max_age: None,

@@ -154,8 +154,9 @@ impl<'a> Resolver<'a> {
                 Some(time) if time > end => caveats.push(Caveat::NewerManifestDamaged {
                     cause: manifest.defect.cause.clone(),
                 }),
-                // A name has only the minute.
-                Some(time) if time.plus(Duration::from_secs(60)) <= end => {}
+                // A name has only the scheduled minute, and the backup may have been late. A running cluster has its own record of that.
+                Some(time)
+                    if time.plus(Duration::from_secs(60)) <= end && matches!(self.subject, Subject::Known(_)) => {}
                 Some(_) | None => caveats.push(Caveat::ManifestDamaged {
                     key: manifest.defect.key.clone(),
                 }),
