@@ -2,7 +2,7 @@
 
 use etcd_client::{Client, GetOptions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use test_support::eventually;
 
@@ -231,6 +231,37 @@ async fn a_damaged_backup_leads_to_the_next_older_one() {
     cluster.approve("restore backup newer").await;
     cluster.approve("restore backup older").await;
     cluster.wait_for_keys(&["old"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_damaged_manifest_of_an_older_backup_is_skipped() {
+    let cluster = LocalCluster::start(&manifest(""));
+    let mut manifests = Vec::new();
+    for name in ["older", "newer"] {
+        cluster.put(name).await;
+        let snapshot = cluster.back_up(name).await;
+        manifests.push(PathBuf::from(format!("{}.manifest.json", snapshot.display())));
+        // The times of a store have whole seconds.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+    let download_without = |manifest: &Path| {
+        let intact = std::fs::read(manifest).unwrap();
+        std::fs::write(manifest, "").unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command.arg("download").arg("--source").arg(manifest.parent().unwrap());
+        let output = command
+            .arg("--output-file")
+            .arg(directory.path().join("db"))
+            .output()
+            .unwrap();
+        std::fs::write(manifest, intact).unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+    };
+    let (succeeded, output) = download_without(&manifests[0]);
+    assert!(succeeded && output.contains("lists that backup as older"), "{output}");
+    let (succeeded, output) = download_without(&manifests[1]);
+    assert!(!succeeded && output.contains("may be newer"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

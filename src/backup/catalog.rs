@@ -41,12 +41,20 @@ pub struct Contents {
     pub keys: BTreeSet<String>,
     /// By the key of their artifact.
     pub manifests: BTreeMap<String, Manifest>,
-    /// Keys of the artifacts whose manifests cannot be read, with the cause.
-    pub unreadable: BTreeMap<String, String>,
+    /// Keys of the artifacts whose manifests cannot be read.
+    pub unreadable: BTreeMap<String, Unreadable>,
     /// Keys of the segments and artifacts that turned out to be unusable, with the cause.
     pub defects: BTreeMap<String, String>,
     /// Ids of the encryption keys at hand. The first one encrypts new data.
     pub key_ids: Vec<String>,
+}
+
+/// A backup whose manifest is damaged.
+#[derive(Clone, Debug)]
+pub struct Unreadable {
+    pub cause: String,
+    /// When the store received it, if the store says so.
+    pub stored: Option<Timestamp>,
 }
 
 pub(super) fn milliseconds(time: jiff::Timestamp) -> u64 {

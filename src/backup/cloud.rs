@@ -115,6 +115,14 @@ impl Container {
         }
     }
 
+    pub async fn modified(&self, key: &str) -> Result<Option<jiff::Timestamp>, Error> {
+        let head = self.store.head(&path(key)?).await;
+        let head = head.map_err(|error| self.error("reading", key, &error))?;
+        // The library reports the epoch if the response has no time.
+        let time = jiff::Timestamp::from_second(head.last_modified.timestamp()).ok();
+        Ok(time.filter(|time| *time > jiff::Timestamp::UNIX_EPOCH))
+    }
+
     /// Deletes an object; succeeds if it does not exist.
     pub async fn delete(&self, key: &str) -> Result<(), Error> {
         match self.store.delete(&path(key)?).await {

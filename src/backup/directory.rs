@@ -129,6 +129,13 @@ pub async fn read(root: &Path, key: &str) -> Result<Option<Reader>, Error> {
     }
 }
 
+pub async fn modified(root: &Path, key: &str) -> Result<Option<jiff::Timestamp>, Error> {
+    let path = locate(root, key)?;
+    let metadata = step(fs::metadata(&path)).await;
+    let metadata = metadata.map_err(|error| failed("reading", &path, error))?;
+    Ok(metadata.modified().ok().and_then(|time| time.try_into().ok()))
+}
+
 pub async fn remove(root: &Path, key: &str) -> Result<(), Error> {
     let path = locate(root, key)?;
     match step(fs::remove_file(&path)).await {

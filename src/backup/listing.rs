@@ -2,11 +2,12 @@
 //!
 //! Invariant: a store that cannot be read is an error, and never an empty store.
 
-use super::catalog::Contents;
+use super::catalog::{self, Contents, Unreadable};
 use super::location::StoreLocation;
 use super::manifest::SUFFIX;
 use super::store::Cause;
 use super::{Error, fetch};
+use crate::planner::Timestamp;
 use futures_util::StreamExt;
 
 /// Manifests that are read at the same time.
@@ -18,10 +19,16 @@ pub struct Listing {
     pub location: StoreLocation,
     pub prefix: String,
     pub contents: Contents,
-    /// Why the store has not returned some manifests. They may be intact, and newer than all others.
-    pub incomplete: Option<String>,
-    /// That will last until someone changes a permission or a setting.
-    pub is_denied: bool,
+    pub incomplete: Option<Incomplete>,
+}
+
+/// Why the store has not returned some manifests. They may be intact, and newer than all others.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{why}")]
+pub struct Incomplete {
+    pub why: String,
+    /// It will last until someone changes a permission or a setting.
+    pub is_lasting: bool,
 }
 
 impl Listing {
@@ -36,7 +43,6 @@ impl Listing {
             prefix,
             contents,
             incomplete: None,
-            is_denied: false,
         }
     }
 
@@ -52,7 +58,7 @@ impl Listing {
     pub async fn refresh(&mut self) -> Result<(), Error> {
         let (store, contents) = (&self.location.store, &mut self.contents);
         contents.keys = store.list(&self.prefix).await?.into_iter().collect();
-        (self.incomplete, self.is_denied) = (None, false);
+        self.incomplete = None;
         let keys = &contents.keys;
         contents
             .manifests
@@ -72,22 +78,34 @@ impl Listing {
             match result {
                 Ok(manifest) => drop(contents.manifests.insert(artifact, manifest)),
                 Err(Error::Missing { .. }) => absent.push(format!("{artifact}{SUFFIX}")),
-                // Each further batch might stall as long.
-                Err(error) if error.cause() == Some(Cause::Stalled) => {
-                    self.incomplete = Some(format!("the manifest of {artifact}: {error}"));
-                    failure = Some(error);
-                    break;
-                }
                 Err(error) => {
-                    if error.defect().is_none() && (error.retryable() || error.cause().is_some()) {
-                        self.incomplete = Some(format!("the manifest of {artifact}: {error}"));
-                        self.is_denied = error.is_lasting();
+                    let is_stalled = error.cause() == Some(Cause::Stalled);
+                    if is_stalled || error.defect().is_none() && (error.retryable() || error.cause().is_some()) {
+                        self.incomplete = Some(Incomplete {
+                            why: format!("the manifest of {artifact}: {error}"),
+                            is_lasting: error.is_lasting(),
+                        });
                     } else {
-                        contents.unreadable.insert(artifact, error.to_string());
+                        let (cause, stored) = (error.to_string(), None);
+                        contents.unreadable.insert(artifact, Unreadable { cause, stored });
                     }
-                    failure = error.defect().is_none().then_some(error).or(failure);
+                    if error.defect().is_none() {
+                        failure = Some(error);
+                    }
+                    // Each further batch might stall as long.
+                    if is_stalled {
+                        break;
+                    }
                 }
             }
+        }
+        drop(results);
+        for (artifact, unreadable) in &mut contents.unreadable {
+            // Whatever has damaged the manifest may have changed its time, so that of the snapshot is preferred.
+            let manifest = format!("{artifact}{SUFFIX}");
+            let key = contents.keys.get(artifact).unwrap_or(&manifest);
+            let Ok(time) = store.modified(key).await else { break };
+            unreadable.stored = time.map(|time| Timestamp(catalog::milliseconds(time)));
         }
         // Only a second listing shows that they were deleted after the first one.
         if !absent.is_empty() && failure.is_none() {
@@ -95,13 +113,13 @@ impl Listing {
             absent.retain(|key| listed.binary_search(key).is_ok());
         }
         if let Some(key) = absent.first() {
-            let why = || {
-                format!(
+            self.incomplete.get_or_insert_with(|| Incomplete {
+                why: format!(
                     "{} is listed, but the store reports that it does not exist",
                     store.uri(key)
-                )
-            };
-            self.incomplete.get_or_insert_with(why);
+                ),
+                is_lasting: false,
+            });
         }
         match failure {
             Some(error) if contents.manifests.is_empty() => Err(error),

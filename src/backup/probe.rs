@@ -4,7 +4,7 @@
 //! - A probe uses the requests of a restore, in the directory of the cluster's backups.
 //! - It writes one small object with a fixed name, so credentials that may not delete leave no more than that.
 
-use super::listing::Listing;
+use super::listing::{Incomplete, Listing};
 use super::location::StoreLocation;
 use super::store::{self, CLEANUP_TIMEOUT, Cause, Store};
 use super::{Error, fetch};
@@ -24,7 +24,7 @@ pub(super) enum Failure {
     #[error("a restore could not read the backups: {0}")]
     Read(Error),
     #[error("a restore could not read all backups: {0}")]
-    Denied(String),
+    Incomplete(Incomplete),
 }
 
 impl Failure {
@@ -34,14 +34,14 @@ impl Failure {
             Failure::Write(error) => (ConditionReason::WriteFailed, error),
             Failure::List(error) => (ConditionReason::ListingFailed, error),
             Failure::Read(error) => (ConditionReason::ReadFailed, error),
-            Failure::Denied(_) => return Some(ConditionReason::ReadFailed),
+            Failure::Incomplete(incomplete) => return incomplete.is_lasting.then_some(ConditionReason::ReadFailed),
         };
         error.is_lasting().then_some(reason)
     }
 }
 
-/// Writes an object beside the backups of `cluster`, finds it and their manifests, reads it, opens the newest snapshot,
-/// and deletes the object.
+/// Writes an object beside the backups of `cluster`, finds it and their manifests, reads it, opens the newest snapshot
+/// and a segment, and deletes the object.
 pub(super) async fn probe(location: &StoreLocation, cluster: &str, policy: &str, spool: &Path) -> Result<(), Failure> {
     let (store, key) = (&location.store, format!("{}{cluster}/{policy}.probe", location.below()));
     write(store, &key, spool).await.map_err(Failure::Write)?;
@@ -84,10 +84,14 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), Failur
             return Err(Failure::Read(Error::Missing { uri: store.uri(newest) }));
         }
     }
+    // A merge may have replaced the segment since the listing, so only a refusal counts.
+    let is_segment = |key: &&String| key.rsplit('/').next().and_then(archive::Segment::parse).is_some();
+    if let Some(segment) = listing.contents.keys.iter().rfind(is_segment) {
+        store.get(segment).await.map_err(|error| Failure::Read(error.into()))?;
+    }
     match listing.incomplete {
+        Some(incomplete) => Err(Failure::Incomplete(incomplete)),
         None => Ok(()),
-        Some(why) if listing.is_denied => Err(Failure::Denied(why)),
-        Some(why) => Err(Failure::Read(Error::Tool(why))),
     }
 }
 

@@ -299,6 +299,14 @@ impl Bucket {
         }
     }
 
+    pub async fn modified(&self, key: &str) -> Result<Option<jiff::Timestamp>, Error> {
+        let head = self.client.head_object().bucket(&self.name).key(key).send().await;
+        let head = head.map_err(|error| self.error("reading", key, error))?;
+        Ok(head
+            .last_modified
+            .and_then(|time| jiff::Timestamp::from_second(time.secs()).ok()))
+    }
+
     /// All keys with a prefix, sorted.
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, Error> {
         let (mut keys, mut token) = (Vec::new(), None);

@@ -237,6 +237,15 @@ impl Store {
         Err(denial)
     }
 
+    /// When the store received an object, by its own clock; `None` if it does not say.
+    pub async fn modified(&self, key: &str) -> Result<Option<jiff::Timestamp>, Error> {
+        match self {
+            Store::S3(bucket) => Box::pin(bucket.modified(key)).await,
+            Store::Cloud(container) => Box::pin(container.modified(key)).await,
+            Store::Directory(root) => directory::modified(root, key).await,
+        }
+    }
+
     /// Describes an error of a [`Reader`]. An interrupted download proves nothing about the object.
     pub fn read_error(&self, key: &str, source: io::Error) -> Error {
         let field = match self {

@@ -8,7 +8,7 @@ pub mod message;
 
 use super::catalog::{self, Contents, Lookups, Marker, Place};
 use super::continuous::{revision_at, upload_empty};
-use super::listing::Listing;
+use super::listing::{Incomplete, Listing};
 use super::location::StoreLocation;
 use super::manifest::SUFFIX;
 use super::{Error, Store, fetch};
@@ -94,7 +94,7 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
                 tracing::warn!("a part of the store cannot be read: {why}");
             }
             return Ok(Inventory {
-                incomplete: listing.incomplete,
+                incomplete: listing.incomplete.map(|incomplete| incomplete.why),
                 unrecorded,
                 only_key: location
                     .key
@@ -144,7 +144,10 @@ async fn read(location: &StoreLocation, place: &Place, question: &Question) -> R
     if listing.contents.manifests.is_empty() {
         return Err(denial);
     }
-    listing.incomplete = Some(denial.to_string());
+    listing.incomplete = Some(Incomplete {
+        why: denial.to_string(),
+        is_lasting: denial.is_lasting(),
+    });
     Ok(listing)
 }
 

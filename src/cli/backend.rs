@@ -192,7 +192,7 @@ impl KnownCluster {
     /// How far the cluster is known to have come. It shows the resolver that an archive which ends earlier lacks writes.
     pub fn observed(&self) -> Option<crate::planner::resolver::Survivor> {
         let revision = self.status.revision_high_water?;
-        Some(crate::planner::resolver::Survivor::Intact { revision, index: None })
+        Some(crate::planner::resolver::Survivor::Observed { revision })
     }
 
     fn require_object(&self) -> anyhow::Result<&EtcdCluster> {

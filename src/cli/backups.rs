@@ -111,7 +111,12 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
             .into_iter()
             .map(|(nodes, label)| list(&store, &inventory, (&nodes, label), &mut branches))
             .collect(),
-        unreadable: contents.unreadable.values().cloned().chain(incomplete).collect(),
+        unreadable: contents
+            .unreadable
+            .values()
+            .map(|backup| backup.cause.clone())
+            .chain(incomplete.map(|incomplete| incomplete.why))
+            .collect(),
     };
     table::print(&listed, options.output, |_| {
         if contents.keys.is_empty() {

@@ -3,8 +3,9 @@
 use crate::model::{Data, Position};
 use quorate::api::parts::Store;
 use quorate::backup::Manifest;
-use quorate::backup::catalog::Contents;
+use quorate::backup::catalog::{Contents, Unreadable};
 use quorate::backup::manifest::SUFFIX;
+use quorate::planner::Timestamp;
 use std::collections::BTreeMap;
 
 #[derive(Clone)]
@@ -135,13 +136,18 @@ impl Cloud {
             key_ids: access.key_ids.clone(),
             ..Contents::default()
         };
-        for key in self.objects(access).keys().filter(|key| key.starts_with(prefix)) {
+        for (key, object) in self.objects(access).iter().filter(|(key, _)| key.starts_with(prefix)) {
             contents.keys.insert(key.clone());
             match (self.get(access, key), key.strip_suffix(SUFFIX)) {
                 (Ok(Body::Manifest(manifest)), Some(artifact)) => {
                     contents.manifests.insert(artifact.to_owned(), (**manifest).clone());
                 }
-                (Err(why), Some(artifact)) => drop(contents.unreadable.insert(artifact.to_owned(), why)),
+                (Err(cause), Some(artifact)) => {
+                    let stored = Some(Timestamp(object.time));
+                    contents
+                        .unreadable
+                        .insert(artifact.to_owned(), Unreadable { cause, stored });
+                }
                 (Err(why), None) => drop(contents.defects.insert(key.clone(), why)),
                 (Ok(_), _) => {}
             }

@@ -68,7 +68,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// The most complete data that is left on the volumes of a cluster.
+/// The most complete data that is left on the volumes of a cluster, or what is known of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Survivor {
     Intact {
@@ -78,10 +78,12 @@ pub enum Survivor {
     },
     /// An exact state that was read from a damaged member. A backup of the same revision is preferred.
     Salvaged { revision: i64 },
+    /// The cluster has reached this revision. Its data is not on offer.
+    Observed { revision: i64 },
 }
 
-/// Returns the data that fulfils a request. A survivor is chosen only for the latest state. For a time, it shows whether the cluster has
-/// had writes that no store has.
+/// Returns the data that fulfils a request. A survivor is chosen only for the latest state. For a time, the observed revision shows
+/// whether the cluster has had writes that no store has.
 pub fn resolve(
     subject: &Subject,
     sources: &[Source<'_>],
@@ -95,7 +97,7 @@ pub fn resolve(
         Request::Backup { backup, replay } => resolver.named(backup, *replay),
     };
     let resolved = resolved.and_then(|resolution| match (request.target(), survivor) {
-        (Some(target), Some(Survivor::Intact { revision, .. })) => resolver.check_idle(resolution, target, revision),
+        (Some(target), Some(Survivor::Observed { revision })) => resolver.check_idle(resolution, target, revision),
         _ => Ok(resolution),
     });
     resolved.map_err(|cause| resolver.refuse(cause))

@@ -323,16 +323,10 @@ impl Inquiry {
             reading: self.reading(view, journal, store),
         };
         let sources: Vec<Source<'_>> = view.state.stores.known.iter().map(source).collect();
-        let observed = Survivor::Intact {
+        let observed = Survivor::Observed {
             revision: journal.revision_high_water,
-            index: None,
         };
-        let survivor = if self.request == Request::LATEST {
-            survivor
-        } else {
-            Some(observed)
-        };
-        let resolved = resolver::resolve(&self.subject, &sources, survivor, &self.request);
+        let resolved = resolver::resolve(&self.subject, &sources, survivor.or(Some(observed)), &self.request);
         // A store that has failed for an earlier question is being asked again, and may be the only one with the data.
         let is_asked_again = |store: &KnownStore| resolved.is_err() && self.is_asked_again(view, journal, store);
         let is_pending = |source: &&Source<'_>| {

@@ -27,17 +27,6 @@ pub struct Draft {
     pub is_upload_due: bool,
 }
 
-/// The time in the name of a policy's backup: `POLICY-YYYYMMDDHHMM`.
-fn scheduled_at(artifact: &str) -> Option<Timestamp> {
-    let name = artifact.rsplit('/').next()?;
-    let is_tick = |word: &&str| [12, 14].contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_digit());
-    let tick = name.split(['-', '.']).find(is_tick)?;
-    let time = jiff::civil::DateTime::strptime("%Y%m%d%H%M", tick.get(..12)?).ok()?;
-    Some(Timestamp(super::milliseconds(
-        time.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp(),
-    )))
-}
-
 fn is_named(manifest: &Manifest, backup: &BackupRef, place: &Place) -> bool {
     match backup {
         BackupRef::Name(name) => {
@@ -216,14 +205,14 @@ fn add_findings(inventory: &mut Inventory, contents: &Contents, place: &Place, q
     let causes = defects.map(|(_, cause)| abridge(cause, CAUSE_BYTES_MAX));
     let causes = causes.chain(missing.map(|key| format!("{key} does not exist")));
     inventory.remarks.extend(causes.take(LISTED_MAX));
-    let mut damaged = Vec::from_iter(contents.unreadable.iter().map(|(key, cause)| DamagedManifest {
+    let mut damaged = Vec::from_iter(contents.unreadable.iter().map(|(key, unreadable)| DamagedManifest {
         defect: Defect {
             key: key.clone(),
-            cause: abridge(cause, CAUSE_BYTES_MAX),
+            cause: abridge(&unreadable.cause, CAUSE_BYTES_MAX),
         },
-        scheduled: scheduled_at(key),
+        stored: unreadable.stored,
     }));
-    damaged.sort_by_key(|manifest| std::cmp::Reverse(manifest.scheduled));
+    damaged.sort_by_key(|manifest| (manifest.stored.is_some(), std::cmp::Reverse(manifest.stored)));
     damaged.truncate(LISTED_MAX);
     inventory.damaged = damaged;
 }

@@ -39,8 +39,6 @@ pub fn state(
 ) -> Result<History, Refusal> {
     let resolver = Resolver::new(subject, sources);
     let unread = resolver.unread(None);
-    // For the latest state, it would be taken for a source.
-    let observed = if target == Target::Latest { None } else { observed };
     let refusal = match super::resolve(subject, sources, observed, &Request::State(target)).map(|found| found.choice) {
         Ok(Choice::Backup(plan)) => {
             let read = Read {

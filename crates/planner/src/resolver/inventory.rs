@@ -170,8 +170,8 @@ pub struct Inventory {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DamagedManifest {
     pub defect: Defect,
-    /// The minute in the name of a scheduled backup.
-    pub scheduled: Option<Timestamp>,
+    /// When the store received the snapshot, by the store's clock. The snapshot holds no later data.
+    pub stored: Option<Timestamp>,
 }
 
 /// What a store holds of one cluster id.

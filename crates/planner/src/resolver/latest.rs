@@ -5,6 +5,9 @@ use super::{Cause, Caveat, Choice, Doubt, Offer, Resolution, Resolver, Subject, 
 use crate::prelude::*;
 use core::time::Duration;
 
+/// Object stores round the time of an object down to a second.
+const STORE_CLOCK_RESOLUTION: Duration = Duration::from_secs(1);
+
 impl<'a> Resolver<'a> {
     pub(super) fn latest(&self, survivor: Option<Survivor>) -> Result<Resolution, Cause> {
         let head = self.head()?;
@@ -150,16 +153,16 @@ impl<'a> Resolver<'a> {
         }
         let end = head.end_time();
         for manifest in self.inventories().flat_map(|inventory| &inventory.damaged) {
-            match manifest.scheduled {
-                Some(time) if time > end => caveats.push(Caveat::NewerManifestDamaged {
-                    cause: manifest.defect.cause.clone(),
-                }),
-                // A name has only the scheduled minute, and the backup may have been late. A running cluster has its own record of that.
-                Some(time)
-                    if time.plus(Duration::from_secs(60)) <= end && matches!(self.subject, Subject::Known(_)) => {}
-                Some(_) | None => caveats.push(Caveat::ManifestDamaged {
-                    key: manifest.defect.key.clone(),
-                }),
+            if !manifest
+                .stored
+                .is_some_and(|time| time.plus(STORE_CLOCK_RESOLUTION) <= end)
+            {
+                let cause = manifest.defect.cause.clone();
+                caveats.push(Caveat::NewerManifestDamaged { cause });
+            } else if let Subject::New { .. } = self.subject {
+                // The clocks may differ, and only a running cluster has its own record of its newest backup.
+                let key = manifest.defect.key.clone();
+                caveats.push(Caveat::ManifestDamaged { key });
             }
         }
         caveats

@@ -95,6 +95,7 @@ pub enum Caveat {
     UnknownCut {
         cluster_id: ClusterId,
     },
+    /// A manifest is damaged, and nothing shows that its backup is older than the chosen state.
     NewerManifestDamaged {
         cause: String,
     },
@@ -110,7 +111,7 @@ pub enum Caveat {
     Untrusted {
         revision: i64,
     },
-    /// A manifest is damaged, and nothing shows whether its backup is newer.
+    /// A manifest is damaged, but the store received its backup before the chosen state.
     ManifestDamaged {
         key: String,
     },
@@ -158,7 +159,11 @@ impl fmt::Display for Caveat {
                  that state"
             ),
             Caveat::NewerManifestDamaged { cause } => {
-                write!(f, "a newer backup cannot be read: {}", abridge(cause, CAUSE_BYTES_MAX))
+                write!(
+                    f,
+                    "a backup that may be newer cannot be read: {}",
+                    abridge(cause, CAUSE_BYTES_MAX)
+                )
             }
             Caveat::WentBack { revision, since } => write!(
                 f,
@@ -174,7 +179,10 @@ impl fmt::Display for Caveat {
                 f,
                 "the store has newer data, up to revision {revision}, which is not verified or not encrypted"
             ),
-            Caveat::ManifestDamaged { key } => write!(f, "{key} may be newer, but its manifest cannot be read"),
+            Caveat::ManifestDamaged { key } => write!(
+                f,
+                "the manifest of {key} cannot be read; the store lists that backup as older"
+            ),
             Caveat::Descendant {
                 cluster_id,
                 revision,

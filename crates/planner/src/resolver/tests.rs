@@ -409,7 +409,7 @@ fn writes_of_the_cluster_refute_that_it_has_stayed_idle() {
         .push(Note::IdleSince(Timestamp::from_seconds(9)));
     let request = Request::State(Target::Time(Timestamp::from_seconds(60)));
     for (revision, is_resolved) in [(5, true), (15, false)] {
-        let observed = Some(Survivor::Intact { revision, index: None });
+        let observed = Some(Survivor::Observed { revision });
         let resolved = with_sources(&[Some(&store)], |sources| {
             resolve(&known(0xa, "x"), sources, observed, &request)
         });

@@ -216,8 +216,6 @@ fn resolve(
     request: &Request,
     observed: Option<Survivor>,
 ) -> Result<Resolution, Refusal> {
-    // For the latest state, it would be taken for a source.
-    let observed = if *request == Request::LATEST { None } else { observed };
     let stores = all.stores.known.iter().zip(outcomes);
     let sources = Vec::from_iter(stores.map(|(store, outcome)| Source {
         store,
