@@ -193,12 +193,26 @@ impl<'a> QuorumLoss<'a> {
             gone: Vec::new(),
             unreachable: Vec::new(),
         };
+        // A member that has started without a quorum serves no clients. Its silence shows a fault only if a quorum could have formed.
+        let present = view.voters().filter(|listed| view.proof_of_loss(listed).is_none());
+        let runs = |member: &&Member| {
+            member.report.is_some() || (alive(member) && matches!(member.process, Process::Running { .. }))
+        };
+        let could_form_quorum = present
+            .filter_map(|listed| view.member_for(listed))
+            .filter(runs)
+            .count()
+            >= view.quorum();
+        let is_usable = |member: &&Member| {
+            let awaits_quorum = !could_form_quorum && matches!(member.process, Process::Running { .. });
+            alive(member) && (awaits_quorum || !is_hung(view, member))
+        };
         for listed in view.voters() {
             loss.voters += 1;
             let member = view.member_for(listed);
             if let Some(proof) = view.proof_of_loss(listed) {
                 loss.gone.push((listed, proof));
-            } else if let Some(member) = member.filter(|m| alive(m) && !is_hung(view, m)) {
+            } else if let Some(member) = member.filter(is_usable) {
                 loss.alive.push((listed, member));
             } else if mutant::planted(Bug::TreatSilentMembersAsGone) {
                 loss.gone.push((listed, describe_unreachable(view, listed)));
