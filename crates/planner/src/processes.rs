@@ -94,9 +94,24 @@ pub(super) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         return None;
     }
     // A process that has lost its files and does not respond cannot recover; while it runs, it only hides the loss.
-    if let Some(member) = view.state.members.iter().find(|m| {
-        m.data == Data::Lost && matches!(m.process, Process::Running { .. }) && m.report.is_none() && !m.healthy()
-    }) {
+    // One that keeps exiting holds room on its node, which a voter may need to restore the quorum.
+    let lacks_node = |m: &Member| matches!(m.process, Process::Pending { .. }) && m.node.name.is_empty();
+    let needs_room = !view.quorate
+        && view
+            .voters()
+            .filter_map(|listed| view.member_for(listed))
+            .any(lacks_node);
+    let is_in_the_way = |m: &Member| match m.process {
+        Process::Running { .. } => true,
+        Process::Exited { .. } => needs_room,
+        _ => false,
+    };
+    if let Some(member) = view
+        .state
+        .members
+        .iter()
+        .find(|m| m.data == Data::Lost && is_in_the_way(m) && m.report.is_none() && !m.healthy())
+    {
         let reason = Reason::Replace {
             member: member.name.clone(),
             cause: Cause::DataLost,
