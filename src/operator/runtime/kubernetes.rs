@@ -25,7 +25,7 @@
 //! image_trial  tries an image before a member runs it   labels   restores the labels of members' pods
 //! successor evidence that a member can start again   quota          what ResourceQuotas admit (pure)
 //! references what a kubelet would wait for
-//! scheduling  which nodes can run a member (pure)
+//! scheduling  which nodes can run a member (pure)   excluded_node  starts a member outside its node selection
 //! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
 //! ```
 //! Invariants:
@@ -53,6 +53,7 @@ mod data_jobs;
 mod digest;
 pub mod events;
 mod eviction;
+mod excluded_node;
 mod external;
 mod external_addresses;
 pub mod fleet;

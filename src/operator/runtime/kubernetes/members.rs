@@ -8,7 +8,7 @@
 use super::names::{CLUSTER_UID, INITIAL_CLUSTER, Names, RESIZED, SHAPE, TEMPLATE};
 use super::record::VolumeRecord;
 use super::{Failure, KubernetesRuntime, apply, pods, resources};
-use super::{containers, pod_security, quota, successor};
+use super::{containers, excluded_node, pod_security, quota, successor};
 use crate::operator::reconciler::runtime::{Error, MemberRuntime, Observer};
 use crate::operator::reconciler::volume::VolumeState;
 use crate::planner::resources::template;
@@ -84,7 +84,10 @@ impl KubernetesRuntime {
             self.wait_until_gone(&pod, REPORT_DELAY * 2).await?;
         }
         self.save_volume(member, state).await?;
-        let pod = self.observer.render.pod(member, start);
+        let mut pod = self.observer.render.pod(member, start);
+        if *start == StartMode::Resume && self.is_on_excluded_node(member).await {
+            excluded_node::remove_node_selection(&mut pod);
+        }
         match pod_security::create(&self.client, &apply::post(), &pod).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 409 => {

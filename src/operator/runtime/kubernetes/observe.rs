@@ -282,7 +282,7 @@ impl KubernetesObserver {
             copied: state.copied.map(Timestamp),
             salvage: state.salvage.as_ref().map(Into::into),
             last_crash: pod.and_then(pods::last_crash),
-            template: pod.and_then(|pod| pod.annotations().get(TEMPLATE).cloned()),
+            template: pod.and_then(super::excluded_node::template_of),
             is_resizable: pod.is_some_and(|pod| self.is_resizable(pod)),
             resized: pod
                 .and_then(|pod| pod.annotations().get(RESIZED)?.parse().ok())

@@ -89,7 +89,7 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 }
 
 /// Whether the node selector and the required node affinity select a node.
-fn is_selected(node: &Node, pod: &PodSpec) -> bool {
+pub(super) fn is_selected(node: &Node, pod: &PodSpec) -> bool {
     let affinity = pod
         .affinity
         .as_ref()
