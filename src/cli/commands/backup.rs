@@ -49,7 +49,10 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     let now = jiff::Timestamp::now();
     let name = match &options.name {
         Some(name) => name.clone(),
-        None => format!("{}-{}", template.name_any(), now.strftime("%Y%m%d%H%M%S")),
+        None => unused_name(
+            &format!("{}-{}", template.name_any(), now.strftime("%Y%m%d%H%M%S")),
+            &existing,
+        ),
     };
     let is_plain = name.starts_with(char::is_alphanumeric) && !name.contains('/');
     anyhow::ensure!(is_plain, "--name {name:?} is not an object name: use a-z, 0-9 and -");
@@ -92,6 +95,16 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         );
     }
     Ok(())
+}
+
+/// Adds a number to the name if another backup was requested in the same second.
+fn unused_name(stem: &str, existing: &[EtcdBackup]) -> String {
+    let (mut name, mut number) = (stem.to_owned(), 1);
+    while existing.iter().any(|backup| backup.name_any() == name) {
+        number += 1;
+        name = format!("{stem}-{number}");
+    }
+    name
 }
 
 fn verification(status: &EtcdBackupStatus) -> Option<&Condition> {
