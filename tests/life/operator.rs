@@ -154,6 +154,9 @@ impl World {
 
     fn run_survey(&mut self, job: &SurveyJob) -> Outcome {
         let stores = self.stores();
+        if self.has_late_outage && stores.stores.known.last().is_some_and(|store| store.id == job.store) {
+            return Outcome::Failed("it has gone down".to_owned());
+        }
         let Some(access) = self.cloud.open(&stores.access(&job.store).unwrap().store) else {
             if self.has(Bug::UnreadableIsEmpty) {
                 return Outcome::Read(Inventory::default());
@@ -176,6 +179,24 @@ impl World {
         outcome
     }
 
+    /// Blocks the surveys of a new cluster for longer than `repair.after`, as a quota does. Then one ends before the others.
+    fn delay_surveys(&mut self) -> Result<(), Violation> {
+        self.plan_once(&[], Vec::new());
+        let jobs = self.plan_once(&[], Vec::new()).surveys;
+        let [.., _, last] = &jobs[..] else { return Ok(()) };
+        self.now += 2 * REPAIR_AFTER;
+        let blocked = jobs
+            .iter()
+            .map(|job| (job.id.clone(), Progress::Blocked("quota".to_owned())));
+        self.plan_once(&[], blocked.collect());
+        self.now += 100;
+        let ended = (last.id.clone(), Progress::Ended(self.run_survey(last)));
+        let next = self.plan_once(&[], vec![ended]).next;
+        Rule::UnreadableIsNotEmpty.require(matches!(next, Next::Wait { .. }), || {
+            format!("the first store to respond has decided: {next:?}")
+        })
+    }
+
     /// Carries out the planner's steps until it has put data in place. `survivor` is the state in the log of the surviving member.
     pub fn choose(
         &mut self,
@@ -183,11 +204,24 @@ impl World {
         survivor: Option<Position>,
         user: User,
     ) -> Result<Option<Choice>, Violation> {
+        if members.is_empty() && self.are_all_stores_up() && (self.now / 100).is_multiple_of(3) {
+            self.delay_surveys()?;
+        }
         let (start, mut is_approved, mut text) = (self.now, false, String::new());
         let mut in_place: Option<(String, Restored, Option<Provenance>, i64)> = None;
+        let mut needs_approval = false;
         while self.now < start + 3 * REPAIR_AFTER {
             self.now += 100;
+            // A plan that needs approval still needs it if a store goes down while it waits.
+            self.has_late_outage = needs_approval && !is_approved && self.now > start + REPAIR_AFTER;
             let plan = self.plan(&members);
+            self.has_late_outage = false;
+            needs_approval = matches!(
+                plan.next,
+                Next::Blocked {
+                    reason: Reason::RecoveryRequired { .. }
+                }
+            );
             text = plan.status.recovery.map_or(text, |recovery| recovery.plan);
             for task in &plan.background {
                 if let BackgroundTask::Backup(request) = task {

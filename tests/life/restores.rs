@@ -142,8 +142,11 @@ impl World {
         // After damage, or beside encrypted data, stored writes may be out of reach. The user must then accept their loss.
         let is_accepted =
             choice.is_approved && (self.cloud.has_damage() || !self.cloud.keys.is_empty() || !self.was_settled);
+        let model = &self.cluster.model;
         let keeps = |held: Option<Position>| {
-            held.is_none_or(|held| restored == held || (restored.0 == id && restored.1 > held.1))
+            held.is_none_or(|held| {
+                model.written_at(restored) == model.written_at(held) || (restored.0 == id && restored.1 > held.1)
+            })
         };
         Rule::NothingIsDiscarded.require(keeps(survivor) && (keeps(newest) || is_accepted), || {
             format!("{what} yields {restored:?}, but the survivor has {survivor:?} and the sources have {newest:?}")

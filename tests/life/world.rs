@@ -145,6 +145,8 @@ pub struct World {
     pub is_settled: bool,
     /// The same before the current step.
     pub was_settled: bool,
+    /// The surveys of one store fail, although it was up when the current step began.
+    pub has_late_outage: bool,
     /// Why the planner has last restored nothing.
     pub refusal: String,
     pub counts: BTreeMap<&'static str, u64>,
@@ -171,6 +173,7 @@ impl World {
             promises: BTreeMap::new(),
             is_settled: false,
             was_settled: false,
+            has_late_outage: false,
             refusal: String::new(),
             counts: BTreeMap::new(),
         };

@@ -7,6 +7,7 @@
 //! - Data is never chosen from a result that answers another question, or from before the event that raised the question.
 //! - When one store becomes readable, the others that have failed are asked again before data is chosen.
 //! - A survey that fails, cannot start or takes too long leaves its store unread. It never makes the store look empty.
+//! - An outage does not erase what a store has shown to a restore that waits for approval.
 
 use crate::continuous::Target;
 use crate::journal::Journal;
@@ -75,6 +76,10 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    fn is_complete(&self) -> bool {
+        matches!(self, Outcome::Read(inventory) if inventory.incomplete.is_none())
+    }
+
     pub fn reading(&self) -> Reading<'_> {
         match self {
             Outcome::Read(inventory) => Reading::Read(inventory),
@@ -118,7 +123,10 @@ pub struct Survey {
     /// How many surveys have started with this basis since the last one that needed no retry.
     pub count: u32,
     pub last: Option<Finding>,
-    /// When the store was last read after a failure.
+    /// The job of the running survey cannot start.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_blocked: bool,
+    /// When the store was last read after a failure, or its job was no longer blocked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered: Option<Timestamp>,
 }
@@ -285,7 +293,7 @@ impl Inquiry {
         (grace, patience): (Duration, Duration),
     ) -> Option<&'v str> {
         let survey = self.survey(journal, store).filter(|survey| survey.is_running)?;
-        let waited = view.now.since(survey.started);
+        let waited = view.now.since(survey.started.max(survey.recovered.unwrap_or_default()));
         match progress(view, survey) {
             Some(Progress::Blocked(why)) if waited >= grace => Some(why),
             _ if waited >= patience => Some("the job that reads it has not finished"),
@@ -308,10 +316,18 @@ impl Inquiry {
     /// Whether another store has just become readable since this one last failed. Both may have had one cause, such as a Secret or
     /// the network, so this one is asked again before it counts as unread.
     fn may_have_recovered(&self, view: &ClusterView<'_>, journal: &Journal, store: &KnownStore) -> bool {
-        let Some(failed) = self.survey(journal, store).and_then(Survey::failed_at) else {
+        let failed = match self.survey(journal, store) {
+            Some(survey) if survey.is_blocked => Some(survey.started),
+            Some(survey) => survey.failed_at(),
+            None => None,
+        };
+        let Some(failed) = failed else {
             return false;
         };
-        let surveys = journal.surveys.iter().filter(|survey| survey.purpose == self.purpose);
+        let surveys = journal
+            .surveys
+            .iter()
+            .filter(|survey| survey.purpose == self.purpose && survey.store != store.id);
         let patience = PATIENCE.min(view.spec.repair.after);
         let mut recoveries = surveys.filter_map(|survey| survey.recovered);
         recoveries.any(|at| at > failed && view.now.since(at) < patience)
@@ -369,10 +385,26 @@ fn progress<'v>(view: &ClusterView<'v>, survey: &Survey) -> Option<&'v Progress>
 /// Moves the results of the surveys that have ended into the journal.
 pub(crate) fn collect(view: &ClusterView<'_>, journal: &mut Journal) {
     for survey in journal.surveys.iter_mut().filter(|survey| survey.is_running) {
-        if let Some(Progress::Ended(outcome)) = progress(view, survey) {
+        let progress = progress(view, survey);
+        let is_blocked = matches!(progress, Some(Progress::Blocked(_)));
+        if core::mem::replace(&mut survey.is_blocked, is_blocked) && !is_blocked {
+            survey.recovered = Some(view.now);
+        }
+        if let Some(Progress::Ended(outcome)) = progress {
             survey.is_running = false;
             if survey.failed_at().is_some() && matches!(outcome, Outcome::Read(_)) {
                 survey.recovered = Some(view.now);
+            }
+            // If a restore job fails, the failure of its store must count, so that another store can be chosen.
+            let is_waiting = survey.purpose != Purpose::Status && journal.failures.is_empty();
+            if is_waiting
+                && !outcome.is_complete()
+                && let Some(last) = &mut survey.last
+                && last.basis == survey.basis
+                && last.outcome.is_complete()
+            {
+                last.at = view.now;
+                continue;
             }
             survey.last = Some(Finding {
                 basis: survey.basis.clone(),
@@ -407,6 +439,7 @@ pub(crate) fn advance(
         if *schedule == Schedule::Keep {
             surveys.extend(known.map(|known| Survey {
                 is_running: false,
+                is_blocked: false,
                 ..known
             }));
             continue;
@@ -419,6 +452,7 @@ pub(crate) fn advance(
             basis: basis.clone(),
             started: view.now,
             is_running: true,
+            is_blocked: false,
             count,
             last,
             recovered,
