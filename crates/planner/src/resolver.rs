@@ -45,6 +45,8 @@ pub const REVISION_MARGIN: i64 = 1_000_000_000;
 /// A list of choices must fit into a status.
 const CHOICES_MAX: usize = 8;
 const REMARKS_MAX: usize = 3;
+/// Starts the label of a lineage whose origin is a file without a manifest.
+const FILE_LINEAGE: &str = "file-";
 
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
@@ -508,7 +510,7 @@ impl<'a> Resolver<'a> {
             cluster_id,
             // The clusters that are restored from one file are a lineage.
             lineage: cluster_id.map_or_else(
-                || format!("file-{}", short_hash(&format!("{} {}", store.id, file.key))),
+                || format!("{FILE_LINEAGE}{}", short_hash(&format!("{} {}", store.id, file.key))),
                 |id| id.to_string(),
             ),
             ..RestorePlan::default()
@@ -516,16 +518,20 @@ impl<'a> Resolver<'a> {
         let is_relative = |node: &&Node<'a>| {
             Some(node.id) == cluster_id || node.parent.is_some_and(|parent| parent.lineage == plan.lineage)
         };
-        let relatives = self
-            .graph
-            .nodes()
-            .find(is_relative)
-            .map(|node| self.graph.lineage(node))
-            .unwrap_or_default();
-        if let Some(relative) = relatives.last() {
+        let mut relatives = Vec::new();
+        if let Some(relative) = self.graph.nodes().find(is_relative) {
+            relatives = self.graph.lineage(relative);
             plan.lineage = self.graph.label(relative);
-            plan.highest_revision = relative.rank();
+        } else {
+            // A file has no identity but its address. Any cluster that was restored from a file may have had this one, or a copy of it.
+            let is_from_file = |node: &&Node<'a>| {
+                node.parent
+                    .is_some_and(|parent| parent.lineage.starts_with(FILE_LINEAGE))
+            };
+            relatives.extend(self.graph.nodes().filter(is_from_file));
+            relatives.sort_by_key(|node| node.rank());
         }
+        plan.highest_revision = relatives.last().map_or(0, |node| node.rank());
         let caveats = Vec::from_iter(self.descendant(&relatives, cluster_id.and_then(|id| self.graph.node(id))));
         Ok(self.conclude(plan, caveats, self.unread_own()))
     }
@@ -538,12 +544,19 @@ impl<'a> Resolver<'a> {
         let earlier = restored
             .map(|node| self.graph.shares(self.graph.head(node)))
             .unwrap_or_default();
-        relatives.iter().rev().find_map(|node| {
+        let has_later_writes = |node: &&Node<'a>| {
             let is_earlier =
                 earlier.iter().any(|share| share.id == node.id) && Some(node.rank()) <= restored.map(Node::rank);
-            if is_earlier || node.parent.is_none() || node.last_revision <= node.start() {
-                return None;
-            }
+            !is_earlier && node.parent.is_some() && node.last_revision > node.start()
+        };
+        // A recorder may have stored segments before the operator could store their link. Only restored clusters have such revisions.
+        let floor = restored.map_or(0, Node::rank).max(REVISION_MARGIN);
+        let unlinked = self
+            .graph
+            .nodes()
+            .filter(|node| node.is_orphan() && node.rank() > floor);
+        let linked = relatives.iter().rev().copied().filter(has_later_writes);
+        linked.chain(unlinked).find_map(|node| {
             let mut stores = node.entries.iter().map(|(source, _)| self.sources[*source].store);
             Some(Caveat::Descendant {
                 cluster_id: node.id,

@@ -69,9 +69,7 @@ pub fn encode(mut inventory: Inventory, question: &Question, bytes_max: usize) -
     inventory
         .branches
         .sort_by_key(|branch| std::cmp::Reverse((role(branch), branch.to)));
-    let needed = inventory
-        .branches
-        .partition_point(|branch| role(branch) == Role::Needed);
+    let needed = inventory.branches.partition_point(|branch| role(branch) >= Role::Path);
     loop {
         if let Some(message) = pack(&inventory, bytes_max) {
             return Ok(message);
@@ -92,6 +90,8 @@ enum Role {
     Related,
     /// It connects two incarnations, or ends one.
     Joint,
+    /// A joint that may be on the way to the requested state. It is kept, but without its details.
+    Path,
     Needed,
 }
 
@@ -117,12 +117,16 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
     let has_route = |node: &Node<'_>| node.entries.iter().any(|(_, branch)| !branch.routes.is_empty());
     for head in &heads {
         let lineage = graph.lineage(head);
+        let target = lineage
+            .iter()
+            .find(|node| question.request != Request::LATEST && has_route(node));
         for node in &lineage {
             assign(node.id, Role::Related);
             let origin = graph.origin(node);
-            let parent = origin.parent.map(|parent| ClusterId(parent.cluster_id));
+            let parent = origin.parent.and_then(|parent| parent.cluster_id);
+            let follows_target = target.is_some_and(|target| target.rank() < origin.rank());
             for joint in [origin.id, graph.head(node).id].into_iter().chain(parent) {
-                assign(joint, Role::Joint);
+                assign(joint, if follows_target { Role::Path } else { Role::Joint });
             }
         }
         // Its writes make a new cluster ask for approval before it goes back.

@@ -422,9 +422,15 @@ impl<'a> Graph<'a> {
     /// The heads of the incarnations that may be the current one, among those with a branch that `counts`.
     pub fn tips(&self, counts: impl Fn(&Node<'a>) -> bool) -> Vec<&Node<'a>> {
         let counted: Vec<&Node<'a>> = self.nodes().filter(|node| counts(node)).collect();
-        let highest = counted.iter().map(|node| node.rank()).max().unwrap_or(0);
+        let highest = counted.iter().max_by_key(|node| node.rank());
         // Segments alone do not name their EtcdCluster and cannot be restored. They matter only if nothing has followed them.
-        let is_leftover = |node: &Node<'a>| node.uid.is_none() && !node.has_snapshots() && node.rank() < highest;
+        let is_followed = |node: &Node<'a>| {
+            highest.is_some_and(|highest| {
+                let has_run_beside = highest.span.is_some_and(|(from, _)| node.end_time() > from);
+                node.rank() < highest.rank() && !has_run_beside
+            })
+        };
+        let is_leftover = |node: &Node<'a>| node.uid.is_none() && !node.has_snapshots() && is_followed(node);
         let candidates = counted.iter().filter(|node| !is_leftover(node));
         self.unreplaced(&candidates.map(|node| node.incarnation).collect())
     }

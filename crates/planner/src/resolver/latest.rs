@@ -153,9 +153,9 @@ impl<'a> Resolver<'a> {
         }
         let end = head.end_time();
         for manifest in self.inventories().flat_map(|inventory| &inventory.damaged) {
-            if !manifest
+            if manifest
                 .stored
-                .is_some_and(|time| time.plus(STORE_CLOCK_RESOLUTION) <= end)
+                .is_none_or(|time| time.plus(STORE_CLOCK_RESOLUTION) > end)
             {
                 let cause = manifest.defect.cause.clone();
                 caveats.push(Caveat::NewerManifestDamaged { cause });

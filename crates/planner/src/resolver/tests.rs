@@ -473,3 +473,33 @@ fn time_after_a_rollback_does_not_get_what_it_discarded() {
     });
     assert_eq!(changes.unwrap().reads.last().unwrap().route.revision, 5);
 }
+
+#[test]
+fn a_file_at_another_address_does_not_silently_go_back() {
+    let mut restored = branch(0xa, "x", Some((0, 2, M + 2)), M + 12, (1, 9));
+    restored.routes.clear();
+    restored.parent.as_mut().unwrap().lineage = "file-elsewhere".into();
+    let store = KnownStore {
+        is_origin: true,
+        is_own: true,
+        ..KnownStore::default()
+    };
+    let inventory = Inventory {
+        branches: vec![restored],
+        file: Some(Box::default()),
+        ..Inventory::default()
+    };
+    let sources = [Source {
+        store: &store,
+        reading: Reading::Read(&inventory),
+    }];
+    let request = Request::Backup {
+        backup: BackupRef::Key("seed.db".into()),
+        replay: None,
+    };
+    let resolution = resolve(&new(None), &sources, None, &request).unwrap();
+    assert!(
+        matches!(resolution.caveats[..], [Caveat::Descendant { .. }]),
+        "{resolution:?}"
+    );
+}
