@@ -19,6 +19,7 @@ pub mod token;
 pub mod usage;
 
 use crate::certificates::Identity;
+use crate::planner::ClusterId;
 use crate::planner::state::Rejected;
 use crate::system::clock;
 use api::{CallError, Connection, Dialer, ResponseFuture, TcpDialer};
@@ -203,8 +204,11 @@ impl State {
 
     fn authenticator_for(&self, endpoint: &str) -> Option<Authenticator> {
         let is_downgrade = self.access_for(endpoint).is_some() && !endpoint.starts_with("https://");
+        if is_downgrade {
+            return None;
+        }
         Some(Authenticator {
-            session: self.session.clone().filter(|_| !is_downgrade)?,
+            session: self.session.clone()?,
             signs: !self.access_at.contains_key(endpoint),
         })
     }
@@ -354,7 +358,7 @@ impl std::fmt::Debug for Member {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub member_id: u64,
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// Latest revision of the key space.
     pub revision: i64,
     pub term: u64,

@@ -96,9 +96,11 @@ impl Contents {
     /// Oldest first, without the segments that are known to be unusable.
     pub fn timelines(&self) -> Vec<Timeline> {
         let mut timelines = self.stored_timelines();
-        for timeline in timelines.iter_mut().filter(|_| !self.defects.is_empty()) {
-            let directory = timeline.directory.clone();
-            timeline.exclude(|segment| self.defects.contains_key(&format!("{directory}{}", segment.name())));
+        if !self.defects.is_empty() {
+            for timeline in &mut timelines {
+                let directory = timeline.directory.clone();
+                timeline.exclude(|segment| self.defects.contains_key(&format!("{directory}{}", segment.name())));
+            }
         }
         timelines
     }

@@ -97,13 +97,12 @@ impl StoreLocation {
             (_, None, None) => return invalid("destination", "set one of s3, gcs, azure, pvc and directory".into()),
         };
         // The source of a restore may be one file.
-        let file = directory.file_name().filter(|_| directory.is_file());
-        let key = file.map(|name| name.to_string_lossy().into_owned());
-        let directory = directory
-            .parent()
-            .filter(|_| key.is_some())
-            .unwrap_or(&directory)
-            .to_owned();
+        let (directory, key) = match (directory.parent(), directory.file_name()) {
+            (Some(parent), Some(name)) if directory.is_file() => {
+                (parent.to_owned(), Some(name.to_string_lossy().into_owned()))
+            }
+            _ => (directory, None),
+        };
         Ok(StoreLocation {
             store: Store::open(&Destination::Directory(directory))?,
             prefix: String::new(),

@@ -276,15 +276,12 @@ async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> 
                 .await
                 .ok()
                 .and_then(Result::ok);
-            match body
-                .filter(|_| is_known)
-                .and_then(|body| serde_json::from_slice(&body.to_bytes()).ok())
-            {
-                Some(known) => http_server::text(
+            match body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok()) {
+                Some(known) if is_known => http_server::text(
                     StatusCode::OK,
                     serde_json::to_vec(&reporter.report(known)).unwrap_or_default(),
                 ),
-                None => http_server::text(StatusCode::NOT_FOUND, "not found\n"),
+                _ => http_server::text(StatusCode::NOT_FOUND, "not found\n"),
             }
         }
     }));
@@ -352,7 +349,7 @@ fn source(options: &BackupArgs) -> anyhow::Result<SourceCluster> {
         user: options.user.clone().unwrap_or(login.user),
         ..login
     }));
-    let parse = |text| u64::from_str_radix(text, 16).map_err(|_| anyhow!("--cluster-id {text:?} is not hexadecimal"));
+    let parse = |text| ClusterId::parse(text).ok_or_else(|| anyhow!("--cluster-id {text:?} is not hexadecimal"));
     Ok(SourceCluster {
         cluster: options.cluster.clone(),
         cluster_id: options.cluster_id.as_deref().map(parse).transpose()?,

@@ -29,6 +29,7 @@ use crate::api::EtcdBackup;
 use crate::api::convert;
 use crate::api::etcd_backup::{self as spec, Artifact, EtcdBackupStatus, VerificationResult};
 use crate::api::status::Condition;
+use crate::planner::ClusterId;
 use crate::planner::resources::short_hash;
 
 /// The cluster to back up.
@@ -36,7 +37,7 @@ use crate::planner::resources::short_hash;
 pub struct SourceCluster {
     pub cluster: String,
     /// Members of other clusters are not used. `None`: the first member that responds decides.
-    pub cluster_id: Option<u64>,
+    pub cluster_id: Option<ClusterId>,
     pub cluster_uid: Option<String>,
     /// See [`Manifest::parent`].
     pub parent: Option<String>,
@@ -54,7 +55,7 @@ pub(super) struct NoSourceMember {
 
 impl SourceCluster {
     /// The cluster's id, and the members that respond in the order of preference.
-    pub(super) async fn members(&self, preference: spec::Source) -> Result<(u64, Vec<Voter>), NoSourceMember> {
+    pub(super) async fn members(&self, preference: spec::Source) -> Result<(ClusterId, Vec<Voter>), NoSourceMember> {
         let (mut cluster_id, mut problems) = (self.cluster_id, Vec::new());
         let mut members: Vec<(Voter, bool)> = Vec::new();
         for url in &self.endpoints {
@@ -65,7 +66,7 @@ impl SourceCluster {
             };
             match call.await {
                 Ok((_, status)) if cluster_id.is_some_and(|id| id != status.cluster_id) => {
-                    problems.push(format!("{url} belongs to another cluster, {:x}", status.cluster_id));
+                    problems.push(format!("{url} belongs to another cluster, {}", status.cluster_id));
                 }
                 // A learner may hold any part of the data.
                 Ok((_, status)) if status.is_learner => {}
@@ -85,9 +86,9 @@ impl SourceCluster {
             spec::Source::Leader => !*leads,
             spec::Source::Any => false,
         });
-        match cluster_id.filter(|_| !members.is_empty()) {
-            Some(id) => Ok((id, members.into_iter().map(|(member, _)| member).collect())),
-            None => Err(NoSourceMember { problems }),
+        match cluster_id {
+            Some(id) if !members.is_empty() => Ok((id, members.into_iter().map(|(member, _)| member).collect())),
+            _ => Err(NoSourceMember { problems }),
         }
     }
 }
@@ -206,7 +207,11 @@ pub async fn check(object: &EtcdBackup, location: Result<StoreLocation, store::E
     let key_id = artifact.store.get("encryptionKeyID").map(String::as_str);
     let reads_all = check::must_read_all(object, SystemEnvironment.timestamp());
     // Reading all of it may take as long as the backup did.
-    let limit = object.spec.timeout.get().ok().filter(|_| reads_all);
+    let limit = if reads_all {
+        object.spec.timeout.get().ok()
+    } else {
+        None
+    };
     let limit = scaled_to_size(limit.unwrap_or_default(), artifact.size_bytes.unsigned_abs()).max(STORE_TIMEOUT);
     let location = match location {
         Ok(location) => location,
@@ -296,7 +301,7 @@ pub async fn take(
         cluster_uid: source.cluster_uid.clone(),
         parent: source.parent.clone(),
         undecided: source.undecided.clone(),
-        keys: location.artifact_keys(&source.cluster, object, &short_hash(&format!("{cluster_id:x} {uid}"))),
+        keys: location.artifact_keys(&source.cluster, object, &short_hash(&format!("{cluster_id} {uid}"))),
         uid,
         location,
         compression: match object.spec.compression {

@@ -65,13 +65,11 @@ impl ClusterStores {
         // Policies come first, then the newest backups.
         objects.sort_by_cached_key(|object| {
             let spec = &object.spec;
-            let created = std::cmp::Reverse(
-                object
-                    .metadata
-                    .creation_timestamp
-                    .clone()
-                    .filter(|_| spec.schedule.is_none()),
-            );
+            let created = std::cmp::Reverse(if spec.schedule.is_none() {
+                object.metadata.creation_timestamp.clone()
+            } else {
+                None
+            });
             (
                 spec.schedule.is_none(),
                 spec.continuous.is_none(),
@@ -189,7 +187,9 @@ impl ClusterStores {
                 .condition(ConditionType::Archiving)
                 .is_some_and(|condition| condition.is_true());
             let queued = object.archive().and_then(|archive| archive.queued_revision);
-            store.queued_revision = store.queued_revision.max(queued.filter(|_| is_own));
+            if is_own {
+                store.queued_revision = store.queued_revision.max(queued);
+            }
             store.version = short_hash(&format!(
                 "{} {is_archiving} {} {:?}",
                 store.version,
@@ -260,12 +260,11 @@ impl ClusterStores {
                 .chain(store.windows.iter().map(|window| window.last))
                 .max()
                 .unwrap_or(0);
-            let last_by_policy: BTreeMap<&String, Timestamp> = store
-                .backups
-                .iter()
-                .filter(|_| !is_written)
-                .filter_map(|backup| Some((policy_of(backup)?, backup.snapshot.taken)))
-                .collect();
+            let mut last_by_policy: BTreeMap<&String, Timestamp> = BTreeMap::new();
+            if !is_written {
+                let backups = store.backups.iter();
+                last_by_policy.extend(backups.filter_map(|backup| Some((policy_of(backup)?, backup.snapshot.taken))));
+            }
             store.revision_max = last_by_policy.into_iter().try_fold(highest, |bound, (policy, last)| {
                 let following = elsewhere
                     .iter()

@@ -96,10 +96,10 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
             return Ok(Inventory {
                 incomplete: listing.incomplete.map(|incomplete| incomplete.why),
                 unrecorded,
-                only_key: location
-                    .key
-                    .clone()
-                    .filter(|_| matches!(location.store, Store::Directory(_))),
+                only_key: match location.store {
+                    Store::Directory(_) => location.key.clone(),
+                    Store::S3(_) | Store::Cloud(_) => None,
+                },
                 ..draft.inventory
             });
         }

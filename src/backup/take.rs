@@ -8,6 +8,7 @@
 //! - At most two copies of the database are in the spool directory at a time.
 //! - The snapshot is read once to check it. The artifact is read once to store it, and once to verify it.
 
+use crate::planner::ClusterId;
 use std::cmp::Ordering;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub struct BackupJob {
     /// UID of the EtcdBackup.
     pub uid: String,
     pub cluster: String,
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     pub cluster_uid: Option<String>,
     /// See [`Manifest::parent`].
     pub parent: Option<String>,
@@ -228,7 +229,7 @@ impl BackupJob {
             format: if seal.is_some() { FORMAT } else { 1 },
             backup: self.name.clone(),
             cluster: self.cluster.clone(),
-            cluster_id: format!("{:x}", self.cluster_id),
+            cluster_id: self.cluster_id.to_string(),
             cluster_uid: self.cluster_uid.clone(),
             backup_uid: Some(self.uid.clone()),
             parent: self.parent.clone(),

@@ -62,7 +62,7 @@ fn with_named_zone(text: &str, local: &TimeZone) -> Option<Target> {
     let time = (1..words.len()).rev().take(2).find_map(|index| {
         let rest = [&words[..index], &words[index + 1..]].concat().join(" ");
         let mut formats = DATE_FORMATS.iter();
-        let civil = rest.parse().ok().filter(|_| rest.contains(':'));
+        let civil = if rest.contains(':') { rest.parse().ok() } else { None };
         let civil = civil.or_else(|| formats.find_map(|format| DateTime::strptime(format, &rest).ok()))?;
         in_zone(civil, words[index], local)
     })?;

@@ -147,7 +147,7 @@ pub trait Backend: Send + Sync {
         Ok(JobInputs::new(
             &cluster.status,
             uid.as_deref().unwrap_or_default(),
-            created.filter(|_| uid.is_some()),
+            if uid.is_some() { created } else { None },
         )
         .identity())
     }

@@ -199,11 +199,15 @@ fn list(
         },
         Err(refusal) => (None, Some(refusal.cause.to_string())),
     };
-    let branches = Vec::from_iter(nodes.iter().map(|node| ListedBranch {
-        cluster_id: node.id.to_string(),
-        parent_cluster_id: node.parent.map(|parent| ClusterId(parent.cluster_id).to_string()),
-        parent_revision: node.parent.map(|parent| parent.revision),
-        ..described.remove(&node.id).unwrap_or_default()
+    let branches = Vec::from_iter(nodes.iter().map(|node| {
+        ListedBranch {
+            cluster_id: node.id.to_string(),
+            parent_cluster_id: node
+                .parent
+                .map(|parent| parent.cluster_id.unwrap_or_default().to_string()),
+            parent_revision: node.parent.map(|parent| parent.revision),
+            ..described.remove(&node.id).unwrap_or_default()
+        }
     }));
     ListedLineage {
         cluster: name(nodes),

@@ -107,7 +107,7 @@ impl Connection {
             let header = response.header.ok_or(CallError::Missing("header"))?;
             Ok(Status {
                 member_id: header.member_id,
-                cluster_id: header.cluster_id,
+                cluster_id: crate::planner::ClusterId(header.cluster_id),
                 revision: header.revision,
                 term: response.raft_term,
                 leader: response.leader,
@@ -311,9 +311,9 @@ async fn dial_member(
         what: "connect",
         source: Box::new(source),
     };
-    let channel = match access.filter(|_| endpoint.starts_with("https://")) {
-        Some(access) => tls::channel(endpoint, name, access),
-        None => plain_channel(endpoint),
+    let channel = match access {
+        Some(access) if endpoint.starts_with("https://") => tls::channel(endpoint, name, access),
+        _ => plain_channel(endpoint),
     };
     let channel = channel.map_err(|error| failed(etcd_client::Error::InvalidArgs(error.to_string())))?;
     Connection::new(endpoint, Channel::Tonic(channel), login).await
@@ -338,7 +338,9 @@ pub(super) async fn dial(endpoints: &[&str], access: Option<&Access>) -> Result<
         .with_connect_timeout(STATUS_TIMEOUT)
         .with_keep_alive(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)
         .with_keep_alive_while_idle(false);
-    if let Some(access) = access.filter(|_| endpoints.iter().any(|url| url.starts_with("https://"))) {
+    if let Some(access) = access
+        && endpoints.iter().any(|url| url.starts_with("https://"))
+    {
         let mut tls = TlsOptions::new().ca_certificate(Certificate::from_pem(&access.ca_bundle));
         if !access.identity.certificate.is_empty() {
             tls = tls.identity(Identity::from_pem(&access.identity.certificate, &access.identity.key));

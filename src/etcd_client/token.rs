@@ -173,9 +173,11 @@ impl TokenChannel {
             return Ok(response);
         }
         let keys = self.authenticator.session.login.keys.iter();
-        for key in keys.filter(|_| self.authenticator.signs) {
-            if let Some(response) = self.attempt_signed(&parts, &body, key).await? {
-                return Ok(response);
+        if self.authenticator.signs {
+            for key in keys {
+                if let Some(response) = self.attempt_signed(&parts, &body, key).await? {
+                    return Ok(response);
+                }
             }
         }
         // If the login fails, the call may still be open to everybody, or to the client certificate.

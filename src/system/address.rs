@@ -88,12 +88,12 @@ pub async fn resolve(name: &str, drops_refused: bool) -> io::Result<Vec<SocketAd
     let mut addresses: Vec<SocketAddr> = tokio::net::lookup_host((name, 0)).await?.collect();
     let first = addresses.first().map(SocketAddr::ip);
     addresses.retain(|address| !drops_refused || refused(address.ip()).is_none());
-    match first.filter(|_| addresses.is_empty()) {
-        Some(address) => Err(io::Error::other(format!(
+    match first {
+        Some(address) if addresses.is_empty() => Err(io::Error::other(format!(
             "{name} resolves to {address}, a {} address, which is refused",
             refused(address).unwrap_or_default()
         ))),
-        None => Ok(addresses),
+        _ => Ok(addresses),
     }
 }
 

@@ -117,7 +117,9 @@ pub fn read(text: &str) -> Result<Vec<Document>, Vec<ManifestError>> {
             match at.read(value) {
                 Ok(document) => {
                     let key = document.key();
-                    if let Some(other) = names.insert(key.clone(), at.document).filter(|_| !key.0.is_empty()) {
+                    if let Some(other) = names.insert(key.clone(), at.document)
+                        && !key.0.is_empty()
+                    {
                         let problem = format!(
                             "{} {:?} is in document {other} already: give each its own name",
                             key.0, key.2
@@ -240,7 +242,8 @@ impl Part<'_> {
         if !KINDS.contains(&kind.as_str()) {
             let name = value.pointer("/metadata/name").and_then(Value::as_str);
             // With a similar name it is a mistake.
-            if let Some(name) = name.filter(|_| hint(&kind, &KINDS).is_empty())
+            if let Some(name) = name
+                && hint(&kind, &KINDS).is_empty()
                 && !kind.is_empty()
                 && !api_version.is_empty()
                 && !api_version.starts_with("quorate.dev/")

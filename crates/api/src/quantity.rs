@@ -83,8 +83,11 @@ impl Duration {
         let (mut hours, mut rest) = (0, self.0.as_str());
         for (unit, length) in [('w', 7 * 24), ('d', 24)] {
             if let Some((count, following)) = rest.split_once(unit) {
-                let count = count.parse::<u32>().ok().filter(|_| !count.starts_with('+'));
-                (hours, rest) = (hours + u64::from(count.ok_or_else(bad)?) * length, following);
+                if count.starts_with('+') {
+                    return Err(bad());
+                }
+                let count: u32 = count.parse().map_err(|_| bad())?;
+                (hours, rest) = (hours + u64::from(count) * length, following);
             }
         }
         if rest == self.0 {

@@ -155,7 +155,7 @@ impl Provenance {
                 .cluster_id
                 .as_deref()
                 .and_then(ClusterId::parse)
-                .map_or(0, |id| id.0),
+                .filter(|id| *id != UNKNOWN_PARENT),
             revision: self.revision,
             start: self.start_revision,
         })
@@ -175,20 +175,20 @@ impl Provenance {
 #[serde(rename_all = "camelCase")]
 pub struct Parent {
     pub lineage: String,
-    /// 0 if it is unknown.
-    pub cluster_id: u64,
+    pub cluster_id: Option<ClusterId>,
     pub revision: i64,
     /// See [`Provenance::start_revision`].
     pub start: i64,
 }
 
+/// Stands for an unknown id in the encoded form.
+const UNKNOWN_PARENT: ClusterId = ClusterId(0);
+
 impl Parent {
     /// The form in manifests, object names and arguments.
     pub fn encode(&self) -> String {
-        format!(
-            "{}_{:x}_{}_{}",
-            self.lineage, self.cluster_id, self.revision, self.start
-        )
+        let cluster_id = self.cluster_id.unwrap_or(UNKNOWN_PARENT);
+        format!("{}_{cluster_id}_{}_{}", self.lineage, self.revision, self.start)
     }
 
     pub fn decode(text: &str) -> Option<Parent> {
@@ -198,7 +198,7 @@ impl Parent {
         let is_plain = lineage.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         Some(Parent {
             lineage: is_plain.then(|| lineage.to_owned())?,
-            cluster_id: u64::from_str_radix(cluster_id, 16).ok()?,
+            cluster_id: Some(ClusterId::parse(cluster_id)?).filter(|id| *id != UNKNOWN_PARENT),
             revision: revision.parse().ok()?,
             start: start.parse().ok()?,
         })

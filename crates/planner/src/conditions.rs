@@ -150,9 +150,11 @@ pub(super) fn conditions(
     drafts
         .into_iter()
         .map(|draft| {
-            let draft = match denied.as_ref().filter(|_| FROM_REPORTS.contains(&draft.kind)) {
-                Some(reason) => Draft::unknown(draft.kind, reason.code(), reason.to_string()),
-                None => draft,
+            let draft = match &denied {
+                Some(reason) if FROM_REPORTS.contains(&draft.kind) => {
+                    Draft::unknown(draft.kind, reason.code(), reason.to_string())
+                }
+                _ => draft,
             };
             let status = match draft.on {
                 Some(true) => ConditionStatus::True,
@@ -271,9 +273,11 @@ fn progress(kind: ConditionType, on: bool, planned: Option<&Reason>, stuck: bool
 /// A step may wait for something that the platform refuses, such as the Secret of a member.
 fn stalled(view: &ClusterView<'_>, on: bool, planned: Option<&Reason>, stuck: bool) -> Draft {
     let mut draft = progress(ConditionType::Stalled, on, planned, stuck);
-    for problem in view.state.problems.iter().filter(|_| on && stuck) {
-        if !draft.message.contains(problem) {
-            draft.message = format!("{}; {problem}", draft.message);
+    if on && stuck {
+        for problem in &view.state.problems {
+            if !draft.message.contains(problem) {
+                draft.message = format!("{}; {problem}", draft.message);
+            }
         }
     }
     draft

@@ -76,8 +76,10 @@ impl RolloutStatus {
 pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> Turn {
     let known = || others.iter().filter_map(|(_, rollout_status)| *rollout_status);
     let has_room = known().filter(|other| other.is_restarting).count() < RESTARTING_MAX;
-    let Some((change, part)) = own.change.as_ref().filter(|_| !own.has_edit) else {
-        return if has_room { Turn::Edit } else { Turn::Wait };
+    let (change, part) = match &own.change {
+        Some(change) if !own.has_edit => change,
+        _ if has_room => return Turn::Edit,
+        _ => return Turn::Wait,
     };
     if let Some((name, _)) = others
         .iter()

@@ -71,7 +71,11 @@ pub enum End {
 pub fn forecast(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Forecast {
     let mut expected = Expected::new(spec, state, now);
     let (steps, end) = expected.carry_out_all();
-    let next = replacing(spec).filter(|_| matches!(end, End::Settled | End::Waiting(_)));
+    let next = if matches!(end, End::Settled | End::Waiting(_)) {
+        replacing(spec)
+    } else {
+        None
+    };
     let once_replacing = next.map_or_else(Vec::new, |spec| {
         let mut expected = Expected {
             spec: &spec,
@@ -439,7 +443,11 @@ impl Expected<'_> {
                 .leader
                 .is_some_and(|leader| healthy_voters().any(|id| *id == leader))
         {
-            self.leader = healthy_voters().next().copied().filter(|_| quorate);
+            self.leader = if quorate {
+                healthy_voters().next().copied()
+            } else {
+                None
+            };
         }
         let reports = || self.state.members.iter().filter_map(|m| m.report.as_ref());
         let newest = reports().max_by_key(|report| report.index).cloned();
@@ -456,7 +464,9 @@ impl Expected<'_> {
         }
         // Without a downgrade, the data has the version of the oldest server.
         for report in self.state.members.iter_mut().filter_map(|m| m.report.as_mut()) {
-            if let Some(oldest) = oldest.filter(|_| report.downgrade.is_none()) {
+            if let Some(oldest) = oldest
+                && report.downgrade.is_none()
+            {
                 report.storage_version = oldest.to_string();
             }
         }

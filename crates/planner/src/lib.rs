@@ -325,7 +325,13 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::SelectedProgram, jo
         .or_else(|| rollout::wait_for_quota(view))
         .or_else(|| selection.wait(view, journal))
         .or_else(|| membership::wait(view))
-        .or_else(|| view.update.wait().filter(|_| view.spec.rejected.is_none()))
+        .or_else(|| {
+            if view.spec.rejected.is_none() {
+                view.update.wait()
+            } else {
+                None
+            }
+        })
         .unwrap_or(Next::Settled)
 }
 

@@ -51,7 +51,10 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
 
 /// While members have different data, only NOSPACE is handled. A restarted member could receive the database of a damaged leader.
 pub(super) fn while_members_differ(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    let reason = verification::difference(view).filter(|_| view.quorate)?;
+    if !view.quorate {
+        return None;
+    }
+    let reason = verification::difference(view)?;
     let remedy = nospace(view, journal).filter(|next| matches!(next, Next::Take { .. }));
     remedy.or(Some(Next::Blocked { reason }))
 }

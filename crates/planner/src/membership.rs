@@ -57,9 +57,10 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         .or_else(|| migration::external_learner(view))
         .or_else(|| unlisted(view, &voter_set))
         .or_else(|| {
-            verification::reason_to_delay_copy(view)
-                .filter(|_| voter_set.needs_member())
-                .map(wait_for)
+            if !voter_set.needs_member() {
+                return None;
+            }
+            verification::reason_to_delay_copy(view).map(wait_for)
         })
         .or_else(|| start_next_change(view, journal, &voter_set))
 }
@@ -74,7 +75,10 @@ pub(super) fn needs_replacement(view: &ClusterView<'_>, journal: &Journal) -> bo
 fn depose_damaged_leader(view: &ClusterView<'_>) -> Option<Next> {
     let is_damaged = |listed: &ListedMember| view.verification.is_damaged(listed.id);
     let leader = view.voters().find(|l| view.leader == Some(l.id) && is_damaged(l))?;
-    let reason = verification::difference(view).filter(|_| !migration::is_undone(view))?;
+    if migration::is_undone(view) {
+        return None;
+    }
+    let reason = verification::difference(view)?;
     match move_leader(view, leader, reason.clone()) {
         step @ Next::Take { .. } => Some(step),
         _ if view.learners().any(|learner| !is_damaged(learner)) => None,
@@ -417,8 +421,13 @@ fn scale_in_candidate<'a>(view: &'a ClusterView<'_>) -> Option<&'a ListedMember>
 
 /// Removes a voter if that is safe, after transferring leadership away from it.
 fn remove_voter(view: &ClusterView<'_>, gone: &ListedMember, reason: Reason) -> Option<Next> {
-    let may_be_last_copy = || verification::reason_to_keep(view, gone).filter(|_| !migration::is_undone(view));
-    if let Some(veto) = safety::reason_unsafe_to_remove_member(view, gone).or_else(may_be_last_copy) {
+    if let Some(veto) = safety::reason_unsafe_to_remove_member(view, gone) {
+        return Some(wait_for(veto));
+    }
+    // It may have the last intact copy.
+    if !migration::is_undone(view)
+        && let Some(veto) = verification::reason_to_keep(view, gone)
+    {
         return Some(wait_for(veto));
     }
     let name = view.name_of(gone.id);
@@ -494,7 +503,10 @@ pub(super) fn wait(view: &ClusterView<'_>) -> Option<Next> {
     }
     for listed in &view.list {
         let name = view.name_of(listed.id);
-        if let Some(cause) = cause(view, listed).filter(|_| !listed.learner && !view.spec.repair.automatic) {
+        if let Some(cause) = cause(view, listed)
+            && !listed.learner
+            && !view.spec.repair.automatic
+        {
             return Some(Next::Blocked {
                 reason: Reason::RepairIsManual { member: name, cause },
             });

@@ -108,7 +108,11 @@ pub fn restrained<'a>(spec: &'a ClusterSpec, journal: &Journal) -> Cow<'a, Clust
 pub(super) fn adoption<'a>(view: &'a ClusterView<'_>) -> Option<&'a Migration> {
     let (own, external) = sides(view);
     let is_finished = view.quorate && external.is_empty() && !own.is_empty();
-    active(view).filter(|_| view.spec.adopts() && !is_finished)
+    if view.spec.adopts() && !is_finished {
+        active(view)
+    } else {
+        None
+    }
 }
 
 /// Stops or prepares a migration before anything else is decided.
@@ -130,7 +134,9 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if let Some(next) = alarms::disarm_leftover(view) {
         return Some(next);
     }
-    if let Some(next) = point_service(view, journal).filter(|_| goal == Goal::Leave) {
+    if let Some(next) = point_service(view, journal)
+        && goal == Goal::Leave
+    {
         return Some(next);
     }
     let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
@@ -147,7 +153,10 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     }
     if goal == Goal::Leave {
         let nobody_stays = view.quorate && sides(view).1.is_empty() && view.spec.deleting.is_none();
-        return blocked(vec!["no external member is a voter yet: let them join first".into()]).filter(|_| nobody_stays);
+        if nobody_stays {
+            return blocked(vec!["no external member is a voter yet: let them join first".into()]);
+        }
+        return None;
     }
     let has_joined = view.list.iter().any(|listed| !view.is_external(listed)) || own().any(|m| m.id().is_some());
     if !view.spec.adopts() || has_joined {
@@ -166,15 +175,20 @@ pub(super) fn note(view: &ClusterView<'_>, journal: &mut Journal, next: &Next) {
 
 /// Why an adoption that has started may neither add a member nor remove an old one.
 pub(super) fn hold(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {
-    adoption(view).filter(|_| goal(view) != Some(Goal::Leave))?;
-    None.or_else(|| setbacks::problem(journal))
+    if adoption(view).is_none() || goal(view) == Some(Goal::Leave) {
+        return None;
+    }
+    setbacks::problem(journal)
         .or_else(|| checks::size(view))
         .or_else(|| checks::services(view))
 }
 
 /// Handles NOSPACE during an adoption, and reports why it is on hold.
 pub(super) fn maintain(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    adoption(view).filter(|_| view.quorate)?;
+    if adoption(view).is_none() || !view.quorate {
+        return None;
+    }
+
     alarms::nospace(view).or_else(|| {
         let problems = vec![hold(view, journal)?];
         let reason = Reason::MigrationBlocked { problems };
@@ -189,8 +203,9 @@ pub(super) fn point_service(view: &ClusterView<'_>, journal: &Journal) -> Option
         return None;
     }
     let is_adopting = adoption(view).is_some();
-    let to_new_members = match goal(view).filter(|_| is_adopting) {
+    let to_new_members = match goal(view) {
         None => true,
+        Some(_) if !is_adopting => true,
         Some(Goal::Replace) if is_complete(view) && hold(view, journal).is_none() => true,
         Some(Goal::Leave) => false,
         Some(Goal::Join | Goal::Replace) => return None,
@@ -316,7 +331,10 @@ pub(super) fn keeps_learner(view: &ClusterView<'_>) -> bool {
 
 /// Reports that the loss of the new members would stop the old ones, although the user has not requested `Replace`.
 pub(super) fn old_quorum_problem(view: &ClusterView<'_>) -> Option<String> {
-    adoption(view).filter(|_| goal(view) == Some(Goal::Join))?;
+    if adoption(view).is_none() || goal(view) != Some(Goal::Join) {
+        return None;
+    }
+
     let (own, external) = sides(view);
     (!own.is_empty() && external.len() < view.quorum()).then(|| {
         format!(
@@ -400,7 +418,10 @@ pub(super) fn must_leave_first(view: &ClusterView<'_>) -> bool {
 /// The published progress; `None` without a migration, and once it is finished.
 pub(super) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<MigrationStatus> {
     // It may have finished just now.
-    let goal = goal(view).filter(|_| view.spec.has_external_members(journal))?;
+    if !view.spec.has_external_members(journal) {
+        return None;
+    }
+    let goal = goal(view)?;
     let (own, external) = sides(view);
     let has_members = view.state.members.iter().any(|m| m.external_url.is_none());
     let replicas = joined_voters(view);

@@ -86,7 +86,7 @@ fn intermediate<'a>(view: &'a ClusterView<'_>, data: MinorVersion) -> Option<&'a
         stages.find(|stage| stage.minor_version() == minor && minor < target.minor_version())
     };
     if migration::adoption(view).is_some() {
-        return stage(data).filter(|_| !can_join(&target, data));
+        return if can_join(&target, data) { None } else { stage(data) };
     }
     // etcd converts the data a few seconds after the last member was upgraded.
     let is_converted = |report: &MemberReport| MinorVersion::parse(&report.storage_version) >= Some(data);
@@ -182,7 +182,8 @@ impl SelectedProgram {
     /// The downgrade that the spec no longer needs. One that others started is left alone.
     fn finished_downgrade(&self, view: &ClusterView<'_>, journal: &Journal) -> Option<MinorVersion> {
         let ours = journal.downgrade.as_ref().map(|ours| ours.to);
-        ours.filter(|_| view.quorate && running_downgrade(view) == ours && self.downgrade().is_none())
+        let is_finished = view.quorate && running_downgrade(view) == ours && self.downgrade().is_none();
+        if is_finished { ours } else { None }
     }
 
     /// Ends a downgrade that keeps a new member from starting (etcd server/etcdserver/cluster_util.go, allowedVersionRange). etcd would

@@ -30,10 +30,10 @@ pub use inventory::{
 pub use outcome::{Cause, Caveat, Choice, Refusal, Resolution, RestorePlan, Unread};
 pub use store::{KnownStore, StoredBackup};
 
+use crate::Timestamp;
 use crate::continuous::{self, Target, Window};
 use crate::prelude::*;
 use crate::resources::short_hash;
-use crate::{ClusterId, Timestamp};
 use core::cmp::Reverse;
 use graph::{Graph, Node, Share};
 
@@ -185,7 +185,7 @@ impl<'a> Resolver<'a> {
         // The branch itself may have expired, while its descendants still name it.
         let is_child = |node: &&Node<'a>| {
             node.parent
-                .is_some_and(|parent| parent.cluster_id == id.0 || parent.lineage == id.to_string())
+                .is_some_and(|parent| parent.cluster_id == Some(id) || parent.lineage == id.to_string())
         };
         if let Some(node) = self.graph.node(id) {
             return Ok(Some(node));
@@ -252,8 +252,8 @@ impl<'a> Resolver<'a> {
             let entries = || self.graph.incarnation(tip).flat_map(|node| &node.entries);
             let name = entries().next_back().map_or("", |(_, branch)| &branch.cluster);
             let mut text = format!("clusterID {} ({name}", tip.id);
-            if let Some(parent) = self.graph.origin(tip).parent.filter(|parent| parent.cluster_id != 0) {
-                text += &format!(", restored from {}", ClusterId(parent.cluster_id));
+            if let Some(parent) = self.graph.origin(tip).parent.and_then(|parent| parent.cluster_id) {
+                text += &format!(", restored from {parent}");
             }
             text += &format!("): revision {} at {}", tip.rank(), tip.end_time());
             let summaries = entries().filter_map(|(_, branch)| branch.newest.as_ref());

@@ -101,15 +101,14 @@ pub(super) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
         Ensure::UnboundVolumes,
         Ensure::PeerService,
     ];
-    let learners = view
-        .learners()
-        .filter(|_| view.quorate)
-        .filter_map(|listed| view.member_for(listed));
-    let joining = learners.filter(|m| m.external_url.is_none() && m.data == Data::Unknown && m.may_run());
-    all.extend(joining.map(|member| Ensure::InitialCluster {
-        member: member.name.clone(),
-        members: membership::initial_cluster(view),
-    }));
+    if view.quorate {
+        let learners = view.learners().filter_map(|listed| view.member_for(listed));
+        let joining = learners.filter(|m| m.external_url.is_none() && m.data == Data::Unknown && m.may_run());
+        all.extend(joining.map(|member| Ensure::InitialCluster {
+            member: member.name.clone(),
+            members: membership::initial_cluster(view),
+        }));
+    }
     // An adopted Service with the cluster's name serves as its client Service.
     if state.services.iter().all(|service| service.name != spec.name) {
         all.push(Ensure::ClientService(spec.client_service.clone()));
@@ -123,11 +122,11 @@ pub(super) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
     all.extend(spec.passwords.clone().map(Ensure::Login));
     // A change of users or passwords would end the sessions of an adopted cluster's clients, and could not be undone.
     let is_adopting = spec.adopts() && spec.has_external_members(journal);
-    let auth = spec.auth.filter(|_| !is_adopting);
+
     // Users are written through a quorum. They come first, so that new credentials work at once.
     let mut reports = state.members.iter().filter_map(|m| m.report.as_ref());
     let confirmed = reports.find(|report| report.linearizable);
-    if let (Some(enabled), Some(report)) = (auth, confirmed) {
+    if !is_adopting && let (Some(enabled), Some(report)) = (spec.auth, confirmed) {
         all.push(Ensure::Access {
             enabled,
             clients: spec.clients.clone(),
@@ -215,7 +214,9 @@ pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
         set("metrics", "extensive".into());
     }
     // During an adoption, members may run upstream etcd first.
-    if let Some(prefixes) = spec.audit_log.as_ref().filter(|_| spec.engine == Engine::Quorate) {
+    if let Some(prefixes) = spec.audit_log.as_ref()
+        && spec.engine == Engine::Quorate
+    {
         let prefixes: Vec<String> = prefixes.iter().map(|prefix| percent_encoded(prefix)).collect();
         for (flag, value) in [
             ("audit-log-output", "stdout".into()),

@@ -47,7 +47,10 @@ pub(crate) fn inquiry(view: &ClusterView<'_>, journal: &Journal) -> Option<Inqui
 
 /// Whether a store lacks the link of the current branch.
 fn lacks_link(view: &ClusterView<'_>, journal: &Journal, inquiry: &Inquiry, store: &KnownStore) -> bool {
-    let Some(link) = journal.current_link().filter(|_| store.is_own && store.key.is_none()) else {
+    if !store.is_own || store.key.is_some() {
+        return false;
+    }
+    let Some(link) = journal.current_link() else {
         return false;
     };
     let surveyed = match inquiry.finding(view, journal, store) {
@@ -61,7 +64,10 @@ fn lacks_link(view: &ClusterView<'_>, journal: &Journal, inquiry: &Inquiry, stor
 
 /// Remembers the stores that have the current link, so that an outage does not put that in doubt.
 pub(crate) fn note_recorded(view: &ClusterView<'_>, journal: &mut Journal) {
-    let Some(inquiry) = inquiry(view, journal).filter(|_| journal.current_link().is_some()) else {
+    if journal.current_link().is_none() {
+        return;
+    }
+    let Some(inquiry) = inquiry(view, journal) else {
         return;
     };
     let stores = view.state.stores.known.iter();
@@ -87,9 +93,10 @@ impl core::fmt::Display for Unrecorded {
 pub(crate) fn unrecorded(view: &ClusterView<'_>, journal: &Journal) -> Option<Vec<Unrecorded>> {
     let inquiry = inquiry(view, journal)?;
     let stores = &view.state.stores.known;
-    journal
-        .current_link()
-        .filter(|_| stores.iter().any(|store| store.is_own))?;
+    if journal.current_link().is_none() || !stores.iter().any(|store| store.is_own) {
+        return None;
+    }
+
     let describe = |store: &KnownStore| {
         let cause = match inquiry.finding(view, journal, store) {
             Some((

@@ -64,10 +64,8 @@ fn is_dispensable(view: &ClusterView<'_>, volume: &RetiredVolume) -> bool {
     let is_healthy =
         voters == view.spec.replicas as usize && view.healthy_voters() == voters && view.alarms().next().is_none();
     // Only a scrub reads past the system's cache, and a single voter has the last copy.
-    let scrubbed = view
-        .confirmed
-        .and_then(|report| report.scrubbed)
-        .filter(|_| voters == 1);
+    let scrubbed = view.confirmed.and_then(|report| report.scrubbed);
+    let awaits_scrub = voters == 1 && scrubbed.is_some_and(|at| at <= volume.at);
     let is_being_deleted = view.state.members.iter().any(|member| member.volume.deleted);
-    is_healthy && !is_being_deleted && scrubbed.is_none_or(|at| at > volume.at)
+    is_healthy && !is_being_deleted && !awaits_scrub
 }

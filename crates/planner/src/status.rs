@@ -251,12 +251,10 @@ fn recovery(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> Option<Re
             loss_bound,
             acting: false,
             backup: backup.clone(),
-            request: view
-                .spec
-                .restore
-                .as_ref()
-                .filter(|_| *occasion == Occasion::Rollback)
-                .map(|request| request.0.clone()),
+            request: match &view.spec.restore {
+                Some(request) if *occasion == Occasion::Rollback => Some(request.0.clone()),
+                _ => None,
+            },
         });
     }
     journal.recovery.as_ref().map(|decision| RecoveryStatus {
@@ -345,11 +343,10 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
 fn engine(view: &ClusterView<'_>, member: &Member) -> Option<Engine> {
     let is_current = *member.template.as_ref()? == super::resources::template(view.spec);
     let journal = &view.state.journal;
-    let earlier = journal
-        .previous_program
-        .as_ref()
-        .or(journal.program.as_ref())
-        .filter(|_| !is_current);
+    if is_current {
+        return Some(view.spec.engine);
+    }
+    let earlier = journal.previous_program.as_ref().or(journal.program.as_ref());
     Some(earlier.map_or(view.spec.engine, |program| program.engine))
 }
 

@@ -162,7 +162,11 @@ pub(super) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
         }
     } else {
         let release = is_inherited.then(|| updates.requested.release.clone());
-        let origin = selected.image.clone().filter(|_| has_new_default).or(release);
+        let origin = if has_new_default {
+            selected.image.clone().or(release)
+        } else {
+            release
+        };
         Change {
             program: selected,
             template: desired,
@@ -225,8 +229,10 @@ fn observe(view: &ClusterView<'_>, requested: String) -> Updates {
     let mut updates = journal.updates.clone().unwrap_or_else(|| {
         // If a member has the requested settings, a rollout is under way.
         let running: Vec<&String> = own_members(view).filter_map(|m| m.template.as_ref()).collect();
-        let earlier = running.first().copied().filter(|_| !running.contains(&&requested));
-        let started = earlier.unwrap_or(&requested).clone();
+        let started = match running.first() {
+            Some(&earlier) if !running.contains(&&requested) => earlier.clone(),
+            _ => requested.clone(),
+        };
         Updates {
             previous: running
                 .into_iter()
@@ -314,7 +320,11 @@ impl Decision {
             None => is_in_trouble(view) || updates.started.restart_token != view.spec.restart_token,
         };
         let since = updates.pending.wait(view.now);
-        let window = view.spec.update.window.as_ref().filter(|_| !is_urgent && !is_revert);
+        let window = if is_urgent || is_revert {
+            None
+        } else {
+            view.spec.update.window.as_ref()
+        };
         let closed = window.filter(|window| !window.is_open(since, view.now));
         self.is_deferred = closed.is_some() || change.origin.is_some();
         // A failed trial halts other clusters, so it is also retried outside the window.
@@ -344,10 +354,8 @@ impl Decision {
                 since,
                 template: change.template.clone(),
             };
-            if let Some(origin) = change
-                .origin
-                .clone()
-                .filter(|_| has_failed || phase != RolloutPhase::Follower)
+            if let Some(origin) = change.origin.clone()
+                && (has_failed || phase != RolloutPhase::Follower)
             {
                 updates.probation = Some(Probation::new(origin, change.template.clone(), view.now));
             }
@@ -457,11 +465,10 @@ fn wait_for_turn(view: &ClusterView<'_>, change: &Change<'_>, phase: RolloutPhas
 
 /// A failed trial of the operator's image is remembered until one passes.
 fn wait_for_trial(view: &ClusterView<'_>, updates: &mut Updates, change: &Change<'_>) -> Option<Hold> {
-    let image = change
-        .program
-        .image
-        .clone()
-        .filter(|_| change.program.image != updates.started.image)?;
+    if change.program.image == updates.started.image {
+        return None;
+    }
+    let image = change.program.image.clone()?;
     let result = view
         .state
         .operator

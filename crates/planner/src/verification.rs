@@ -175,7 +175,11 @@ pub(super) fn reason_to_keep(view: &ClusterView<'_>, voter: &ListedMember) -> Op
 /// A new member copies the leader, so the alarm CORRUPT is examined before one is created.
 pub(super) fn reason_to_delay_copy(view: &ClusterView<'_>) -> Option<Reason> {
     let is_unexamined = has_corrupt_alarm(view) && view.verification.difference.is_none();
-    reason_to_compare(view, None).filter(|_| is_unexamined)
+    if is_unexamined {
+        reason_to_compare(view, None)
+    } else {
+        None
+    }
 }
 
 fn has_corrupt_alarm(view: &ClusterView<'_>) -> bool {
@@ -347,9 +351,9 @@ pub(super) fn summary(view: &ClusterView<'_>) -> Summary {
     let is_complete = view.quorate && view.voters().all(is_verified);
     if view.voters().count() == 1 {
         let has_scrubbed = |l: &ListedMember| view.member_for(l)?.report.as_ref()?.scrubbed;
-        return match view.voters().find_map(has_scrubbed).filter(|_| is_complete) {
-            Some(_) => Summary::Verified(ConditionReason::ChecksumsMatch),
-            None => unknown(
+        return match view.voters().find_map(has_scrubbed) {
+            Some(_) if is_complete => Summary::Verified(ConditionReason::ChecksumsMatch),
+            _ => unknown(
                 ConditionReason::SingleMember,
                 "there is no other member to compare with, and no scrub has been reported",
             ),

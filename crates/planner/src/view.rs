@@ -269,7 +269,9 @@ impl<'a> ClusterView<'a> {
         let voters_before = before.iter().filter(|known| !known.learner).map(|known| known.id);
         let has_same_voters = voters_before.eq(self.voters().map(|listed| listed.id));
         let report = reports(self.state).find(|report| Some(report.member_id) == self.leader);
-        if let Some(leader) = self.leader.filter(|_| report.is_some() || !has_same_voters) {
+        if let Some(leader) = self.leader
+            && (report.is_some() || !has_same_voters)
+        {
             let gone = self
                 .voters()
                 .filter(|l| self.proof_of_loss(l).is_some())

@@ -69,9 +69,9 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
         .filter_map(|branch| branch.parent.as_ref())
         .chain(recorded.iter().map(|link| &link.parent))
     {
-        cuts.entry(ClusterId(parent.cluster_id))
-            .or_default()
-            .insert(parent.revision);
+        if let Some(id) = parent.cluster_id {
+            cuts.entry(id).or_default().insert(parent.revision);
+        }
     }
     let mut objects = BranchObjects::of_each(&contents);
     for branch in &mut branches {

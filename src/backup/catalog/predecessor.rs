@@ -14,7 +14,7 @@ pub fn predecessor(contents: &Contents, backup: &Manifest) -> Option<String> {
     let own = graph.node(ClusterId::parse(&backup.cluster_id)?)?;
     let first = *graph.lineage(own).first()?;
     // The origin of restored data is unknown if it came from a plain file, or if an earlier release has restored it.
-    if first.parent.is_none_or(|parent| parent.cluster_id == 0) && first.rank() > REVISION_MARGIN {
+    if first.parent.is_none_or(|parent| parent.cluster_id.is_none()) && first.rank() > REVISION_MARGIN {
         return None;
     }
     let (start, _) = first.span?;

@@ -62,8 +62,12 @@ impl Contents {
         let mut keys = timeline.expired(bases, horizon);
         let is_last = keys.len() + 1 == self.keys_below(&timeline.directory).count();
         // The timeline that is being recorded has segments after the horizon.
-        let parent = self.parent(timeline).filter(|_| is_last && timeline.id.start < horizon);
-        keys.extend(parent.map(|parent| parent_key(&timeline.directory, &parent)));
+        if is_last
+            && timeline.id.start < horizon
+            && let Some(parent) = self.parent(timeline)
+        {
+            keys.push(parent_key(&timeline.directory, &parent));
+        }
         keys
     }
 }

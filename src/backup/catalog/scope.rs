@@ -137,15 +137,13 @@ impl Contents {
             manifest.encryption.is_none() && directories.contains(home(key))
         });
         let mut highest = snapshots.map(|(_, manifest)| manifest.current_revision()).max();
-        self.keys.retain(
-            |key| match unencrypted_segment(key).filter(|_| directories.contains(home(key))) {
-                Some(segment) => {
-                    highest = highest.max(Some(segment.last));
-                    false
-                }
-                None => true,
-            },
-        );
+        self.keys.retain(|key| match unencrypted_segment(key) {
+            Some(segment) if directories.contains(home(key)) => {
+                highest = highest.max(Some(segment.last));
+                false
+            }
+            _ => true,
+        });
         (directories, highest)
     }
 }

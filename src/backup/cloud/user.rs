@@ -112,7 +112,10 @@ pub fn connection_setting(variable: Variable<'_>, account: &str, name: &str) -> 
         let mut settings = text.split(';').filter_map(|setting| setting.trim().split_once('='));
         settings.find_map(|(key, value)| key.eq_ignore_ascii_case(name).then(|| value.to_owned()))
     };
-    setting(name).filter(|_| setting("AccountName").is_none_or(|named| named == account))
+    if setting("AccountName").is_some_and(|named| named != account) {
+        return None;
+    }
+    setting(name)
 }
 
 /// The variables of the Azure CLI and the Azure SDKs.
@@ -128,7 +131,13 @@ pub(super) fn azure(
         ))
     };
     let is_for_account = variable("AZURE_STORAGE_ACCOUNT").is_none_or(|named| named == account);
-    let named = |name: &'static str| Some((variable(name).filter(|_| is_for_account)?, name));
+    let named = |name: &'static str| {
+        if is_for_account {
+            Some((variable(name)?, name))
+        } else {
+            None
+        }
+    };
     let key = connection("AccountKey")
         .or_else(|| named("AZURE_STORAGE_KEY"))
         .or_else(|| named("AZURE_STORAGE_ACCOUNT_KEY"));

@@ -13,6 +13,7 @@ use crate::backup::location::StoreLocation;
 use crate::backup::run::SourceCluster;
 use crate::backup::{Error, store};
 use crate::etcd_client::key_space::KeySpace;
+use crate::planner::ClusterId;
 use crate::system::backoff::Backoff;
 use archive::recorder::{Break, Probe, Recorder};
 use archive::timeline::SUFFIX;
@@ -325,7 +326,7 @@ impl Watcher<'_> {
         self.must_have_room()?;
         let job = &self.recording.job;
         let source = (job.source)().map_err(Interruption::Source)?;
-        let (cluster_id, members) = source.members(job.policy.spec.source).await?;
+        let (ClusterId(cluster_id), members) = source.members(job.policy.spec.source).await?;
         let keys = KeySpace::new(&members[attempt % members.len()].member)?;
         let mut probes = pin!(probes(keys.clone(), cluster_id));
         let Some(first) = probes.try_next().await? else {

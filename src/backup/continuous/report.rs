@@ -266,10 +266,8 @@ impl State {
         for timeline in timelines {
             let seen = seen.entry(timeline.id.cluster_id).or_insert(0);
             for segment in timeline.segments() {
-                if let Some(activity) = self
-                    .activity
-                    .get(&timeline.key(segment))
-                    .filter(|_| segment.after >= *seen)
+                if let Some(activity) = self.activity.get(&timeline.key(segment))
+                    && segment.after >= *seen
                 {
                     found.push(activity);
                     *seen = segment.last;
@@ -282,7 +280,10 @@ impl State {
     /// One segment in the backlog is normal while it is uploaded.
     fn queued_revision(&self) -> Option<i64> {
         let usual = usize::from(self.upload_problem.is_none());
-        let (cluster_id, _) = self.cluster.as_ref().filter(|_| self.backlog.count() > usual)?;
+        if self.backlog.count() <= usual {
+            return None;
+        }
+        let (cluster_id, _) = self.cluster.as_ref()?;
         Some(self.backlog.newest_of(*cluster_id)?.segment.last)
     }
 

@@ -89,7 +89,13 @@ impl Bucket {
                 }
             })?;
             // Other keys may begin with this one.
-            let of_key = |found: Option<&str>, id: Option<&str>| id.filter(|_| found == Some(key)).map(str::to_owned);
+            let of_key = |found: Option<&str>, id: Option<&str>| {
+                if found == Some(key) {
+                    id.map(str::to_owned)
+                } else {
+                    None
+                }
+            };
             versions.extend(page.versions().iter().filter_map(|v| of_key(v.key(), v.version_id())));
             markers.extend(
                 page.delete_markers()

@@ -99,7 +99,9 @@ pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Fo
             output,
         );
         // A step of the recovery may be failing.
-        if let Some(plan) = status.plan.as_ref().filter(|_| recovery.acting) {
+        if let Some(plan) = status.plan.as_ref()
+            && recovery.acting
+        {
             let _ = writeln!(text, "  now: {}", plan.next_action);
         }
         return text;
@@ -124,7 +126,8 @@ fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, is_lost: boo
         Format::Table | Format::Json | Format::Yaml => recovery.plan.split("; evidence: ").next().unwrap_or_default(),
     };
     let loss = &recovery.loss_bound;
-    match approve.filter(|_| !recovery.acting) {
+    let approve = if recovery.acting { None } else { approve };
+    match approve {
         Some(approve) if !is_lost => {
             format!("  an in-place restore is requested: {plan}\n  loses: {loss}\n  to approve: {approve}\n")
         }
@@ -185,19 +188,21 @@ fn text(
         let _ = writeln!(text, "  problem: {}", line(&problem(condition), output));
     }
     let wide = output == Format::Wide;
-    for condition in explained.conditions.iter().filter(|_| wide) {
-        // Most of them repeat the reason above.
-        let is_new = !condition.message.is_empty() && !text.contains(&condition.message);
-        let message = if is_new {
-            format!(": {}", condition.message)
-        } else {
-            String::new()
-        };
-        let _ = writeln!(
-            text,
-            "  condition {}={} ({}){message}",
-            condition.kind, condition.status, condition.reason
-        );
+    if wide {
+        for condition in &explained.conditions {
+            // Most of them repeat the reason above.
+            let is_new = !condition.message.is_empty() && !text.contains(&condition.message);
+            let message = if is_new {
+                format!(": {}", condition.message)
+            } else {
+                String::new()
+            };
+            let _ = writeln!(
+                text,
+                "  condition {}={} ({}){message}",
+                condition.kind, condition.status, condition.reason
+            );
+        }
     }
     let events_max = if wide { EVENTS_MAX } else { RECENT_EVENTS_MAX };
     let events = &explained.events[explained.events.len().saturating_sub(events_max)..];

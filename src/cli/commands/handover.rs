@@ -207,7 +207,11 @@ impl NewMember {
         };
         let host = |flag: &str, url: &str| -> anyhow::Result<String> {
             let uri: Uri = url.parse().with_context(|| format!("{flag} {url}"))?;
-            let host = uri.host().filter(|_| uri.scheme().is_some() && uri.port().is_some());
+            let host = if uri.scheme().is_some() && uri.port().is_some() {
+                uri.host()
+            } else {
+                None
+            };
             let host = host.with_context(|| format!("{flag} {url}: use the form https://HOST:PORT"))?;
             Ok(host.trim_matches(['[', ']']).to_owned())
         };
@@ -405,9 +409,10 @@ impl Handover {
             };
             let mark = table::paint(mark, paint, colors);
             let _ = writeln!(text, "  {mark}  {number}. {}: {}", step.title, step.state);
-            let commands = step.commands.iter().filter(|_| is_next && step.done != Some(true));
-            for command in commands {
-                let _ = writeln!(text, "           {command}");
+            if is_next && step.done != Some(true) {
+                for command in &step.commands {
+                    let _ = writeln!(text, "           {command}");
+                }
             }
             is_next &= step.done != Some(false);
         }

@@ -166,10 +166,9 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
             }
         }
     })?;
-    if let Some(why) = chosen
-        .unchecked
-        .as_ref()
-        .filter(|_| options.in_place && !options.change.dry_run)
+    if let Some(why) = chosen.unchecked.as_ref()
+        && options.in_place
+        && !options.change.dry_run
     {
         bail!("nothing was changed: {why}. Correct the cause, and run the command again");
     }
@@ -308,8 +307,8 @@ fn snapshot_plan(
     alternatives: Vec<String>,
 ) -> anyhow::Result<Plan> {
     let (name, status) = (backup.name_any(), backup.status.clone().unwrap_or_default());
-    let usable = status.artifact.filter(|_| backup.phase() == BackupPhase::Completed);
-    let (Some(artifact), Some(run)) = (usable, convert::run(backup)) else {
+    let (BackupPhase::Completed, Some(artifact), Some(run)) = (backup.phase(), status.artifact, convert::run(backup))
+    else {
         let others: String = alternatives.iter().map(|line| format!("\n  {line}")).collect();
         bail!(
             "{}{}{others}",
@@ -343,9 +342,11 @@ fn snapshot_plan(
             .map(|at| now() - at),
         revision_known: highest,
         // A restore changes the cluster id, and skips revisions.
-        revisions_lost: highest
-            .filter(|_| lineage.owns(&run) && run.stored.cluster_id == lineage.cluster_id)
-            .map(|highest| (highest - artifact.revision).max(0)),
+        revisions_lost: if lineage.owns(&run) && run.stored.cluster_id == lineage.cluster_id {
+            highest.map(|highest| (highest - artifact.revision).max(0))
+        } else {
+            None
+        },
         revision_is_current: current.is_some(),
         warnings,
         alternatives,

@@ -58,9 +58,11 @@ impl Selection {
 
     /// The directory of local clusters, if one is selected.
     pub fn directory(&self) -> Option<&Path> {
-        self.dir
-            .as_deref()
-            .or(self.default_dir.as_deref().filter(|_| self.is_default()))
+        match &self.dir {
+            Some(directory) => Some(directory),
+            None if self.is_default() => self.default_dir.as_deref(),
+            None => None,
+        }
     }
 
     /// Fails with `--endpoints`.

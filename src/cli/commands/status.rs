@@ -79,7 +79,11 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
     let backups = backend.backups_of_each(&known).await?;
     for (mut cluster, backups) in known.into_iter().zip(backups) {
         cluster.status.journal = None;
-        let namespace = cluster.namespace.clone().filter(|_| options.all_namespaces);
+        let namespace = if options.all_namespaces {
+            cluster.namespace.clone()
+        } else {
+            None
+        };
         output_of.push(ClusterOutput {
             title: namespace.as_ref().map_or(cluster.name.clone(), |namespace| {
                 format!("{namespace}/{}", cluster.name)

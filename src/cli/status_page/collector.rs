@@ -330,7 +330,11 @@ impl Collector {
             .unwrap_or_default();
         let members =
             (status.members.iter()).map(|member| view::member(member, pids.get(&member.name).copied(), now()));
-        let load = known.load.latest.as_ref().filter(|_| status.ready_replicas > 0);
+        let load = if status.ready_replicas > 0 {
+            known.load.latest.as_ref()
+        } else {
+            None
+        };
         ClusterData {
             namespace: cluster.namespace.clone(),
             name: cluster.name.clone(),

@@ -477,10 +477,8 @@ fn backup(backup: &EtcdBackup, now: Timestamp) -> (bool, BackupData) {
     let name = backup.name_any();
     let is_suspended = backup.spec.suspend == Some(true);
     let at = match schedule.map(|text| Schedule::parse(text, backup.spec.time_zone.as_deref())) {
-        Some(schedule) => schedule
-            .ok()
-            .filter(|_| !is_suspended)
-            .and_then(|schedule| schedule.next(now)),
+        Some(_) if is_suspended => None,
+        Some(schedule) => schedule.ok().and_then(|schedule| schedule.next(now)),
         None => status
             .completed_at
             .or(status.started_at)

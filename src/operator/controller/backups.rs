@@ -155,7 +155,9 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
             )
         };
         let is_taking = is_active(Purpose::Take, slot.is_some());
-        permit = permit.filter(|_| is_active(Purpose::Check, true));
+        if permit.is_some() && !is_active(Purpose::Check, true) {
+            permit = None;
+        }
         slot = is_taking.then(|| slot.unwrap_or_else(|| context.backup_workers.queue.occupy()));
         let pause = match result {
             Ok(Some(pause)) => {
@@ -670,7 +672,10 @@ impl BackupRuntime for KubernetesBackups<'_> {
             return Ok(Some(Obstacle::Terminating));
         }
         let missing = self.missing_secret(object).await?;
-        Ok(missing.or_else(|| self.origin(object).err().filter(|_| purpose.reads_cluster())))
+        if missing.is_none() && purpose.reads_cluster() {
+            return Ok(self.origin(object).err());
+        }
+        Ok(missing)
     }
 
     async fn start_job(&self, object: &EtcdBackup, attempt: &Attempt) -> Result<Admission, Error> {

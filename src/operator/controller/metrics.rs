@@ -327,8 +327,9 @@ impl Objects {
         for backup in all {
             let namespace = backup.namespace().unwrap_or_default();
             let verified = backup.status.as_ref().and_then(|status| status.verified.as_ref());
-            let verified = verified.filter(|_| backup.phase() != BackupPhase::Unusable);
-            if let Some(at) = seconds(verified.map(|verified| verified.time.as_str())) {
+            if backup.phase() != BackupPhase::Unusable
+                && let Some(at) = seconds(verified.map(|verified| verified.time.as_str()))
+            {
                 let update = |into: &mut BTreeMap<(String, String), f64>, name: Option<String>| {
                     if let Some(name) = name {
                         let newest = into.entry((namespace.clone(), name)).or_insert(at);
@@ -388,7 +389,9 @@ impl Objects {
                 next.samples.push((labels(backup.as_ref()), at));
             }
             let verifies = backup.spec.verify != Verify::None && backup.spec.suspend != Some(true);
-            if let Some(at) = seconds(status.last_schedule_time.as_deref()).filter(|_| verifies) {
+            if let Some(at) = seconds(status.last_schedule_time.as_deref())
+                && verifies
+            {
                 last.samples.push((labels(backup.as_ref()), at));
                 let found = of_policies.get(&(namespace.1.clone(), name.1.clone()));
                 newest_verified

@@ -273,7 +273,11 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
 }
 
 async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Attempt) -> Result<Duration, Error> {
-    let policy = runtime.policy(object).filter(|_| !attempt.purpose.reads_cluster());
+    let policy = if attempt.purpose.reads_cluster() {
+        None
+    } else {
+        runtime.policy(object)
+    };
     let current = convert::effective_backup(object, policy.as_deref());
     match (obstacle(runtime, &current, attempt.purpose).await?, attempt.purpose) {
         (None, purpose) => {

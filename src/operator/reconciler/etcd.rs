@@ -6,7 +6,7 @@ use super::exit_log;
 use super::runtime::Error;
 use crate::etcd_client::{self, Connections, Member, Status};
 use crate::planner::state::{Alarm, AlarmKind, HealthStatus, ListedMember, MemberReport, Process};
-use crate::planner::{self, ClusterId, MemberId, Timestamp};
+use crate::planner::{self, MemberId, Timestamp};
 use std::sync::Arc;
 
 /// How a member reports that its disk is full (server's grpc/maintenance.rs).
@@ -43,7 +43,7 @@ async fn observe(
     let mut report = MemberReport {
         at,
         member_id: MemberId(status.member_id),
-        cluster_id: ClusterId(status.cluster_id),
+        cluster_id: status.cluster_id,
         leader: (status.leader != 0).then_some(MemberId(status.leader)),
         learner: status.is_learner,
         term: status.term,

@@ -340,7 +340,7 @@ fn newest_list(responses: &Responses) -> Option<(ClusterId, Vec<Listed>)> {
         .flatten()
         .filter(|(status, list)| list.iter().any(|listed| listed.id == status.member_id))
         .max_by_key(|(status, _)| (status.leader != 0, status.term, status.applied_index))?;
-    Some((ClusterId(status.cluster_id), list.clone()))
+    Some((status.cluster_id, list.clone()))
 }
 
 /// etcd's names where they are unique; otherwise with the member's id.

@@ -116,10 +116,10 @@ pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords
 
 /// The entries of [`Place::Root`]; `None` if the user provides the password.
 pub fn root_entries(settings: &Passwords, login: &Login) -> Option<Entries> {
-    let password = login
-        .passwords
-        .first()
-        .filter(|_| settings.root == PasswordSource::Generated)?;
+    if settings.root != PasswordSource::Generated {
+        return None;
+    }
+    let password = login.passwords.first()?;
     Some(user_entries(ROOT, password))
 }
 

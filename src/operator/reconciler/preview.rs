@@ -98,13 +98,15 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
     };
     notes.extend(estimate::effects(forecast.steps.iter().chain(later)));
     let mut background: Vec<String> = current.background.iter().filter_map(describe).collect();
-    for policy in spec.backups.iter().filter(|_| spec.deleting.is_none()) {
-        let due = backup::plan(policy, &state.backups, spec.created, now);
-        background.extend(
-            due.create
-                .and_then(|request| describe(&BackgroundTask::Backup(request))),
-        );
-        background.extend(due.prune.iter().map(|name| format!("delete expired backup {name}")));
+    if spec.deleting.is_none() {
+        for policy in &spec.backups {
+            let due = backup::plan(policy, &state.backups, spec.created, now);
+            background.extend(
+                due.create
+                    .and_then(|request| describe(&BackgroundTask::Backup(request))),
+            );
+            background.extend(due.prune.iter().map(|name| format!("delete expired backup {name}")));
+        }
     }
     Ok(ClusterPlan {
         namespace: None,

@@ -269,7 +269,7 @@ async fn add_learner<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, peer
         None => add_when_connected(&leader, &url).await?,
     };
     state.member_id = Some(MemberId(listed.id).to_string());
-    state.cluster_id = Some(format!("{:x}", status.cluster_id));
+    state.cluster_id = Some(status.cluster_id.to_string());
     runtime.save_volume(&member.name, state).await
 }
 

@@ -148,7 +148,7 @@ impl LocalRuntime {
         );
         let source = SourceCluster {
             cluster: observer.desired.name.clone(),
-            cluster_id: inputs.cluster_id.map(|id| id.0),
+            cluster_id: inputs.cluster_id,
             cluster_uid: inputs.cluster_uid.clone(),
             parent: inputs.parent(),
             undecided: inputs.undecided.clone(),
@@ -414,11 +414,11 @@ impl LocalRuntime {
             return Ok(());
         }
         let mut text = format!("export ETCDCTL_ENDPOINTS={}\n", endpoints.join(","));
-        let external = self
-            .observer
-            .desired
-            .external_source()
-            .filter(|_| self.observer.desired.is_external());
+        let external = if self.observer.desired.is_external() {
+            self.observer.desired.external_source()
+        } else {
+            None
+        };
         if self.observer.desired.tls.client.is_some() || external.is_some_and(|external| external.secret.is_some()) {
             let tls = self.observer.layout.file("tls");
             let has_certificate = self.observer.desired.tls.client.is_some() || tls.join("client.crt").exists();

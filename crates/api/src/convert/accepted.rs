@@ -28,11 +28,12 @@ impl Accepted {
         let Accepted { spec, handover } = Accepted::of(object);
         let adopts = spec.bootstrap.is_some_and(|bootstrap| bootstrap.adopt.is_some());
         let is_managed = spec.external.is_none() && !adopts && handover.is_none();
+        if !is_managed || object.metadata.deletion_timestamp.is_none() {
+            return None;
+        }
         let minimal =
             serde_json::json!({ "tls": { "insecure": spec.tls.insecure }, "clusterDomain": spec.cluster_domain });
-        let spec = serde_json::from_value(minimal)
-            .ok()
-            .filter(|_| is_managed && object.metadata.deletion_timestamp.is_some())?;
+        let spec = serde_json::from_value(minimal).ok()?;
         Some(Accepted { spec, handover })
     }
 

@@ -187,10 +187,11 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
             .unwrap_or(0),
         predecessor: entry(PREDECESSOR).cloned(),
         checked: entry(CHECKED_AT).and_then(|time| parse_rfc3339(time)),
-        problem: status
-            .message
-            .filter(|_| status.failures > 0 || is_blocked || object.phase() == BackupPhase::Unusable)
-            .or(dispute),
+        problem: if status.failures > 0 || is_blocked || object.phase() == BackupPhase::Unusable {
+            status.message.or(dispute)
+        } else {
+            dispute
+        },
     })
 }
 

@@ -71,11 +71,10 @@ pub fn cluster_spec<'a>(
 
 /// See [`plan::ClusterSpec::created`].
 pub fn lineage_start(cluster: &EtcdCluster) -> Option<Timestamp> {
-    let created = cluster
-        .metadata
-        .creation_timestamp
-        .as_ref()
-        .filter(|_| cluster.spec.external.is_none())?;
+    if cluster.spec.external.is_some() {
+        return None;
+    }
+    let created = cluster.metadata.creation_timestamp.as_ref()?;
     parse_rfc3339(&created.0.to_string())
 }
 

@@ -55,7 +55,10 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
     let known = &view.state.journal.members;
     let mut external = view.list.iter().filter(|listed| view.is_external(listed));
     let added = external.find(|listed| !known.is_empty() && known.iter().all(|known| known.id != listed.id));
-    if let Some(added) = added.filter(|_| goal == Goal::Replace && setbacks.is_replacing) {
+    if let Some(added) = added
+        && goal == Goal::Replace
+        && setbacks.is_replacing
+    {
         setbacks.returns += 1;
         if setbacks.returns > RETURNS_MAX && setbacks.stopped.is_none() {
             setbacks.stopped = Some(format!(

@@ -207,7 +207,9 @@ pub(super) fn compare(
     let loss_bound = super::proposal::loss_bound(view, journal, false, addition.revision);
     let hash = short_hash(&format!("{}{}", decision.hash, addition.concerns));
     let is_accepted = addition.concerns == accepted || view.spec.recovery.acknowledged.contains(&hash);
-    if let Some(approval_reason) = addition.objection.filter(|_| !is_accepted) {
+    if let Some(approval_reason) = addition.objection
+        && !is_accepted
+    {
         return Some(Next::Blocked {
             reason: Reason::RecoveryRequired {
                 hash,

@@ -199,7 +199,11 @@ fn resume_replacement(
     if decision.basis != basis(view, &decision.hash) && !restored.is_some_and(may_serve) {
         return withdraw(journal, decision, SPEC_CHANGED);
     }
-    let request = view.spec.restore.as_ref().filter(|_| decision.request.is_some());
+    let request = if decision.request.is_some() {
+        view.spec.restore.as_ref()
+    } else {
+        None
+    };
     // Once the data is restored, members may have been stopped for it.
     if restored.is_none() && request.is_some_and(|request| request.expired(view.now).is_some()) {
         return withdraw(journal, decision, "the request has expired");
@@ -210,7 +214,9 @@ fn resume_replacement(
         }
         return create(journal, decision, new);
     };
-    if let Some(stop) = next_stop(view, journal, decision, &new.member).filter(|_| !is_gone(restored)) {
+    if let Some(stop) = next_stop(view, journal, decision, &new.member)
+        && !is_gone(restored)
+    {
         return take(stop, decision);
     }
     // Members that could not be stopped still serve: two clusters must not.

@@ -63,7 +63,10 @@ pub fn inquiry(view: &ClusterView<'_>, journal: &Journal) -> Option<Inquiry> {
 
 fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     let spec = view.spec;
-    let request = open_request(view, journal).filter(|_| journal.recovery.is_none())?;
+    if journal.recovery.is_some() {
+        return None;
+    }
+    let request = open_request(view, journal)?;
     let refused = |why: String| Some(Stage::Refused(Reason::RestoreRefused { why }));
     if spec.has_external_members(journal) {
         return refused("the operator does not run all members of this cluster".to_owned());
@@ -103,7 +106,11 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
         Ok(new) => RecoverySource::Replacement(new),
         Err(reason) => return Some(Stage::Refused(reason)),
     };
-    let present = backup_of_present(view, &restore.store, &hash).filter(|_| view.quorate && !request.skips_backup());
+    let present = if view.quorate && !request.skips_backup() {
+        backup_of_present(view, &restore.store, &hash)
+    } else {
+        None
+    };
     let mut plan = stores::describe(view, restore) + &stores::remarks(&resolution);
     if let Some(present) = &present {
         plan = format!("take backup {} of the current state, then {plan}", present.name);

@@ -35,9 +35,11 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
     let damaged = loss.unreachable.iter().filter_map(|listed| view.member_for(listed));
     let damaged =
         damaged.filter(|m| matches!(m.data, Data::Corrupt { .. }) && !matches!(m.process, Process::Unknown { .. }));
-    let damaged: Vec<&Member> = damaged
-        .filter(|_| !matches!(preference, RecoveryPreference::Backup { .. }))
-        .collect();
+    let damaged: Vec<&Member> = if matches!(preference, RecoveryPreference::Backup { .. }) {
+        Vec::new()
+    } else {
+        damaged.collect()
+    };
     let inspections = damaged
         .iter()
         .filter(|m| m.salvage.is_none())

@@ -59,7 +59,7 @@ pub(crate) fn inquiry(view: &ClusterView<'_>, journal: &Journal) -> Option<Inqui
             loss.voters > 0 && !is_electing && lost_for >= GRACE_PROVEN
         }
     };
-    current(view, journal).filter(|_| is_needed)
+    if is_needed { current(view, journal) } else { None }
 }
 
 /// `None` if the id of the cluster is unknown, so that no backup can be shown to be its own.
@@ -79,7 +79,10 @@ pub(super) fn has_alternative(
     new: &Replacement,
     survivor: Option<Survivor>,
 ) -> bool {
-    let Some(RestoreData::Backup(planned)) = new.data.as_ref().filter(|_| is_failing(journal, new)) else {
+    if !is_failing(journal, new) {
+        return false;
+    }
+    let Some(RestoreData::Backup(planned)) = &new.data else {
         return false;
     };
     let answer = match in_place::inquiry(view, journal) {

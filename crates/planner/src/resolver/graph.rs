@@ -68,7 +68,8 @@ impl Node<'_> {
         let mut labels = Vec::from_iter(self.uid.map(str::to_owned));
         labels.push(self.id.to_string());
         if let Some(parent) = self.parent {
-            labels.extend([parent.lineage.clone(), ClusterId(parent.cluster_id).to_string()]);
+            labels.push(parent.lineage.clone());
+            labels.extend(parent.cluster_id.map(|id| id.to_string()));
         }
         // The id of an unknown parent.
         labels.retain(|label| label != "0");
@@ -306,9 +307,16 @@ impl<'a> Graph<'a> {
         let (mut node, mut seen) = (head, BTreeSet::from([head.id]));
         loop {
             let ancestor = match (self.link(node), node.previous) {
-                (Some(parent), _) if parent.cluster_id != 0 => Ancestor {
-                    id: ClusterId(parent.cluster_id),
-                    cut: Cut::At(parent.revision),
+                (
+                    Some(&Parent {
+                        cluster_id: Some(id),
+                        revision,
+                        ..
+                    }),
+                    _,
+                ) => Ancestor {
+                    id,
+                    cut: Cut::At(revision),
                 },
                 (_, Some(id)) => Ancestor { id, cut: Cut::Unknown },
                 (_, None) => return line,
@@ -326,7 +334,7 @@ impl<'a> Graph<'a> {
 
     /// The incarnation that a link leads to. If its branch has expired, that is the one from which the whole lineage descends.
     fn parent_incarnation(&self, node: &Node<'a>, parent: &Parent) -> Option<usize> {
-        if let Some(known) = self.nodes.get(&ClusterId(parent.cluster_id)) {
+        if let Some(known) = parent.cluster_id.and_then(|id| self.nodes.get(&id)) {
             return Some(known.incarnation);
         }
         let is_root = |other: &Node<'a>| other.uid == Some(&parent.lineage) || other.id.to_string() == parent.lineage;

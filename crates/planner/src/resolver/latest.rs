@@ -137,10 +137,10 @@ impl<'a> Resolver<'a> {
     fn doubts(&self, offer: Offer<'_>, cut: Cut, head: &Node<'a>) -> Vec<Caveat> {
         let mut caveats = Vec::new();
         let snapshot = &offer.route.snapshot;
-        // A state that a user has already restored is beyond doubt.
-        let entries = offer.node.entries.iter().filter(|_| !matches!(cut, Cut::At(_)));
-        for doubt in entries.filter_map(|(_, branch)| branch.doubt) {
+        for doubt in offer.node.entries.iter().filter_map(|(_, branch)| branch.doubt) {
             let caveat = match doubt {
+                // A state that a user has already restored is beyond doubt.
+                _ if matches!(cut, Cut::At(_)) => continue,
                 Doubt::WentBack { revision, since } if snapshot.taken < since => Caveat::WentBack { revision, since },
                 Doubt::Disproved { from, to } if snapshot.revision > from && !snapshot.is_confirmed => {
                     Caveat::Disproved { from, to }

@@ -1,6 +1,7 @@
 //! Cases that a random life rarely meets. `tests/life` has the rest.
 
 use super::*;
+use crate::ClusterId;
 use crate::backup::Parent;
 use crate::resolver::history;
 
@@ -22,7 +23,7 @@ fn branch(id: u64, uid: &str, parent: Option<(u64, i64, i64)>, last: i64, span: 
         uid: Some(uid.to_owned()).filter(|uid| !uid.is_empty()),
         parent: parent.map(|(cluster_id, revision, start)| Parent {
             lineage: "x".into(),
-            cluster_id,
+            cluster_id: Some(ClusterId(cluster_id)).filter(|id| id.0 != 0),
             revision,
             start,
         }),

@@ -55,7 +55,11 @@ impl Verification {
             self.difference = Some(Difference {
                 since: before.map_or(view.now, |before| before.since),
                 is_decided: self.votes(view, first) > self.votes(view, second),
-                keys: comparison.keys.clone().filter(|_| is_conclusive).or(earlier_keys),
+                keys: if is_conclusive {
+                    comparison.keys.clone().or(earlier_keys)
+                } else {
+                    earlier_keys
+                },
                 groups,
             });
         } else {
@@ -126,11 +130,8 @@ impl Verification {
             return;
         };
         let is_trusted = |group: &Vec<MemberId>| group.iter().any(|id| view.name_of(*id) == name);
-        if let Some(trusted) = found
-            .groups
-            .iter()
-            .position(is_trusted)
-            .filter(|_| token == found.token())
+        if let Some(trusted) = found.groups.iter().position(is_trusted)
+            && token == found.token()
         {
             found.groups.swap(0, trusted);
             found.is_decided = true;

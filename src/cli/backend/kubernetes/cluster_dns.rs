@@ -72,11 +72,9 @@ pub async fn resolve(pods: &Api<Pod>, host: &str, port: u16) -> anyhow::Result<O
         .find(|pod| name.host.is_none() || hostname(pod).as_deref() == name.host)
         .with_context(|| format!("no running pod has the name {host}"))?;
     // A headless Service does not translate ports.
-    let mut ports = spec
-        .ports
-        .iter()
-        .flatten()
-        .filter(|_| spec.cluster_ip.as_deref() != Some("None"));
+    let is_headless = spec.cluster_ip.as_deref() == Some("None");
+    let ports = if is_headless { &None } else { &spec.ports };
+    let mut ports = ports.iter().flatten();
     let target =
         ports
             .find(|known| known.port == i32::from(port))

@@ -45,7 +45,10 @@ pub async fn connect(client: &Client, namespace: &str, known: &KnownCluster) -> 
     let (mut endpoints, mut forwards) = (Vec::new(), Vec::new());
     for pod in list {
         let runs = pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
-        let Some(member) = pod.labels().get(MEMBER).cloned().filter(|_| runs) else {
+        if !runs {
+            continue;
+        }
+        let Some(member) = pod.labels().get(MEMBER).cloned() else {
             continue;
         };
         let forward = forward::open(pods.clone(), pod.name_any(), u16::try_from(CLIENT_PORT)?).await?;

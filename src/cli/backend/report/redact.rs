@@ -49,7 +49,9 @@ fn variables(list: &mut Value) {
     for variable in list.as_array_mut().into_iter().flatten() {
         let name = variable.get("name").and_then(Value::as_str).unwrap_or_default();
         let is_public = PUBLIC_VARIABLES.iter().any(|public| name.starts_with(public));
-        if let Some(value) = variable.get_mut("value").filter(|_| !is_public) {
+        if let Some(value) = variable.get_mut("value")
+            && !is_public
+        {
             *value = REDACTED.into();
         }
     }

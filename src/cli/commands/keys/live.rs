@@ -122,10 +122,10 @@ impl Live {
                     response.compact_revision
                 );
             }
-            let mut reached = response
-                .header
-                .filter(|_| !response.created)
-                .map_or(0, |header| header.revision);
+            let mut reached = match response.header {
+                Some(header) if !response.created => header.revision,
+                _ => 0,
+            };
             for event in response.events {
                 let change = Change::new(event.kv.unwrap_or_default(), event.r#type == EventType::Delete as i32);
                 reached = change.revision - i64::from(response.fragment);

@@ -43,7 +43,9 @@ pub(super) async fn check(
             if is_checked(&object, &request) {
                 return anyhow::Ok(object);
             }
-            if let Some(problem) = object.pod_problem().filter(|_| start.elapsed() >= CHECK_TIMEOUT) {
+            if let Some(problem) = object.pod_problem()
+                && start.elapsed() >= CHECK_TIMEOUT
+            {
                 bail!("{problem}");
             }
         }

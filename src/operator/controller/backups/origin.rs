@@ -150,8 +150,12 @@ impl KubernetesBackups<'_> {
     /// Pull secrets for the operator's image.
     pub(super) fn pull_secrets(&self, object: &EtcdBackup) -> Vec<NameRef> {
         let own = &object.spec.image_pull_secrets;
-        let of_cluster = cluster_of(object).filter(|_| own.is_empty());
-        let cluster = of_cluster.and_then(|key| self.context.clusters.get(&key));
-        cluster.map_or_else(|| own.clone(), |cluster| cluster.spec.image_pull_secrets.clone())
+        if own.is_empty()
+            && let Some(key) = cluster_of(object)
+            && let Some(cluster) = self.context.clusters.get(&key)
+        {
+            return cluster.spec.image_pull_secrets.clone();
+        }
+        own.clone()
     }
 }

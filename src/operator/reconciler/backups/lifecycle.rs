@@ -178,8 +178,15 @@ fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp
         });
         set_condition(status, ConditionType::Ready, value, reason, &message, now);
     }
-    status.message = Some(message).filter(|_| value != ConditionStatus::True);
-    let news = status.message.as_ref().filter(|_| status.message != before)?;
+    status.message = if value == ConditionStatus::True {
+        None
+    } else {
+        Some(message)
+    };
+    if status.message == before {
+        return None;
+    }
+    let news = status.message.as_ref()?;
     Some(Event::warning(
         if value == ConditionStatus::False {
             EventReason::BackupUnusable

@@ -79,10 +79,16 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     let catch_up = || {
         let is_due =
             !policy.suspended && policy.continuous.is_none() && lacks_current_backup(object, &children, &inputs);
-        extra_snapshot(&policy, &runs, inputs.cluster_id, now).filter(|_| is_due)
+        if is_due {
+            extra_snapshot(&policy, &runs, inputs.cluster_id, now)
+        } else {
+            None
+        }
     };
     // This comes late: a quota that rejects the backup must not stop retention or the recorder.
-    if let Some(request) = due.create.clone().or_else(catch_up).filter(|_| !is_deleting) {
+    if let Some(request) = due.create.clone().or_else(catch_up)
+        && !is_deleting
+    {
         runtime.create(object, &request).await?;
     }
     let (next_probe, probe_event) = if is_deleting {
@@ -95,7 +101,11 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     let completed = completed.filter_map(|run| run.completed).max();
     status.last_schedule_time = newest.map(|run| rfc3339(run.scheduled)).or(status.last_schedule_time);
     status.last_successful_time = completed.map(rfc3339).or(status.last_successful_time);
-    status.next_schedule_time = policy.next_tick.filter(|_| !policy.suspended).map(rfc3339);
+    status.next_schedule_time = if policy.suspended {
+        None
+    } else {
+        policy.next_tick.map(rfc3339)
+    };
     status.phase = Some(if policy.suspended {
         BackupPhase::Suspended
     } else {
@@ -107,7 +117,9 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         .map_or(RESYNC, |tick| tick.since(now) + Duration::from_millis(20))
         .min(next_report.unwrap_or(RESYNC))
         .min(next_probe);
-    if let Some(obstacle) = obstacle.filter(|_| !policy.suspended) {
+    if let Some(obstacle) = obstacle
+        && !policy.suspended
+    {
         report(runtime, object, status, &obstacle).await?;
         return Ok(pause.min(REQUEUE_WAITING));
     }
@@ -125,10 +137,11 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         .conditions
         .iter()
         .find(|known| known.kind == ConditionType::Archiving && known.reason == ConditionReason::PodBlocked);
-    let missed = status
-        .message
-        .clone()
-        .filter(|_| matches!(due.state, ScheduleState::Missed(_)));
+    let missed = if matches!(due.state, ScheduleState::Missed(_)) {
+        status.message.clone()
+    } else {
+        None
+    };
     let mut problem = backup_problem(&children)
         .or(recorder.map(|blocked| (ConditionReason::PodBlocked.name(), blocked.message.clone())))
         .or(missed.map(|why| (ConditionReason::Missed.name(), why)));
@@ -175,7 +188,10 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
 
 /// Whether the backups of a policy are all from before the last restore, or in another destination.
 fn lacks_current_backup(policy: &EtcdBackup, children: &[Arc<EtcdBackup>], inputs: &JobInputs) -> bool {
-    let Some(cluster_id) = inputs.cluster_id.filter(|_| !inputs.voters.is_empty()) else {
+    if inputs.voters.is_empty() {
+        return false;
+    }
+    let Some(cluster_id) = inputs.cluster_id else {
         return false;
     };
     let destination = convert::child(policy, "", Timestamp(0)).spec.destination;

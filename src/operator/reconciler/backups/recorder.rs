@@ -101,7 +101,9 @@ pub(super) async fn reconcile<R: BackupRuntime>(
                 .inputs(object)
                 .filter(|inputs| inputs.restored.is_some())
                 .and_then(|inputs| inputs.cluster_id);
-            if let Some(request) = extra_snapshot(policy, runs, restored, now).filter(|_| report.needs_snapshot) {
+            if let Some(request) = extra_snapshot(policy, runs, restored, now)
+                && report.needs_snapshot
+            {
                 runtime.create(object, &request).await?;
             }
             status.archive = report.archive.or(status.archive.take());

@@ -99,7 +99,9 @@ impl KubernetesRuntime {
         self.clients.warned.retain(|name, _| is_in_spec(name));
         let tls = self.observer.render.desired.tls.client.clone();
         let mut source = None;
-        if let Some(settings) = tls.filter(|_| !clients.is_empty()) {
+        if let Some(settings) = tls
+            && !clients.is_empty()
+        {
             let members = self.observer.secrets.members.clone();
             source = Some(self.source(CLIENT, &settings, &members).await?);
         }
@@ -160,7 +162,12 @@ impl KubernetesRuntime {
             .data
             .as_ref()
             .and_then(|data| certificates::identity(data, certificate, key));
-        let (issued, certificate) = match source.filter(|_| self.observer.render.desired.issues_client_certificates()) {
+        let source = if self.observer.render.desired.issues_client_certificates() {
+            source
+        } else {
+            None
+        };
+        let (issued, certificate) = match source {
             Some(source) => {
                 let issued = source.client(client, old_identity.clone())?;
                 let previous = old_identity.as_ref().map(|identity| Previous {
@@ -200,8 +207,10 @@ impl KubernetesRuntime {
         let mut published = Vec::new();
         for content in client_secret::of_client(client, &credentials, password.as_ref()) {
             published.push((namespace.clone(), content.name.clone()));
-            let copies = copies.filter(|_| content.name == name);
-            let annotations = copies.map(|copies| copies.annotations.clone()).unwrap_or_default();
+            let annotations = match copies {
+                Some(copies) if content.name == name => copies.annotations.clone(),
+                _ => BTreeMap::new(),
+            };
             self.put_client_secret(&client.name, &namespace, content, annotations)
                 .await?;
         }

@@ -24,7 +24,10 @@ impl Render {
 
     /// The annotations of a new member.
     pub(super) fn eviction_annotations(&self) -> BTreeMap<String, String> {
-        let keys = [SAFE_TO_EVICT, EVICTABLE].into_iter().filter(|_| self.is_evictable());
+        if !self.is_evictable() {
+            return BTreeMap::new();
+        }
+        let keys = [SAFE_TO_EVICT, EVICTABLE].into_iter();
         keys.map(|key| (key.to_owned(), "true".to_owned())).collect()
     }
 

@@ -90,7 +90,10 @@ impl KubernetesRuntime {
         let Some(pod) = &self.observer.trial_pod else {
             return self.trial_rejection.clone();
         };
-        let image = image_of(pod).filter(|_| pod.metadata.deletion_timestamp.is_none())?;
+        if pod.metadata.deletion_timestamp.is_some() {
+            return None;
+        }
+        let image = image_of(pod)?;
         Some((image.clone(), result(pod, self.observer.job_progress(pod))?))
     }
 

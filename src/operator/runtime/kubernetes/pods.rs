@@ -130,7 +130,8 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
 
 /// The last crash of a member's container that is running again.
 pub fn last_crash(pod: &Pod) -> Option<Crash> {
-    let container = container_of(pod).filter(|_| address(pod).is_some())?;
+    address(pod)?;
+    let container = container_of(pod)?;
     let ended = container
         .last_state
         .as_ref()?

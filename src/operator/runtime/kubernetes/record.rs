@@ -192,7 +192,10 @@ impl Record {
             .annotations()
             .get(CLUSTER_UID)
             .is_some_and(|uid| uid == cluster_uid);
-        let Some(state) = state_of(claim).filter(|_| ours) else {
+        if !ours {
+            return false;
+        }
+        let Some(state) = state_of(claim) else {
             return false;
         };
         let journal = &self.journal;

@@ -59,7 +59,9 @@ impl Settings {
         let Some(container) = newest.and_then(|pod| containers::spec(pod, containers::MEMBER)) else {
             return settings;
         };
-        if let Some(image) = container.image.as_ref().filter(|_| cluster.spec.image.is_none()) {
+        if let Some(image) = container.image.as_ref()
+            && cluster.spec.image.is_none()
+        {
             // Members of an adopted cluster may run upstream etcd whatever the spec's engine is.
             let engine = if container.command.is_some() {
                 Engine::Etcd

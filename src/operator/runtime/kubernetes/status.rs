@@ -117,7 +117,10 @@ impl Published {
         let since = *self.failing_since.get_or_insert_with(clock::now);
         // Without a last status, the cluster may belong to another release of the operator.
         let is_expired = self.last.is_some() && clock::since(since) >= VALID_FOR;
-        let Some(mut status) = object.status.clone().filter(|_| is_expired) else {
+        if !is_expired {
+            return Ok(());
+        }
+        let Some(mut status) = object.status.clone() else {
             return Ok(());
         };
         // The message keeps this error. Later ones are reported as events.

@@ -404,7 +404,8 @@ impl BackupRuntime for LocalBackups {
                 Some(Obstacle::KeyMissing(format!("spec.{error}")))
             }
             Err(error @ store::Error::Secret { .. }) => Some(Obstacle::SecretMissing(format!("spec.{error}"))),
-            _ => self.source(object).err().filter(|_| purpose == Purpose::Take),
+            _ if purpose == Purpose::Take => self.source(object).err(),
+            _ => None,
         })
     }
 

@@ -54,11 +54,8 @@ impl LocalRuntime {
             endpoints: self.client_endpoints(),
             external_endpoints: Vec::new(),
         };
-        if let Some(side) = desired
-            .tls
-            .client
-            .as_ref()
-            .filter(|_| desired.issues_client_certificates())
+        if let Some(side) = desired.tls.client.as_ref()
+            && desired.issues_client_certificates()
         {
             let Some(ca) = files::read_json::<CertificateAuthority>(&super::secure::ca_file(layout, CLIENT))? else {
                 return Ok(Vec::new());

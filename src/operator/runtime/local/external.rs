@@ -35,13 +35,13 @@ impl LocalRuntime {
     /// Stores the client certificate and the login of an external cluster for users, as for other clusters.
     pub(super) fn store_external_access(&self) -> Result<(), files::Error> {
         let desired = &self.observer.desired;
+        if !desired.is_external() {
+            return Ok(());
+        }
         let secret = desired
             .external_source()
             .and_then(|external| external.secret.as_deref());
-        if let Some(Ok(access)) = secret
-            .filter(|_| desired.is_external())
-            .map(|name| self.observer.manifests.access(name))
-        {
+        if let Some(Ok(access)) = secret.map(|name| self.observer.manifests.access(name)) {
             let tls = self.observer.layout.file("tls");
             let Identity { certificate, key } = &access.identity;
             if certificate.is_empty() {
@@ -52,7 +52,7 @@ impl LocalRuntime {
             }
             files::write(&tls.join("ca.crt"), access.ca_bundle.as_bytes())?;
         }
-        match self.observer.connections.login().filter(|_| desired.is_external()) {
+        match self.observer.connections.login() {
             Some(login) => self.store_login(login),
             None => Ok(()),
         }

@@ -51,7 +51,9 @@ impl LocalRuntime {
             .volumes
             .values()
             .min_by_key(|volume| volume.created);
-        if let Some(previous) = previous.filter(|_| create.recovery().is_some()) {
+        if let Some(previous) = previous
+            && create.recovery().is_some()
+        {
             ports.client = previous.ports.client;
         }
         let mut volume = VolumeRecord {

@@ -34,11 +34,11 @@ pub enum Error {
 
 /// Subject alternative names of members. Clients outside come through a tunnel or proxy.
 pub(super) fn server_names(desired: &ClusterSpec, side: Side) -> Vec<String> {
-    let external = desired
-        .client_service
-        .external_addresses
-        .iter()
-        .filter(|_| side == CLIENT);
+    let external = if side == CLIENT {
+        desired.client_service.external_addresses.as_slice()
+    } else {
+        &[]
+    };
     let mut names = ["127.0.0.1", "::1", "localhost"].map(str::to_owned).to_vec();
     for address in external {
         if !names.contains(&address.host) {

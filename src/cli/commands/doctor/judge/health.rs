@@ -26,7 +26,9 @@ pub(super) fn members(facts: &Facts) -> Finding {
     let mut seen = vec![format!("{voters} voters, {} may fail", voters.saturating_sub(1) / 2)];
     seen.extend(errors.iter().cloned());
     let good = voters >= 3 && voters % 2 == 1 && errors.is_empty();
-    if let Some(crashes) = facts.crashes.clone().filter(|_| good) {
+    if let Some(crashes) = facts.crashes.clone()
+        && good
+    {
         return finding(
             Section::Health,
             check,

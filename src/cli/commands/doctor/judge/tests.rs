@@ -46,7 +46,7 @@ fn healthy() -> Facts {
         error: None,
         status: Some(Status {
             member_id: id,
-            cluster_id: 7,
+            cluster_id: crate::planner::ClusterId(7),
             revision: 100,
             term: 2,
             leader: 1,

@@ -52,7 +52,9 @@ pub(super) async fn compare(
                 continue;
             };
             *plan.skipped.entry(skip.describe()).or_default() += 1;
-            gone.extend(metadata.filter(|_| !is_same_object).map(|metadata| metadata.uid));
+            if !is_same_object {
+                gone.extend(metadata.map(|metadata| metadata.uid));
+            }
             if let Some(current) = current.filter(|current| skip == Skip::Exists && current.is_terminating) {
                 ensure!(
                     current.builtin_kind() != Some("Namespace"),

@@ -95,7 +95,10 @@ impl KubernetesRuntime {
             let Some(secret) = self.observer.secret(&Names::member_secret(&member)).await? else {
                 continue;
             };
-            let data = secret.data.as_ref().filter(|_| self.observer.is_ours(&secret));
+            if !self.observer.is_ours(&secret) {
+                continue;
+            }
+            let data = secret.data.as_ref();
             let part = |name: &str| data.and_then(|data| text(data, name));
             let (Some(leaf), Some(bundle)) = (part(&format!("{}.crt", side.leaf)), part(side.bundle)) else {
                 continue;

@@ -114,7 +114,10 @@ impl KubernetesObserver {
             return known;
         }
         let secret = self.secret(&Names::member_secret(member)).await.ok()??;
-        let data = secret.data.as_ref().filter(|_| self.is_ours(&secret))?;
+        if !self.is_ours(&secret) {
+            return None;
+        }
+        let data = secret.data.as_ref()?;
         summary(|file| text(data, file))
     }
 

@@ -172,7 +172,11 @@ impl JobPod {
 
     /// The variables of the templates. A pod that opens a store also inherits the proxy variables that they do not set.
     fn variables(&self, settings: &Settings) -> Vec<EnvVar> {
-        let inherited = settings.proxy_variables.iter().filter(|_| self.store.is_some());
+        let inherited = if self.store.is_some() {
+            settings.proxy_variables.iter()
+        } else {
+            Default::default()
+        };
         let mut all: Vec<EnvVar> = inherited
             .map(|(name, value)| EnvVar {
                 name: name.clone(),
@@ -206,7 +210,9 @@ impl JobPod {
             .limits
             .iter()
             .any(|limits| limits.contains_key(EPHEMERAL_STORAGE));
-        if let Some(bytes) = self.scratch_bytes.filter(|_| !is_limited) {
+        if let Some(bytes) = self.scratch_bytes
+            && !is_limited
+        {
             let request = resources
                 .requests
                 .get_or_insert_default()
