@@ -115,6 +115,9 @@ impl World {
         if is_bootstrap && self.has(Bug::BootstrapIgnoresOwnStores) {
             stores.known.iter_mut().for_each(|store| store.is_own = false);
         }
+        for store in &mut stores.known {
+            store.version += &self.store_edits.to_string();
+        }
         stores.progress = progress;
         stores.intervals = Intervals {
             retry: Duration::from_secs(1),
@@ -179,16 +182,28 @@ impl World {
         outcome
     }
 
-    /// Blocks the surveys of a new cluster for longer than `repair.after`, as a quota does. Then one ends before the others.
+    /// Keeps a new cluster from reading its stores for longer than `repair.after`, by a quota or by settings that are then corrected.
+    /// Then one survey ends before the others.
     fn delay_surveys(&mut self) -> Result<(), Violation> {
         self.plan_once(&[], Vec::new());
-        let jobs = self.plan_once(&[], Vec::new()).surveys;
-        let [.., _, last] = &jobs[..] else { return Ok(()) };
-        self.now += 2 * REPAIR_AFTER;
-        let blocked = jobs
-            .iter()
-            .map(|job| (job.id.clone(), Progress::Blocked("quota".to_owned())));
-        self.plan_once(&[], blocked.collect());
+        let mut jobs = self.plan_once(&[], Vec::new()).surveys;
+        if jobs.len() < 2 {
+            return Ok(());
+        }
+        if (self.now / 100).is_multiple_of(2) {
+            self.now += 2 * REPAIR_AFTER;
+            let blocked = jobs
+                .iter()
+                .map(|job| (job.id.clone(), Progress::Blocked("quota".to_owned())));
+            self.plan_once(&[], blocked.collect());
+        } else {
+            let failure = Progress::Ended(Outcome::Failed("its Secret is wrong".to_owned()));
+            self.plan_once(&[], vec![(jobs[0].id.clone(), failure)]);
+            self.now += 2 * REPAIR_AFTER;
+            self.store_edits += 1;
+            jobs = self.plan_once(&[], Vec::new()).surveys;
+        }
+        let last = jobs.last().unwrap();
         self.now += 100;
         let ended = (last.id.clone(), Progress::Ended(self.run_survey(last)));
         let next = self.plan_once(&[], vec![ended]).next;

@@ -147,6 +147,8 @@ pub struct World {
     pub was_settled: bool,
     /// The surveys of one store fail, although it was up when the current step began.
     pub has_late_outage: bool,
+    /// Counts the edits of all destinations that have changed nothing but their versions.
+    pub store_edits: u32,
     /// Why the planner has last restored nothing.
     pub refusal: String,
     pub counts: BTreeMap<&'static str, u64>,
@@ -174,6 +176,7 @@ impl World {
             is_settled: false,
             was_settled: false,
             has_late_outage: false,
+            store_edits: 0,
             refusal: String::new(),
             counts: BTreeMap::new(),
         };

@@ -117,6 +117,9 @@ pub struct Survey {
     pub purpose: Purpose,
     /// Hash of the current question, and of the events that make earlier answers to it stale.
     pub basis: String,
+    /// The [`KnownStore::version`] for which the last survey started.
+    #[serde(default)]
+    pub version: String,
     /// When the last survey started.
     pub started: Timestamp,
     pub is_running: bool,
@@ -134,6 +137,8 @@ pub struct Survey {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Finding {
     pub basis: String,
+    #[serde(default)]
+    pub version: String,
     pub at: Timestamp,
     pub outcome: Outcome,
 }
@@ -302,10 +307,13 @@ impl Inquiry {
     }
 
     fn reading<'r>(&self, view: &ClusterView<'r>, journal: &'r Journal, store: &KnownStore) -> Reading<'r> {
+        let last = self.survey(journal, store).and_then(|survey| survey.last.as_ref());
+        let is_unedited = last.is_some_and(|last| last.version == store.version);
         match self.finding(view, journal, store) {
-            // A store that has failed does not delay the restore again with each new question.
-            Some((outcome, true)) | Some((outcome @ Outcome::Failed(_), false)) => outcome.reading(),
-            Some((Outcome::Read(_), false)) | None => {
+            Some((outcome, true)) => outcome.reading(),
+            // A store that has failed does not delay the restore again with each new question, unless its settings may be corrected.
+            Some((outcome @ Outcome::Failed(_), false)) if is_unedited => outcome.reading(),
+            Some((_, false)) | None => {
                 let patience = PATIENCE.min(view.spec.repair.after);
                 let obstacle = self.obstacle(view, journal, store, (Duration::ZERO, patience));
                 obstacle.map_or(Reading::Pending, Reading::Failed)
@@ -408,6 +416,7 @@ pub(crate) fn collect(view: &ClusterView<'_>, journal: &mut Journal) {
             }
             survey.last = Some(Finding {
                 basis: survey.basis.clone(),
+                version: survey.version.clone(),
                 at: view.now,
                 outcome: outcome.clone(),
             });
@@ -450,6 +459,7 @@ pub(crate) fn advance(
             store: store.id.clone(),
             purpose: inquiry.purpose,
             basis: basis.clone(),
+            version: store.version.clone(),
             started: view.now,
             is_running: true,
             is_blocked: false,
