@@ -5,7 +5,7 @@ use crate::fixture::process::quorate;
 use futures_util::future::join_all;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::{MemberRemoveRequest, PutRequest, RangeRequest};
+use proto::etcdserverpb::{MemberListRequest, MemberRemoveRequest, PutRequest, RangeRequest};
 use test_support::{eventually, tool};
 use tonic::transport::Channel;
 
@@ -86,13 +86,22 @@ async fn leader_drains_before_its_removal() {
         cluster.put(through, "before", b"").await.unwrap();
         let id = cluster.status(0).await.header.unwrap().member_id;
         let mut client = ClusterClient::new(cluster.channel(through));
-        let response = client.member_remove(MemberRemoveRequest { id }).await.unwrap();
-        assert_eq!(response.get_ref().members.len(), 2);
+        match client.member_remove(MemberRemoveRequest { id }).await {
+            Ok(response) => assert_eq!(response.get_ref().members.len(), 2),
+            // The others may reject the removed member before it has applied its own removal. It then stops without a response.
+            Err(error) => assert_eq!(through, 0, "{error:?}"),
+        }
         eventually("the member exits", async || {
             cluster.log(0).contains("permanently removed")
         })
         .await;
         assert!(cluster.log(0).contains("draining clients"));
         cluster.put(1, "after", b"").await.unwrap();
+        let mut other = ClusterClient::new(cluster.channel(1));
+        let list = other
+            .member_list(MemberListRequest { linearizable: true })
+            .await
+            .unwrap();
+        assert_eq!(list.get_ref().members.len(), 2);
     }
 }
