@@ -53,7 +53,7 @@ pub struct Contents {
 #[derive(Clone, Debug)]
 pub struct Unreadable {
     pub cause: String,
-    /// When the store received it, if the store says so.
+    /// The modification time of the snapshot, or of the manifest if the snapshot is missing. `None` if it could not be read.
     pub stored: Option<Timestamp>,
 }
 

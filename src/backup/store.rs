@@ -237,7 +237,7 @@ impl Store {
         Err(denial)
     }
 
-    /// When the store received an object, by its own clock; `None` if it does not say.
+    /// The modification time of an object, by the store's clock; `None` if the response has none.
     pub async fn modified(&self, key: &str) -> Result<Option<jiff::Timestamp>, Error> {
         match self {
             Store::S3(bucket) => Box::pin(bucket.modified(key)).await,

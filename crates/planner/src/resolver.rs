@@ -80,7 +80,7 @@ pub enum Survivor {
     },
     /// An exact state that was read from a damaged member. A backup of the same revision is preferred.
     Salvaged { revision: i64 },
-    /// The cluster has reached this revision. Its data is not on offer.
+    /// The cluster has reached this revision. It is not a source for the restore.
     Observed { revision: i64 },
 }
 

@@ -71,7 +71,7 @@ impl Node<'_> {
             labels.push(parent.lineage.clone());
             labels.extend(parent.cluster_id.map(|id| id.to_string()));
         }
-        // The id of an unknown parent.
+        // 0 stands for an unknown id.
         labels.retain(|label| label != "0");
         labels
     }
