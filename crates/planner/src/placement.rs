@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - A move is carried out like any replacement. One that only spreads the voters starts only while all are healthy and caught up.
-//! - A move that finds no node is abandoned. While a node seems to have room, it is retried after a pause.
+//! - A move that finds no node, or no quota, is abandoned. While a node seems to have room, it is retried after a pause.
 //! - A drain evicts pods at once, so evictions of members with such volumes are held in advance. They are allowed once it is known that
 //!   a member cannot be moved. A lack of room counts only after [`ROOM_WAIT`].
 
@@ -196,12 +196,16 @@ pub(super) fn note_start(view: &ClusterView<'_>, journal: &mut Journal, cause: O
 }
 
 /// Records since when a drain has found no room. A lack of room also ends the pause after a failed move, because the next node that has
-/// room is worth an attempt.
+/// room is worth an attempt. A move that only spreads the voters does not wait for a quota, because the cluster is not `Ready` meanwhile.
 pub(super) fn note_room(view: &ClusterView<'_>, journal: &mut Journal) {
     let next = Move::next(view);
     let has_room = next.as_ref().is_some_and(|next| next.has_room(view));
     if !has_room {
         journal.move_started = None;
+    }
+    if journal.shortage().is_some() && next.as_ref().is_some_and(|next| !next.is_cordoned) {
+        let expired = view.now.minus(SCHEDULING_MAX);
+        journal.move_started = journal.move_started.map(|started| started.min(expired));
     }
     if !has_room && next.is_some_and(|next| next.is_cordoned && !next.is_on(view)) {
         journal.drain_without_room.get_or_insert(view.now);
