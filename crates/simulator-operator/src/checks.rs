@@ -295,7 +295,10 @@ fn check_quorum_loss_reported(state: &mut State, key: &Key, cluster: &Value) {
         .get(uid(cluster))
         .is_some_and(|since| clock::since(*since) > REPAIR_AFTER + MAX_LAG);
     let is_exempt = is_shut_down(cluster) || status["clusterID"].is_null();
-    let is_reported = status["plan"]["blockedBy"].is_string() || status["recovery"]["acting"] == true;
+    let names_refusal = status["problem"]
+        .as_str()
+        .is_some_and(|problem| problem.starts_with("StepFailed: "));
+    let is_reported = status["plan"]["blockedBy"].is_string() || status["recovery"]["acting"] == true || names_refusal;
     if exceeds_lag(
         &mut state.checks.silent,
         uid(cluster),

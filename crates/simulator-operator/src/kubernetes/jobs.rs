@@ -176,7 +176,8 @@ fn restore(
     result
 }
 
-/// A recovery from one member is allowed if a majority lost its data, or if a user accepted the loss.
+/// A recovery from one member is allowed if a majority lost its data, or if a user accepted the loss. It is also allowed if the others
+/// cannot form a quorum without that member, but then it must lose nothing.
 fn check_recovery(etcd: &mut Etcd, owner: String, data: &DataDir) {
     let has_data = |id: &u64| {
         etcd.volumes.values().any(|volume| {
@@ -187,6 +188,9 @@ fn check_recovery(etcd: &mut Etcd, owner: String, data: &DataDir) {
     let voters = data.voters();
     let intact = voters.iter().filter(|id| has_data(id)).count();
     if intact > voters.len() / 2 && !etcd.data_loss_accepted.contains(&owner) {
+        if intact - 1 <= voters.len() / 2 {
+            return;
+        }
         let message = format!(
             "a quorum is abandoned although {intact} of {} voters have their data and nobody approved",
             voters.len()
