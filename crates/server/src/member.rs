@@ -55,6 +55,8 @@ pub struct Member {
     pub transport: Arc<Transport>,
     /// Becomes true when the member stops.
     pub stop: Stop,
+    /// Becomes true when a peer reports that this member was removed from the cluster.
+    pub(crate) removed: tokio::sync::watch::Receiver<bool>,
 }
 
 impl std::fmt::Debug for Member {

@@ -170,7 +170,8 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         metrics,
         transport: transport.clone(),
         stop: stop_signal,
+        removed,
     });
     transport.start(handle, Arc::new(Arc::downgrade(&member)));
-    Ok(Server::new(member, sockets, client_tls, peer_tls, stop, ended, removed))
+    Ok(Server::new(member, sockets, client_tls, peer_tls, stop, ended))
 }

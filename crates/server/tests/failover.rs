@@ -86,11 +86,8 @@ async fn leader_drains_before_its_removal() {
         cluster.put(through, "before", b"").await.unwrap();
         let id = cluster.status(0).await.header.unwrap().member_id;
         let mut client = ClusterClient::new(cluster.channel(through));
-        match client.member_remove(MemberRemoveRequest { id }).await {
-            Ok(response) => assert_eq!(response.get_ref().members.len(), 2),
-            // The others may reject the removed member before it has applied its own removal. It then stops without a response.
-            Err(error) => assert_eq!(through, 0, "{error:?}"),
-        }
+        let response = client.member_remove(MemberRemoveRequest { id }).await.unwrap();
+        assert_eq!(response.get_ref().members.len(), 2);
         eventually("the member exits", async || {
             cluster.log(0).contains("permanently removed")
         })

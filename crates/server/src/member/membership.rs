@@ -61,8 +61,15 @@ impl Member {
         }
         // Other members may have failed or been removed meanwhile.
         self.check_remove(id)?;
-        self.propose_change(ConfChangeType::ConfChangeRemoveNode, id, String::new())
-            .await
+        // The peers may reject a removed member before it learns that its removal is committed. Their rejection proves that it is.
+        let mut removed = self.removed.clone();
+        tokio::select! {
+            biased;
+            Ok(_) = removed.wait_for(|removed| *removed), if id == self.handle.member_id() => {
+                Ok(self.handle.members().into_iter().filter(|member| member.id != id).collect())
+            }
+            members = self.propose_change(ConfChangeType::ConfChangeRemoveNode, id, String::new()) => members,
+        }
     }
 
     /// Lets a voter finish its requests while its peers still accept its messages.

@@ -33,12 +33,10 @@ pub struct Server {
     monitors: JoinSet<()>,
     client_ports: Vec<u16>,
     ready: watch::Receiver<bool>,
-    removed: watch::Receiver<bool>,
 }
 
 impl Server {
-    /// Spawns the tasks of a member whose run loop has started. `removed` becomes true when peers report that it was
-    /// removed.
+    /// Spawns the tasks of a member whose run loop has started.
     pub(super) fn new(
         member: Arc<Member>,
         sockets: Sockets,
@@ -46,7 +44,6 @@ impl Server {
         peer_tls: Option<Arc<Tls>>,
         stop: watch::Sender<bool>,
         ended: oneshot::Receiver<ExitReason>,
-        removed: watch::Receiver<bool>,
     ) -> Server {
         let stop_peers = watch::Sender::new(false);
         let mut peer_tasks = JoinSet::new();
@@ -85,7 +82,6 @@ impl Server {
             monitors,
             client_ports,
             ready,
-            removed,
         }
     }
 
@@ -106,9 +102,10 @@ impl Server {
     /// Waits until the member cannot continue: its run loop has ended, or it was removed from the cluster. It must then
     /// be stopped.
     pub async fn ended(&mut self) -> ExitReason {
+        let mut removed = self.member.removed.clone();
         tokio::select! {
             ended = &mut self.ended => ended.unwrap_or(ExitReason::Stopped),
-            Ok(_) = self.removed.wait_for(|removed| *removed) => ExitReason::Removed,
+            Ok(_) = removed.wait_for(|removed| *removed) => ExitReason::Removed,
         }
     }
 
