@@ -125,7 +125,8 @@ pub(super) async fn upload_empty(location: &StoreLocation, key: &str, spool: &Pa
 pub(super) async fn revision_at(
     location: &StoreLocation,
     key: &str,
-    (timeline, segment): (TimelineId, &Segment),
+    timeline: TimelineId,
+    segment: &Segment,
     time: Timestamp,
 ) -> Result<i64, Error> {
     let mut found = RevisionAt {

@@ -77,7 +77,7 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
         );
         if let (Some(Target::Time(time)), false) = (question.request.target(), draft.unread.is_empty()) {
             for (key, timeline, segment) in draft.unread {
-                match revision_at(location, &key, (timeline, &segment), time).await {
+                match revision_at(location, &key, timeline, &segment, time).await {
                     Ok(revision) => drop(lookups.insert(key, revision)),
                     // A merge may have replaced it since the listing.
                     Err(error) => {

@@ -109,7 +109,7 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
     let listed = Listed {
         lineages: lineages
             .into_iter()
-            .map(|(nodes, label)| list(&store, &inventory, (&nodes, label), &mut branches))
+            .map(|(nodes, label)| list(&store, &inventory, &nodes, label, &mut branches))
             .collect(),
         unreadable: contents
             .unreadable
@@ -175,7 +175,8 @@ fn list_branches(contents: &Contents) -> BTreeMap<ClusterId, ListedBranch> {
 fn list(
     store: &KnownStore,
     whole: &Inventory,
-    (nodes, lineage): (&[&Node<'_>], String),
+    nodes: &[&Node<'_>],
+    lineage: String,
     described: &mut BTreeMap<ClusterId, ListedBranch>,
 ) -> ListedLineage {
     let inventory = Inventory {

@@ -14,8 +14,10 @@ use crate::view::ClusterView;
 use alloc::borrow::Cow;
 use core::time::Duration;
 
-/// A survey that is blocked, or that runs, for this long counts as failed. A restore job would not fare better.
-const LIMITS: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(600));
+/// A survey that is blocked for this long counts as failed. A restore job would not fare better.
+const BLOCKED_MAX: Duration = Duration::from_secs(120);
+/// The same for a survey that runs.
+const RUNNING_MAX: Duration = Duration::from_secs(600);
 /// After an upgrade of the operator, each cluster starts its first survey in a window of this length, so that not all start at once.
 const FIRST_WINDOW: Duration = Duration::from_secs(120);
 /// The warning of a restore is part of the assessment for this long. It stays in `status.restored`.
@@ -107,7 +109,7 @@ pub(crate) fn unrecorded(view: &ClusterView<'_>, journal: &Journal) -> Option<Ve
                 }),
                 true,
             )) => Some(cause.as_str()),
-            _ => inquiry.obstacle(view, journal, store, (Duration::ZERO, LIMITS.1)),
+            _ => inquiry.obstacle(view, journal, store, Duration::ZERO, RUNNING_MAX),
         };
         Unrecorded {
             store: store.name.clone(),
@@ -164,7 +166,7 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
         .filter(|store| !store.policies.is_empty())
     {
         let (outcome, is_current) = match (
-            inquiry.obstacle(view, journal, store, LIMITS),
+            inquiry.obstacle(view, journal, store, BLOCKED_MAX, RUNNING_MAX),
             inquiry.finding(view, journal, store),
         ) {
             (Some(why), _) => (Cow::Owned(Outcome::Failed(why.to_owned())), false),

@@ -295,7 +295,8 @@ impl Inquiry {
         view: &ClusterView<'v>,
         journal: &Journal,
         store: &KnownStore,
-        (grace, patience): (Duration, Duration),
+        grace: Duration,
+        patience: Duration,
     ) -> Option<&'v str> {
         let survey = self.survey(journal, store).filter(|survey| survey.is_running)?;
         let waited = view.now.since(survey.started.max(survey.recovered.unwrap_or_default()));
@@ -315,7 +316,7 @@ impl Inquiry {
             Some((outcome @ Outcome::Failed(_), false)) if is_unedited => outcome.reading(),
             Some((_, false)) | None => {
                 let patience = PATIENCE.min(view.spec.repair.after);
-                let obstacle = self.obstacle(view, journal, store, (Duration::ZERO, patience));
+                let obstacle = self.obstacle(view, journal, store, Duration::ZERO, patience);
                 obstacle.map_or(Reading::Pending, Reading::Failed)
             }
         }
@@ -377,10 +378,7 @@ impl Inquiry {
         let is_stale = self
             .finding(view, journal, store)
             .is_some_and(|(_, is_current)| !is_current);
-        is_stale
-            && self
-                .obstacle(view, journal, store, (Duration::ZERO, PATIENCE))
-                .is_none()
+        is_stale && self.obstacle(view, journal, store, Duration::ZERO, PATIENCE).is_none()
     }
 }
 

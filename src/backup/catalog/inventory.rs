@@ -91,10 +91,14 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
             Request::State(target) => add_exact(
                 &mut draft,
                 branch,
-                (&objects, &objects.bases),
-                (*target, question),
-                lookups,
-                now,
+                &objects,
+                &objects.bases,
+                Wanted {
+                    target: *target,
+                    question,
+                    lookups,
+                    now,
+                },
             ),
             Request::Backup { backup, replay } => {
                 let named = contents.bases(|manifest| {
@@ -109,10 +113,14 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
                     Some(target) => add_exact(
                         &mut draft,
                         branch,
-                        (&objects, &named),
-                        (*target, question),
-                        lookups,
-                        now,
+                        &objects,
+                        &named,
+                        Wanted {
+                            target: *target,
+                            question,
+                            lookups,
+                            now,
+                        },
                     ),
                 }
             }
@@ -129,14 +137,22 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
     draft
 }
 
-fn add_exact(
-    draft: &mut Draft,
-    branch: &mut Branch,
-    (objects, bases): (&BranchObjects<'_>, &[Base]),
-    (target, question): (Target, &Question),
-    lookups: &Lookups,
+/// The revision or time that a survey asks for, with what is known to find it.
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    target: Target,
+    question: &'a Question,
+    lookups: &'a Lookups,
     now: Timestamp,
-) {
+}
+
+fn add_exact(draft: &mut Draft, branch: &mut Branch, objects: &BranchObjects<'_>, bases: &[Base], wanted: Wanted<'_>) {
+    let Wanted {
+        target,
+        question,
+        lookups,
+        now,
+    } = wanted;
     match objects.exact(bases, target, lookups, now) {
         Exact::Route(route) => branch.routes.push(*route),
         Exact::Unread(key, timeline, segment) => draft.unread.push((key, timeline, segment)),

@@ -77,8 +77,15 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
     let observed_at = operator.observed_at(&known);
     let stale = backend.why_stale(&known);
     table::print(&explained, output, |colors| {
-        let age = (observed_at, stale.as_deref());
-        let text = text(&explained, &known.status, age, approve.as_deref(), output, colors);
+        let text = text(
+            &explained,
+            &known.status,
+            observed_at,
+            stale.as_deref(),
+            approve.as_deref(),
+            output,
+            colors,
+        );
         let now = SystemEnvironment.timestamp();
         if operator.is_stopped(now) {
             format!("{}\n{text}", operator.describe(now))
@@ -152,7 +159,8 @@ fn is_abnormal(condition: &Condition) -> bool {
 fn text(
     explained: &Explanation,
     status: &EtcdClusterStatus,
-    (observed_at, stale): (Option<Timestamp>, Option<&str>),
+    observed_at: Option<Timestamp>,
+    stale: Option<&str>,
     approve: Option<&str>,
     output: Format,
     colors: bool,

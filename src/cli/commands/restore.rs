@@ -179,7 +179,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         bail!("--at {target}: the cluster has only reached revision {current}");
     }
     let excluded = [chosen.skipped.clone(), vec![chosen.plan.route.snapshot.backup.clone()]].concat();
-    let mut plan = plan(&known, (chosen, options.at), current, lineage, alternatives(&excluded))?;
+    let mut plan = plan(&known, chosen, options.at, current, lineage, alternatives(&excluded))?;
     if options.in_place {
         return in_place::run(&*backend, &known, options, &plan, output).await;
     }
@@ -256,7 +256,8 @@ async fn current_revision(backend: &dyn Backend, known: &KnownCluster) -> Option
 /// `at` is the target as the user has given it.
 fn plan(
     known: &KnownCluster,
-    (chosen, at): (Chosen, Option<When>),
+    chosen: Chosen,
+    at: Option<When>,
     current: Option<i64>,
     lineage: Lineage,
     alternatives: Vec<String>,

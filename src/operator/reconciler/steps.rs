@@ -101,7 +101,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
                     "its data belongs to cluster {found}, not {expected}"
                 )));
             }
-            recover_quorum(runtime, &survivor.name, volume, (*cluster_id, *above_revision), hash).await
+            recover_quorum(runtime, &survivor.name, volume, *cluster_id, *above_revision, hash).await
         }
         Step::PointService { name, to_new_members } => runtime.route_clients(name, *to_new_members).await,
         Step::ExpandVolume { member, bytes } => {
@@ -334,7 +334,8 @@ async fn recover_quorum<R: MemberRuntime>(
     runtime: &mut R,
     survivor: &str,
     volume: MemberVolume,
-    (cluster_id, above_revision): (Option<ClusterId>, i64),
+    cluster_id: Option<ClusterId>,
+    above_revision: i64,
     hash: &str,
 ) -> Result<(), Error> {
     let mut state = volume.state;

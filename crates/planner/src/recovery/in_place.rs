@@ -125,7 +125,8 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
         view,
         hash,
         from,
-        (plan, loss),
+        plan,
+        loss,
         Some("it discards newer writes".to_owned()),
     );
     proposal.decision.request = Some(request.0.clone());

@@ -99,7 +99,8 @@ impl Proposal {
         view: &ClusterView<'_>,
         hash: String,
         from: RecoverySource,
-        (plan, loss_bound): (String, String),
+        plan: String,
+        loss_bound: String,
         approval_reason: Option<String>,
     ) -> Proposal {
         let decision = RecoveryDecision {
@@ -202,7 +203,8 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
         view,
         hash,
         from,
-        (plan, loss_bound),
+        plan,
+        loss_bound,
         approval_reason.or(addition.objection),
     ))
 }

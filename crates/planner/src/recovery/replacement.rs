@@ -85,7 +85,7 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
                 },
             ),
         ) if salvaged.is_none() || *preference != RecoveryPreference::Salvage => {
-            from_backup(view, journal, loss, (resolution, plan), salvaged)
+            from_backup(view, journal, loss, resolution, plan, salvaged)
         }
         (Some(salvaged), _) => {
             let remarks = match &best {
@@ -96,7 +96,7 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
                     .map(|unread| format!("; {unread}"))
                     .collect(),
             };
-            from_salvage(view, journal, loss, salvaged, (stored.ok(), &remarks))
+            from_salvage(view, journal, loss, salvaged, stored.ok(), &remarks)
         }
         (None, _) => Err(without_data(view, loss, best.err().flatten(), unusable)),
     };
@@ -183,7 +183,8 @@ fn from_salvage(
         salvage,
         content,
     }: Salvaged<'_>,
-    (stored, remarks): (Option<Resolution>, &str),
+    stored: Option<Resolution>,
+    remarks: &str,
 ) -> Result<Proposal, Reason> {
     let hash = hash(view, loss, &format!("salvage {} {}", member.name, content.encode()));
     let data = RestoreData::Salvage {
@@ -207,7 +208,8 @@ fn from_salvage(
         view,
         hash,
         from,
-        (plan, salvage_loss(journal, salvage, content)),
+        plan,
+        salvage_loss(journal, salvage, content),
         why,
     ))
 }
@@ -216,7 +218,8 @@ fn from_backup(
     view: &ClusterView<'_>,
     journal: &Journal,
     loss: &QuorumLoss<'_>,
-    (resolution, restore): (&Resolution, &RestorePlan),
+    resolution: &Resolution,
+    restore: &RestorePlan,
     salvaged: Option<Salvaged<'_>>,
 ) -> Result<Proposal, Reason> {
     let request = stores::request(view);
@@ -257,7 +260,7 @@ fn from_backup(
         .map(str::to_owned)
         .or_else(|| stores::objection(view, journal, resolution));
     let loss_bound = stores::loss_bound(view, journal, restore, &resolution.caveats);
-    Ok(Proposal::new(view, hash, from, (plan, loss_bound), approval_reason))
+    Ok(Proposal::new(view, hash, from, plan, loss_bound, approval_reason))
 }
 
 fn salvage_loss(journal: &Journal, salvage: &Salvage, content: &Fingerprint) -> String {

@@ -110,7 +110,7 @@ pub(super) async fn run(
     );
     let request = request.trim_end();
     annotate(backend, known, RESTORE_ANNOTATION, request).await?;
-    let offer = match confirm(backend, known, options, (plan, request)).await {
+    let offer = match confirm(backend, known, options, plan, request).await {
         Ok(confirmed) => confirmed,
         Err(error) => {
             annotate(backend, known, RESTORE_ANNOTATION, "").await?;
@@ -224,7 +224,8 @@ async fn confirm(
     backend: &dyn Backend,
     known: &KnownCluster,
     options: &Options,
-    (plan, request): (&Plan, &str),
+    plan: &Plan,
+    request: &str,
 ) -> anyhow::Result<RecoveryStatus> {
     let earlier = known.status.recovery.as_ref().map(|recovery| recovery.hash.clone());
     let offer = |now: &KnownCluster| {

@@ -73,7 +73,7 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     let (next_report, event) = if is_deleting {
         (None, None)
     } else {
-        recorder::reconcile(runtime, object, (&policy, &runs), &mut status).await?
+        recorder::reconcile(runtime, object, &policy, &runs, &mut status).await?
     };
     // A recorder asks for a snapshot itself.
     let catch_up = || {

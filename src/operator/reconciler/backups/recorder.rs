@@ -41,7 +41,8 @@ enum Response {
 pub(super) async fn reconcile<R: BackupRuntime>(
     runtime: &R,
     object: &EtcdBackup,
-    (policy, runs): (&Policy, &[Run]),
+    policy: &Policy,
+    runs: &[Run],
     status: &mut EtcdBackupStatus,
 ) -> Result<(Option<Duration>, Option<Event>), Error> {
     let (before, now) = (object.condition(ConditionType::Archiving), runtime.now());

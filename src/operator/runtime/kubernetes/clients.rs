@@ -215,7 +215,7 @@ impl KubernetesRuntime {
                 .await?;
         }
         self.passwords.note_published(client);
-        self.report_copies(client, (&namespace, &name), copies).await;
+        self.report_copies(client, &namespace, &name, copies).await;
         match certificate {
             Some(certificate) => self.clients.certificates.insert(client.name.clone(), certificate),
             None => self.clients.certificates.remove(&client.name),
@@ -224,7 +224,7 @@ impl KubernetesRuntime {
     }
 
     /// Reports outdated copies once, and at an interval when they are about to expire.
-    async fn report_copies(&mut self, client: &Client, (namespace, name): (&str, &str), copies: Option<&Copies>) {
+    async fn report_copies(&mut self, client: &Client, namespace: &str, name: &str, copies: Option<&Copies>) {
         let Some(copies) = copies.filter(|copies| copies.outdated) else {
             self.clients.warned.remove(&client.name);
             return;
