@@ -115,7 +115,8 @@ pub struct BootstrapDecision {
 pub struct BootstrapRestore {
     pub data: RestoreData,
     /// Hash of the settings that it rests on.
-    pub basis: String,
+    #[serde(rename = "basis")]
+    pub input_hash: String,
 }
 
 /// A member as last confirmed by a quorum.
@@ -172,7 +173,7 @@ pub struct RecoveryDecision {
     pub plan: String,
     pub loss_bound: String,
     /// Hash of the settings that the decision rests on. Empty in decisions of earlier releases.
-    pub basis: String,
+    pub input_hash: String,
     /// Members that had a process but did not respond. Stopping them does not make them available.
     pub hung: Vec<String>,
     /// The request, if a running cluster is rolled back.

@@ -68,7 +68,7 @@ pub(super) fn discard_partial_recoveries(state: &ClusterState) -> Option<Cluster
 }
 
 /// Identifies the settings that the decision with this hash rests on.
-fn basis(view: &ClusterView<'_>, hash: &str) -> String {
+fn input_hash(view: &ClusterView<'_>, hash: &str) -> String {
     let recovery = &view.spec.recovery;
     let is_approved = recovery.acknowledged.iter().any(|known| known == hash);
     let modes = (recovery.automatic, recovery.from_backup_automatic);
@@ -94,8 +94,8 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     }
     // Act only on a decision that was read back.
     if let Some(mut decision) = view.state.journal.recovery.clone() {
-        if decision.basis.is_empty() {
-            decision.basis = basis(view, &decision.hash);
+        if decision.input_hash.is_empty() {
+            decision.input_hash = input_hash(view, &decision.hash);
             journal.recovery = Some(decision.clone());
         }
         return execution::resume(view, journal, &decision);

@@ -116,14 +116,15 @@ pub struct Survey {
     pub store: String,
     pub purpose: Purpose,
     /// Hash of the current question, and of the events that make earlier answers to it stale.
-    pub basis: String,
+    #[serde(rename = "basis")]
+    pub input_hash: String,
     /// The [`KnownStore::version`] for which the last survey started.
     #[serde(default)]
     pub version: String,
     /// When the last survey started.
     pub started: Timestamp,
     pub is_running: bool,
-    /// How many surveys have started with this basis since the last one that needed no retry.
+    /// How many surveys have started with this input hash since the last one that needed no retry.
     pub count: u32,
     pub last: Option<Finding>,
     /// The job of the running survey cannot start.
@@ -136,7 +137,8 @@ pub struct Survey {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Finding {
-    pub basis: String,
+    #[serde(rename = "basis")]
+    pub input_hash: String,
     #[serde(default)]
     pub version: String,
     pub at: Timestamp,
@@ -152,7 +154,7 @@ impl Survey {
     fn id(&self) -> String {
         short_hash(&format!(
             "{} {:?} {} {}",
-            self.store, self.purpose, self.basis, self.started.0
+            self.store, self.purpose, self.input_hash, self.started.0
         ))
     }
 }
@@ -257,7 +259,7 @@ impl Inquiry {
         question
     }
 
-    fn basis(&self, view: &ClusterView<'_>, store: &KnownStore) -> String {
+    fn input_hash(&self, view: &ClusterView<'_>, store: &KnownStore) -> String {
         let mut question = self.question(view, store);
         question.known_keys.clear();
         let news = match (self.purpose, &self.subject) {
@@ -286,7 +288,7 @@ impl Inquiry {
         store: &KnownStore,
     ) -> Option<(&'j Outcome, bool)> {
         let last = self.survey(journal, store)?.last.as_ref()?;
-        Some((&last.outcome, last.basis == self.basis(view, store)))
+        Some((&last.outcome, last.input_hash == self.input_hash(view, store)))
     }
 
     /// Why the running survey of a store has no result, once that has lasted for `patience`. A blocked job is reported after `grace`.
@@ -406,14 +408,14 @@ pub(crate) fn collect(view: &ClusterView<'_>, journal: &mut Journal) {
             if is_waiting
                 && !outcome.is_complete()
                 && let Some(last) = &mut survey.last
-                && last.basis == survey.basis
+                && last.input_hash == survey.input_hash
                 && last.outcome.is_complete()
             {
                 last.at = view.now;
                 continue;
             }
             survey.last = Some(Finding {
-                basis: survey.basis.clone(),
+                input_hash: survey.input_hash.clone(),
                 version: survey.version.clone(),
                 at: view.now,
                 outcome: outcome.clone(),
@@ -451,12 +453,12 @@ pub(crate) fn advance(
             }));
             continue;
         }
-        let basis = inquiry.basis(view, store);
+        let input_hash = inquiry.input_hash(view, store);
         let recovered = known.as_ref().and_then(|known| known.recovered);
         let start = |count, last| Survey {
             store: store.id.clone(),
             purpose: inquiry.purpose,
-            basis: basis.clone(),
+            input_hash: input_hash.clone(),
             version: store.version.clone(),
             started: view.now,
             is_running: true,
@@ -467,12 +469,12 @@ pub(crate) fn advance(
         };
         let survey = match known {
             None => start(1, None),
-            Some(known) if known.is_running && known.basis == basis => known,
+            Some(known) if known.is_running && known.input_hash == input_hash => known,
             Some(known) => {
                 let answered = known
                     .last
                     .as_ref()
-                    .filter(|last| last.basis == basis)
+                    .filter(|last| last.input_hash == input_hash)
                     .map(|last| last.at);
                 let (pause, count) = match schedule {
                     Schedule::Retry => (

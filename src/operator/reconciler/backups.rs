@@ -79,7 +79,7 @@ pub struct Attempt {
     /// From 1.
     pub number: i32,
     /// The version of the encryption Secret and the last request for a check. A change calls for another check.
-    pub basis: String,
+    pub input_hash: String,
 }
 
 /// A pod or task that carries out an attempt. A backup has at most one, and a policy a recorder and a probe.

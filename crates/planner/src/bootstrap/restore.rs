@@ -54,7 +54,7 @@ fn question(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) -
 }
 
 /// Identifies the settings that a result rests on.
-fn basis(view: &ClusterView<'_>, source: &RestoreSource) -> String {
+fn input_hash(view: &ClusterView<'_>, source: &RestoreSource) -> String {
     let origins = view.state.stores.known.iter().filter(|store| store.is_origin);
     let origins: Vec<&str> = origins.map(|store| store.id.as_str()).collect();
     short_hash(&format!("{source:?} {origins:?}"))
@@ -66,7 +66,7 @@ fn recorded<'j>(view: &ClusterView<'_>, journal: &'j Journal, source: &RestoreSo
     let restore = decision
         .restore
         .as_ref()
-        .filter(|restore| restore.basis == basis(view, source))?;
+        .filter(|restore| restore.input_hash == input_hash(view, source))?;
     Some(&restore.data)
 }
 
@@ -105,7 +105,7 @@ pub(super) fn data(
     if let Some(decision) = &mut journal.bootstrap {
         decision.restore = Some(BootstrapRestore {
             data: data.clone(),
-            basis: basis(view, source),
+            input_hash: input_hash(view, source),
         });
     }
     Ok(data)
@@ -233,6 +233,6 @@ pub fn assume(view: &ClusterView<'_>, journal: &mut Journal) {
     };
     decision.restore.get_or_insert(BootstrapRestore {
         data: RestoreData::Backup(Box::new(plan)),
-        basis: basis(view, source),
+        input_hash: input_hash(view, source),
     });
 }

@@ -1,7 +1,7 @@
 //! Carries out a recovery that was decided and read back.
 
 use super::proposal::completeness;
-use super::{QuorumLoss, REQUEUE, archived, basis, stores, wait_for_members, withdraw};
+use super::{QuorumLoss, REQUEUE, archived, input_hash, stores, wait_for_members, withdraw};
 use crate::journal::Replacement;
 use crate::journal::{Journal, RecoveryDecision, RecoverySource, StoreCheck};
 use crate::prelude::*;
@@ -75,7 +75,9 @@ fn resume_with_survivor(
     let unchanged = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
     // A survivor that cannot be recovered has been copied, and must not keep the user from choosing a backup.
     let keeps_failing = journal.failures.iter().any(|failure| failure.count >= 3);
-    if decision.basis != basis(view, &decision.hash) && (keeps_failing || !view.state.members.iter().any(changed)) {
+    if decision.input_hash != input_hash(view, &decision.hash)
+        && (keeps_failing || !view.state.members.iter().any(changed))
+    {
         return Some(withdraw(journal, decision, SPEC_CHANGED));
     }
     if survivors.is_empty() || unchanged >= view.quorum() {
@@ -196,7 +198,7 @@ fn resume_replacement(
     let may_serve = |m: &Member| {
         m.volume.recovering.is_none() || matches!(m.process, Process::Running { .. } | Process::Unknown { .. })
     };
-    if decision.basis != basis(view, &decision.hash) && !restored.is_some_and(may_serve) {
+    if decision.input_hash != input_hash(view, &decision.hash) && !restored.is_some_and(may_serve) {
         return withdraw(journal, decision, SPEC_CHANGED);
     }
     let request = if decision.request.is_some() {

@@ -1,6 +1,6 @@
 //! Proposes a recovery plan with its evidence and potential data loss.
 
-use super::{QuorumLoss, archived, basis, lost_for, replacement, stuck};
+use super::{QuorumLoss, archived, input_hash, lost_for, replacement, stuck};
 use crate::Next;
 use crate::journal::{Journal, LastLeader, RecoveryDecision, RecoverySource, StoreCheck};
 use crate::prelude::*;
@@ -40,7 +40,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
         mut decision,
         approval_reason,
     } = proposal;
-    decision.basis = basis(view, &decision.hash);
+    decision.input_hash = input_hash(view, &decision.hash);
     let occasion = match decision.request {
         Some(_) => Occasion::Rollback,
         None => Occasion::QuorumLoss,
@@ -109,7 +109,7 @@ impl Proposal {
             at: view.now,
             plan,
             loss_bound,
-            basis: String::new(),
+            input_hash: String::new(),
             hung: Vec::new(),
             dropped_entries: None,
             doubtful_tail: None,

@@ -13,7 +13,7 @@ pub fn job(pod: &Pod, purpose: Purpose, progress: Progress, is_outdated: impl Fn
     let attempt = Attempt {
         purpose,
         number: number.unwrap_or(0),
-        basis: pod.annotations().get(BASIS).cloned().unwrap_or_default(),
+        input_hash: pod.annotations().get(BASIS).cloned().unwrap_or_default(),
     };
     let failed = |why: &str| JobState::Ended(Box::new(Outcome::failure(why, true)));
     let exited = |code: i32, message: &str| match Outcome::parse(message) {

@@ -75,8 +75,8 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
     job.arguments = arguments(object, attempt.purpose, origin);
     let annotations = job.metadata.annotations.get_or_insert_default();
     annotations.insert(ATTEMPT.into(), attempt.number.to_string());
-    if !attempt.basis.is_empty() {
-        annotations.insert(BASIS.into(), attempt.basis.clone());
+    if !attempt.input_hash.is_empty() {
+        annotations.insert(BASIS.into(), attempt.input_hash.clone());
     }
     if let Some(secret) = &origin.tls_secret {
         let mount = VolumeMount {
@@ -228,7 +228,7 @@ mod tests {
             &Attempt {
                 purpose: Purpose::Take,
                 number: 2,
-                basis: String::new(),
+                input_hash: String::new(),
             },
             &origin,
         )
@@ -272,7 +272,7 @@ mod tests {
         let attempt = Attempt {
             purpose,
             number: 1,
-            basis: String::new(),
+            input_hash: String::new(),
         };
         let job = for_attempt(
             &object,

@@ -15,7 +15,7 @@ impl KubernetesBackups<'_> {
         let attempt = Attempt {
             purpose: Purpose::Take,
             number: 1,
-            basis: String::new(),
+            input_hash: String::new(),
         };
         // Members that are down may be back by the next tick.
         let origin = self.origin(backup).unwrap_or_else(|_| Origin {

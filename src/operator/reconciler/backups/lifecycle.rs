@@ -32,7 +32,7 @@ const BACKOFF: Backoff = Backoff {
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// ... and this often while its store cannot be read.
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_secs(900);
-/// The entry of `status.artifact.store` with the [`Attempt::basis`] of the last check.
+/// The entry of `status.artifact.store` with the [`Attempt::input_hash`] of the last check.
 const CHECKED_FOR: &str = "checkedFor";
 /// The entry of `status.artifact.store` with the end of an Object Lock.
 const LOCKED_UNTIL: &str = "lockedUntil";
@@ -57,8 +57,8 @@ pub enum Next {
 }
 
 pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Timestamp) -> Next {
-    let basis = format!("{key_version}{}", request_suffix(object.annotation(CHECK)));
-    let until_check = next_check(object, &basis).map(|at| at.since(now));
+    let input_hash = format!("{key_version}{}", request_suffix(object.annotation(CHECK)));
+    let until_check = next_check(object, &input_hash).map(|at| at.since(now));
     let status = object.status.clone().unwrap_or_default();
     let is_deleted = object.metadata.deletion_timestamp.is_some();
     let deletes = object.spec.deletion_policy == DeletionPolicy::Delete;
@@ -75,13 +75,13 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
     let attempt = purpose.map(|purpose| Attempt {
         purpose,
         number: status.failures + 1,
-        basis,
+        input_hash,
     });
     if let Some(job) = job {
-        // Only a check is outdated by another basis.
+        // Only a check is outdated by another input hash.
         let is_current = |attempt: &Attempt| {
             (attempt.purpose, attempt.number) == (job.attempt.purpose, job.attempt.number)
-                && (attempt.purpose != Purpose::Check || attempt.basis == job.attempt.basis)
+                && (attempt.purpose != Purpose::Check || attempt.input_hash == job.attempt.input_hash)
         };
         return if attempt.as_ref().is_some_and(is_current) {
             follow(object, job)
@@ -122,14 +122,14 @@ fn request_suffix(request: Option<&str>) -> String {
 
 /// Whether the check that this value of the annotation requests has been made.
 pub fn is_checked(object: &EtcdBackup, request: &str) -> bool {
-    let basis = object.artifact().and_then(|artifact| artifact.store.get(CHECKED_FOR));
-    basis.is_some_and(|basis| basis.ends_with(&request_suffix(Some(request))))
+    let input_hash = object.artifact().and_then(|artifact| artifact.store.get(CHECKED_FOR));
+    input_hash.is_some_and(|input_hash| input_hash.ends_with(&request_suffix(Some(request))))
 }
 
 /// When the stored backup is to be checked. `None` if there is none.
-fn next_check(object: &EtcdBackup, basis: &str) -> Option<Timestamp> {
+fn next_check(object: &EtcdBackup, input_hash: &str) -> Option<Timestamp> {
     let (status, entries) = (object.status.as_ref()?, &object.artifact()?.store);
-    if entries.get(CHECKED_FOR).map_or("", String::as_str) != basis {
+    if entries.get(CHECKED_FOR).map_or("", String::as_str) != input_hash {
         return Some(Timestamp::default());
     }
     let last = entries
@@ -250,7 +250,9 @@ pub fn record(
     let note_check = |status: &mut EtcdBackupStatus| {
         if let Some(artifact) = &mut status.artifact {
             artifact.store.insert(CHECKED_AT.to_owned(), rfc3339(now));
-            artifact.store.insert(CHECKED_FOR.to_owned(), attempt.basis.clone());
+            artifact
+                .store
+                .insert(CHECKED_FOR.to_owned(), attempt.input_hash.clone());
         }
     };
     if attempt.purpose == Purpose::Check {
@@ -406,7 +408,7 @@ mod tests {
         Attempt {
             purpose,
             number,
-            basis: String::new(),
+            input_hash: String::new(),
         }
     }
 

@@ -42,7 +42,7 @@ pub(super) async fn reconcile(
     let attempt = Attempt {
         purpose: Purpose::Probe,
         number: 1,
-        basis: short_hash(&format!("{settings} {last}")),
+        input_hash: short_hash(&format!("{settings} {last}")),
     };
     let mut set_unknown = |reason: ConditionReason, why: &str| {
         set_condition(

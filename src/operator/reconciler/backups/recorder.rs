@@ -167,9 +167,9 @@ fn new_gap(before: Option<&ArchiveStatus>, now: &ArchiveStatus) -> Option<Event>
     Some(Event::warning(EventReason::ArchiveGap, message))
 }
 
-/// The part of a recorder's basis that determines whether it reaches its store.
-fn access(basis: &str) -> Option<&str> {
-    basis.split_once('-').map(|(access, _)| access)
+/// The part of a recorder's input hash that determines whether it reaches its store.
+fn access(input_hash: &str) -> Option<&str> {
+    input_hash.split_once('-').map(|(access, _)| access)
 }
 
 /// Starts or replaces the recorder if necessary. Returns its report, or why there is none.
@@ -183,7 +183,7 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
         object.annotation(CHECK),
         runtime.recorder_settings(object),
     );
-    let basis = format!("{}-{}", short_hash(&store), short_hash(&settings));
+    let input_hash = format!("{}-{}", short_hash(&store), short_hash(&settings));
     let job = runtime.job(object).await?;
     if let Some(claimant) = runtime.volume_claimant(object) {
         if let Some(job) = job {
@@ -200,14 +200,14 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
         let attempt = Attempt {
             purpose: Purpose::Record,
             number: 1,
-            basis,
+            input_hash,
         };
         return Ok(match runtime.start_job(object, &attempt).await? {
             Admission::Accepted => Response::Missing("the recorder is starting".to_owned()),
             Admission::Rejected(why) => Response::Blocked(why),
         });
     };
-    let is_current = !job.terminating && job.attempt.basis == basis;
+    let is_current = !job.terminating && job.attempt.input_hash == input_hash;
     let why = match &job.state {
         JobState::Ended(outcome) => format!(
             "the recorder has exited: {}",
@@ -215,12 +215,12 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
         ),
         JobState::Running | JobState::Verifying if !job.terminating => {
             let report = runtime.report(object, known(runtime, object, runs)).await;
-            if job.attempt.basis == basis {
+            if job.attempt.input_hash == input_hash {
                 return Ok(report
                     .map(Box::new)
                     .map_or_else(|why| Response::Missing(why.to_string()), Response::Report));
             }
-            let can_wait = !R::KEEPS_BACKLOG && access(&job.attempt.basis) == access(&basis);
+            let can_wait = !R::KEEPS_BACKLOG && access(&job.attempt.input_hash) == access(&input_hash);
             let had_backlog = object
                 .condition(ConditionType::Archiving)
                 .is_some_and(|last| last.reason == ConditionReason::StoreUnreachable);
