@@ -84,7 +84,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
             let mut volume = stopped_volume(runtime, member).await?;
             let at = runtime.observer().now();
             runtime.copy_data(&member.name).await?;
-            volume.state.copied = Some(at.0);
+            volume.state.copied = Some(at);
             runtime.save_volume(&member.name, volume.state).await
         }
         Step::RecoverQuorum {
@@ -244,7 +244,7 @@ async fn stop_member<R: MemberRuntime>(runtime: &mut R, member: &MemberRef) -> R
     let MemberVolume { mut state, .. } = volume(runtime, member)?;
     let desired = runtime.observer().desired();
     if desired.deleting.is_some() || desired.replicas == 0 {
-        state.stopped = Some(runtime.observer().now().0);
+        state.stopped = Some(runtime.observer().now());
         // The volume may be gone already, which must not delay the deletion.
         if let Err(error) = runtime.save_volume(&member.name, state).await {
             tracing::warn!(member = member.name, %error, "cannot record when the member was stopped");

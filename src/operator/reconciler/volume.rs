@@ -35,9 +35,9 @@ pub struct VolumeState {
     /// A process that resumed from its data found none.
     #[serde(default, skip_serializing_if = "is_false")]
     pub lost: bool,
-    /// When the current data was copied, in milliseconds since the epoch.
+    /// When the current data was copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub copied: Option<u64>,
+    pub copied: Option<Timestamp>,
     /// The end of the current write-ahead log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<LogRecord>,
@@ -53,12 +53,12 @@ pub struct VolumeState {
     /// What can be read from its refused data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salvage: Option<SalvageRecord>,
-    /// When it was taken out of use, in milliseconds since the epoch.
+    /// When it was taken out of use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub retired: Option<u64>,
-    /// When its member was stopped together with all others, in milliseconds since the epoch. The last one has the newest data.
+    pub retired: Option<Timestamp>,
+    /// When its member was stopped together with all others. The last one has the newest data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stopped: Option<u64>,
+    pub stopped: Option<Timestamp>,
     /// Set if its data was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provenance: Option<Provenance>,
@@ -300,7 +300,7 @@ mod tests {
         assert_eq!(state.refused, Some(Refusal::Corrupt("crc mismatch".into())));
         assert_eq!(
             (state.copied, state.retired),
-            (Some(1_764_522_000_000), Some(1_764_523_000_000))
+            (Some(Timestamp(1_764_522_000_000)), Some(Timestamp(1_764_523_000_000)))
         );
         let written = serde_json::to_string(&state).unwrap();
         assert_eq!(serde_json::from_str::<VolumeState>(&written).unwrap(), state);
@@ -310,7 +310,7 @@ mod tests {
     fn changed_content_clears_recorded_facts() {
         let mut state = VolumeState::new(OriginRecord::Joiner);
         state.refused = Some(Refusal::Corrupt("crc".into()));
-        state.copied = Some(1);
+        state.copied = Some(Timestamp(1));
         state.member_id = Some("a".into());
         state.invalidate_content();
         assert_eq!((state.refused.as_ref(), state.copied), (None, None));

@@ -8,7 +8,6 @@
 
 use super::execution::take;
 use super::{stores, withdraw};
-use crate::Next;
 use crate::journal::{DoubtfulTail, Journal, RecoveryDecision, RecoverySource, StoreCheck};
 use crate::prelude::*;
 use crate::reason::Reason;
@@ -19,6 +18,7 @@ use crate::state::{ListedMember, Member};
 use crate::step::{RestoreData, Step};
 use crate::survey::{self, Answer};
 use crate::view::ClusterView;
+use crate::{ClusterId, Next};
 
 /// What the stores mean for a recovery from a survivor.
 #[derive(Default)]
@@ -164,7 +164,7 @@ pub(super) fn addition(
 pub(super) fn recovered_revision(view: &ClusterView<'_>, recovered: &Member) -> Option<i64> {
     let parent = recovered.volume.provenance.as_ref()?;
     let id = view.state.journal.cluster_id?;
-    (parent.cluster_id == Some(id.to_string())).then_some(parent.revision)
+    (parent.cluster_id.as_deref().and_then(ClusterId::parse) == Some(id)).then_some(parent.revision)
 }
 
 /// The hash whose approval gives up the later writes, in case they cannot be restored, for example for lack of room.

@@ -292,7 +292,7 @@ impl KubernetesRuntime {
         }
         if self.live_claim(member, &volume.uid).await?.is_some() {
             let mut state = volume.state;
-            state.retired = Some(self.observer.now().0);
+            state.retired = Some(self.observer.now());
             self.write_state(member, &volume.uid, state).await?;
         } else if let Some(record) = &mut self.observer.record {
             record.volumes.remove(member);

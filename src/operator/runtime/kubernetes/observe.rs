@@ -168,7 +168,7 @@ impl KubernetesObserver {
                     (false, true) => Data::Present,
                     (false, false) => Data::Fresh,
                 },
-                at: Timestamp(volume.state.retired?),
+                at: volume.state.retired?,
             })
         });
         let retired = retired.collect();
@@ -279,7 +279,7 @@ impl KubernetesObserver {
             health: Health::unhealthy(why, at),
             report: None,
             log: state.log.map(Into::into),
-            copied: state.copied.map(Timestamp),
+            copied: state.copied,
             salvage: state.salvage.as_ref().map(Into::into),
             last_crash: pod.and_then(pods::last_crash),
             template: pod.and_then(super::excluded_node::template_of),

@@ -25,7 +25,7 @@ fn volumes_of_others(claims: &BTreeMap<String, PersistentVolumeClaim>, cluster_u
     };
     let stopped = |claim: &PersistentVolumeClaim| state_of(claim)?.stopped;
     let mut found: Vec<_> = claims.values().filter(is_other).collect();
-    found.sort_by_cached_key(|claim| Reverse(stopped(claim).unwrap_or_else(|| pods::creation_time(*claim).0)));
+    found.sort_by_cached_key(|claim| Reverse(stopped(claim).unwrap_or_else(|| pods::creation_time(*claim))));
     // A member that the operator did not stop may have outlived the others.
     let newest_cluster = found.first().and_then(|claim| claim.annotations().get(CLUSTER_UID));
     let of_newest_cluster = || {

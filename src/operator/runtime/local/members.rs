@@ -181,7 +181,7 @@ impl LocalRuntime {
         let record = ProcessRecord {
             desired: true,
             template: template(&self.observer.desired),
-            since: now().0,
+            since: now(),
             log_from: process::length(&self.observer.layout.of(member, "log")),
             ended: None,
             ..self.observer.process_record(member)?
@@ -319,7 +319,7 @@ impl LocalRuntime {
             uid: volume.uid,
             member_id: volume.state.member_id,
             cluster_id: volume.state.cluster_id,
-            at: now().0,
+            at: now(),
         };
         self.observer.record.retired.insert(member.to_owned(), retired);
         self.observer.health.remove(member);

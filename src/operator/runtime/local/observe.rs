@@ -80,7 +80,7 @@ impl LocalObserver {
                     .map(MemberId),
                 cluster_id: retired.cluster_id.as_deref().and_then(crate::planner::ClusterId::parse),
                 data: Data::Unknown,
-                at: Timestamp(retired.at),
+                at: retired.at,
             })
             .collect();
         observed.stores = self.observe_stores()?;
@@ -106,9 +106,7 @@ impl LocalObserver {
         let found = self.find_process(name);
         let mut record = self.process_record(name)?;
         let seen = match &found {
-            Some(_) => Seen::Running {
-                since: Timestamp(record.since),
-            },
+            Some(_) => Seen::Running { since: record.since },
             None if !record.desired => Seen::Absent,
             None => self.exited(name, &mut record, at),
         };
@@ -140,7 +138,7 @@ impl LocalObserver {
             health: Health::unhealthy(why, at),
             report: None,
             log: state.log.map(Into::into),
-            copied: state.copied.map(Timestamp),
+            copied: state.copied,
             salvage: state.salvage.as_ref().map(Into::into),
             last_crash: None,
             is_resizable: false,
@@ -205,7 +203,7 @@ impl LocalObserver {
             if self.find_process(&name).is_some()
                 && let Ok(record) = self.process_record(&name)
             {
-                times.push(Timestamp(record.since));
+                times.push(record.since);
             }
         }
         times
@@ -222,13 +220,13 @@ impl LocalObserver {
             let lines = process::last_lines(&self.layout.of(name, "log"), exit_log::LINES_READ);
             let lines = exit_log::relevant(&lines);
             record.message = exit_message(&exit, lines);
-            record.ended = Some(at.0);
+            record.ended = Some(at);
             // A member that served is restarted at once; one that did not come up, with a growing back-off.
             let served = self
                 .health
                 .get(name)
                 .is_some_and(|health| health.status == HealthStatus::Healthy);
-            let settled = served || at.since(Timestamp(record.since)) >= EARLY_EXIT;
+            let settled = served || at.since(record.since) >= EARLY_EXIT;
             // It may have served between two observations.
             let came_up = settled || process::log_contains(&self.layout.of(name, "log"), record.log_from, READY);
             let more = record.restarts.saturating_add(1);
@@ -246,7 +244,7 @@ impl LocalObserver {
             }
         }
         Seen::Exited {
-            at: Timestamp(record.ended.unwrap_or(at.0)),
+            at: record.ended.unwrap_or(at),
             restarts: record.restarts,
             message: record.message.clone(),
             restarts_automatically: false,

@@ -19,6 +19,7 @@
 use super::ports::Ports;
 use crate::api::convert::Accepted;
 use crate::operator::reconciler::volume::VolumeState;
+use crate::planner::Timestamp;
 use crate::system::files;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -127,8 +128,8 @@ pub struct RetiredRecord {
     /// Cluster id in hexadecimal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// When it was retired, in milliseconds since the epoch.
-    pub at: u64,
+    /// When it was retired.
+    pub at: Timestamp,
 }
 
 /// What is known of a member's process.
@@ -140,8 +141,8 @@ pub struct ProcessRecord {
     pub desired: bool,
     /// The planner's template that it was started with.
     pub template: String,
-    /// When it was started, in milliseconds since the epoch.
-    pub since: u64,
+    /// When it was started.
+    pub since: Timestamp,
     /// The length of its log when it was started, in bytes: what follows, it wrote itself. A shorter log was set aside meanwhile.
     #[serde(default)]
     pub log_from: u64,
@@ -149,7 +150,7 @@ pub struct ProcessRecord {
     pub restarts: u32,
     /// When it was first seen to have ended by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ended: Option<u64>,
+    pub ended: Option<Timestamp>,
     /// How it ended, and its last words.
     #[serde(default)]
     pub message: String,
@@ -302,7 +303,7 @@ mod tests {
             "refused":{"kind":"foreign","what":"member 1 of cluster 2"},"refusedPrint":"abc"}"#;
         let volume: VolumeRecord = serde_json::from_str(stored).unwrap();
         assert_eq!((volume.own_disk, volume.refused_print.as_deref()), (true, Some("abc")));
-        assert_eq!(volume.state.copied, Some(1_764_522_000_001));
+        assert_eq!(volume.state.copied, Some(Timestamp(1_764_522_000_001)));
         assert_eq!(volume.state.member_id.as_deref(), Some("8e9e05c52164694d"));
         let written = serde_json::to_string(&volume).unwrap();
         assert_eq!(serde_json::from_str::<VolumeRecord>(&written).unwrap(), volume);
