@@ -85,7 +85,7 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), Failur
         }
     }
     // A merge may have replaced the segment since the listing, so only a refusal counts.
-    let is_segment = |key: &&String| key.rsplit('/').next().and_then(archive::Segment::parse).is_some();
+    let is_segment = |key: &&String| archive::Segment::from_key(key).is_some();
     if let Some(segment) = listing.contents.keys.iter().rfind(is_segment) {
         store.get(segment).await.map_err(|error| Failure::Read(error.into()))?;
     }

@@ -174,7 +174,7 @@ fn note_missing_keys(listing: &mut Listing) {
     let segments = contents
         .keys
         .iter()
-        .filter_map(|key| Some((key, Segment::parse(key.rsplit('/').next()?)?.key_id?)));
+        .filter_map(|key| Some((key, Segment::from_key(key)?.key_id?)));
     for (key, id) in snapshots
         .chain(segments)
         .filter(|(_, id)| !contents.key_ids.contains(id))

@@ -64,7 +64,7 @@ pub struct Promise {
 impl Promise {
     /// Whether its restore reads the object `key`, or that is a segment with its revision. The name of a segment dates its revisions.
     pub fn needs(&self, key: &str) -> bool {
-        let segment = key.rsplit('/').next().and_then(Segment::parse);
+        let segment = Segment::from_key(key);
         let key = key.strip_suffix(SUFFIX).unwrap_or(key);
         // A time before the snapshot is in a window only because of an older snapshot and its segments.
         matches!(self.target, Target::Time(time) if time.0 < self.restored.taken)

@@ -97,6 +97,11 @@ impl Segment {
         )
     }
 
+    /// The segment that an object holds, by the last part of its key.
+    pub fn from_key(key: &str) -> Option<Segment> {
+        Segment::parse(key.rsplit('/').next()?)
+    }
+
     pub fn parse(name: &str) -> Option<Segment> {
         let fields: Vec<&str> = name.strip_suffix(".seg")?.split('_').collect();
         let [after, last, from, to, kind, auth, compacted, bytes, key, checksum] = fields[..] else {

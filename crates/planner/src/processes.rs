@@ -95,12 +95,11 @@ pub(super) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     }
     // A process that has lost its files and does not respond cannot recover; while it runs, it only hides the loss.
     // One that keeps exiting holds room on its node, which a voter may need to restore the quorum.
-    let lacks_node = |m: &Member| matches!(m.process, Process::Pending { .. }) && m.node.name.is_empty();
     let needs_room = !view.quorate
         && view
             .voters()
             .filter_map(|listed| view.member_for(listed))
-            .any(lacks_node);
+            .any(|member| member.awaits_node_since().is_some());
     let is_in_the_way = |m: &Member| match m.process {
         Process::Running { .. } => true,
         Process::Exited { .. } => needs_room,

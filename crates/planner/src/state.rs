@@ -521,6 +521,14 @@ impl Member {
         now.since(self.health.since)
     }
 
+    /// Since when its process has waited for a node.
+    pub fn awaits_node_since(&self) -> Option<Timestamp> {
+        match self.process {
+            Process::Pending { since, .. } if self.node.name.is_empty() => Some(since),
+            _ => None,
+        }
+    }
+
     /// A process of this member may be running somewhere.
     pub fn may_run(&self) -> bool {
         match &self.process {

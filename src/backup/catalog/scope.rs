@@ -149,7 +149,7 @@ impl Contents {
 }
 
 fn unencrypted_segment(key: &str) -> Option<Segment> {
-    Segment::parse(key.rsplit('/').next()?).filter(|segment| segment.key_id.is_none())
+    Segment::from_key(key).filter(|segment| segment.key_id.is_none())
 }
 
 /// Stops using the segments of a timeline that anyone could have written.

@@ -46,11 +46,9 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &Journal, voter_set: &Vote
 
 /// Whether a new member has waited for a node for a while.
 fn lacks_node(view: &ClusterView<'_>) -> bool {
-    let mut learners = view.learners().filter_map(|listed| view.member_for(listed));
-    learners.any(|member| match &member.process {
-        Process::Pending { since, .. } => member.node.name.is_empty() && view.now.since(*since) >= SCHEDULING_MIN,
-        _ => false,
-    })
+    view.learners()
+        .filter_map(|listed| view.member_for(listed)?.awaits_node_since())
+        .any(|since| view.now.since(since) >= SCHEDULING_MIN)
 }
 
 /// Whether a member would free something of what is lacking by leaving.
