@@ -1,8 +1,12 @@
 # What needs more than `cargo test --workspace`: minutes of time, or the programs of etcd and Kubernetes, built from pinned Go modules.
 
 TOOLS ?= target/e2e-tools
-# Directory of the programs to test. The default is built first; another one must hold them, as in .ci/run.
+# Directory of the programs to test. target/release and target/explore are built first; another one must hold them, as in .ci/run.
 PROGRAMS ?= target/release
+# `test-all` gives every suite the build of the simulators, and runs tests with the build of .ci/run.
+SHARED = $(filter target/explore,$(PROGRAMS))
+STATIC = RUSTC_WRAPPER=$(abspath images/rustc-static)
+TEST = $(if $(SHARED),$(STATIC) RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings) cargo test --workspace --test integration
 E2E = QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) $(PROGRAMS)/e2e
 KUBE = QUORATE_KUBE_BIN_DIR=$(abspath $(TOOLS)/bin) $(E2E)
 PACKAGES = --workspace --exclude simulator-operator --exclude tonic-prost-build --bins
@@ -19,26 +23,29 @@ SUITES ?= ci simulate-operator simulate-accidents schema-edits chart-values plug
   e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days conformance
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
-  help site release images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-fleet simulate-upgrade mutants fuzz powercuts \
+  help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days bench bench-size large conformance
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:[^#]*## /\t/' | expand -t 24
 
 ci: ## run what every change must pass (needs root and Go)
-	.ci/run
+	$(if $(SHARED),PROGRAMS=) .ci/run
 
 test-all: ## run every suite, one after the other; takes hours (needs root, Go and Node.js; SUITES= selects)
 	e2e/tools/packages.sh mkfs.xfs:xfsprogs redis-server:redis-server g++:g++ curl:curl git:git
-	$(MAKE) -j1 --keep-going LIMIT=$(or $(LIMIT),3600) $(SUITES)
+	$(MAKE) -j1 --keep-going PROGRAMS=target/explore LIMIT=$(or $(LIMIT),3600) $(SUITES)
 
 list-suites:
 	@echo $(SUITES)
 
-release: ## build all programs into target/release
+release: $(if $(SHARED),explore) ## build all programs into target/release
 ifeq ($(PROGRAMS),target/release)
 	cargo build --release $(PACKAGES)
 endif
+
+explore: ## build all programs and simulators into target/explore: optimised, with assertions, and static
+	$(STATIC) cargo build --profile explore --workspace --bins --test life
 
 images: ## build both images, fully optimised, as localhost/quorate:dev and localhost/quorate-server:dev
 	images/build.sh target/images
@@ -63,22 +70,22 @@ kube-tools: ## build Kubernetes, CoreDNS, helm and versitygw (needs Go; KUBERNET
 simulate: ## run the server simulator (SEEDS=2000, or MINUTES=480)
 	cargo run --profile simulate -p simulator --bin simulate -- $(if $(MINUTES),--minutes $(MINUTES),--seeds $(SEEDS))
 
-simulate-operator: ## run the operator simulator: every fault in every scenario (EVERY=10 for a tenth, LIMIT=1200 seconds)
-	cargo run --profile explore -p simulator-operator -- explore $(or $(EVERY),1) $(or $(LIMIT),86400)
+simulate-operator: explore ## run the operator simulator: every fault in every scenario (EVERY=10 for a tenth, LIMIT=1200 seconds)
+	target/explore/simulate-operator explore $(or $(EVERY),1) $(or $(LIMIT),86400)
 
-simulate-accidents: ## run the operator simulator with combined accidents and little room (SEEDS=2000, SEED=)
-	cargo run --profile explore -p simulator-operator -- --accidents --from $(FIRST_SEED) --seeds $(SEEDS)
+simulate-accidents: explore ## run the operator simulator with combined accidents and little room (SEEDS=2000, SEED=)
+	target/explore/simulate-operator --accidents --from $(FIRST_SEED) --seeds $(SEEDS)
 
-simulate-fleet: ## run the operator simulator with 100 and 1,000 clusters that lose a tenth of their nodes
-	cargo run --profile explore -p simulator-operator -- fleet
+simulate-fleet: explore ## run the operator simulator with 100 and 1,000 clusters that lose a tenth of their nodes
+	target/explore/simulate-operator fleet
 
-simulate-upgrade: ## run the operator simulator with 1,000 clusters that get three bad default images and a good one
-	cargo run --profile explore -p simulator-operator -- upgrade
+simulate-upgrade: explore ## run the operator simulator with 1,000 clusters that get three bad default images and a good one
+	target/explore/simulate-operator upgrade
 
 schema-edits: ## set, change and remove every field of both CRDs on the oldest supported API server (SEED=1, VALUES=2 per field)
 	e2e/tools/build.sh $(TOOLS) kube
 	QUORATE_KUBE_BIN_DIR=$(abspath $(TOOLS)/bin) QUORATE_SEED=$(or $(SEED),1) QUORATE_VALUES=$(or $(VALUES),2) \
-	  cargo test --test integration edits_of_every_field -- --ignored --nocapture
+	  $(TEST) edits_of_every_field -- --ignored --nocapture
 
 mutants: ## measure how soon the simulators find planted bugs
 	cargo run --profile simulate -p simulator --bin simulate --features mutants --target-dir target/mutants -- mutants
@@ -108,11 +115,11 @@ e2e-local: release tools ## run the functional suites that need only local proce
 
 store-contract: ## test the contract of stores on versitygw, MinIO, SeaweedFS and two emulators (needs micromamba, Node.js and curl)
 	e2e/tools/build.sh $(TOOLS) s3 stores clouds
-	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) cargo test --test integration store_contract:: -- --include-ignored
+	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) $(TEST) store_contract:: -- --include-ignored
 
 chart-values: ## render both charts with every mistyped value
 	e2e/tools/build.sh $(TOOLS) helm
-	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) CASES=100000 cargo test --test integration chart_values:: -- --ignored
+	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) CASES=100000 $(TEST) chart_values:: -- --ignored
 
 plugin-only: ## lint the binary without the local runtime, as it is released for macOS
 	cargo clippy -p quorate --no-default-features -- -D warnings
@@ -154,8 +161,8 @@ life-kube: kube-tools test-images ## the same on a local three-node Kubernetes (
 soak: kube-tools test-images ## run three clusters under checked clients and random accidents on a local Kubernetes (needs root; MINUTES=60, SEED=)
 	$(KUBE) kube --images target/test-images --seed $(FIRST_SEED) --minutes $(or $(MINUTES),60) soak
 
-life-model: ## the same with simulated members and stores (SEEDS=2000, SEED=)
-	QUORATE_SEED=$(FIRST_SEED) QUORATE_SEEDS=$(SEEDS) cargo test --profile explore --test life -- --nocapture every_life
+life-model: explore ## the same with simulated members and stores (SEEDS=2000, SEED=)
+	QUORATE_SEED=$(FIRST_SEED) QUORATE_SEEDS=$(SEEDS) cargo test --profile explore --workspace --test life -- --nocapture every_life
 
 overload: release ## offer four times the load that three members can serve, and hold idle connections
 	$(E2E) overload
