@@ -43,7 +43,7 @@
 //! preview NAME {spec} STEP ... END     the plan for a changed spec, which must write nothing
 //! ```
 //! Claims of storage class `local` are bound to one node, those of class `none` never.
-//! N counts members from 1 in the order of their names; `all`, `minority`, `majority` and `leader` select members too.
+//! N counts members from 1 in the order of their names; `all`, `minority`, `majority`, `leader` and `pending` select members too.
 
 use crate::api::object::{Key, text, uid};
 use crate::api::resources::Kind;
@@ -128,6 +128,7 @@ fn select_pods(state: &State, selectors: &[&str]) -> Vec<(Key, Arc<Value>)> {
             "minority" => index < (count.max(1) - 1) / 2,
             "majority" => index < count / 2 + 1,
             "leader" => is_leader(pod),
+            "pending" => text(pod, "/spec/nodeName").is_empty(),
             number => number.parse() == Ok(index + 1),
         })
     };

@@ -29,7 +29,7 @@ const MUTANTS: &[(Bug, &str, &str)] = &[
     (Bug::TreatLostVolumeAsPresent, "volume-lost", ""),
     (Bug::TreatSilentMembersAsGone, "quorum-partition", ""),
     (Bug::KeepDeadPodInTheWay, "no-room", ""),
-    (Bug::CountRoutineWorkAsProgress, "volumes-deleted", ""),
+    (Bug::CountRoutineWorkAsProgress, "no-progress", ""),
     (Bug::ReportReadyWithDeletedVolumes, "volumes-deleted", ""),
     (Bug::TakeDryRunErrorAsPermission, "edit-refused", ""),
 ];
