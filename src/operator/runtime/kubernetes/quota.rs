@@ -3,15 +3,38 @@
 
 use super::resources::amount;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceQuota, ScopedResourceSelectorRequirement};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
+use std::collections::BTreeMap;
 
 /// Whether the API server has rejected an object because a quota has no room. It checks quotas last, so everything else has passed.
 pub(super) fn is_exceeded(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 403 && status.message.contains("exceeded quota"))
 }
 
-/// What keeps `new` from being created once `old` is gone. `None` if it fits.
-pub(super) fn obstacle(quota: &ResourceQuota, old: &Pod, new: &Pod) -> Option<String> {
+/// Amounts in thousandths, by the name that a quota has for their resource.
+type Amounts = BTreeMap<String, u128>;
+
+/// What a rejected pod would have used of the exceeded resources. It includes whatever admission has added, such as a new sidecar.
+pub(super) fn requested(rejection: &kube::Error) -> Amounts {
+    match rejection {
+        kube::Error::Api(status) => parse_requested(&status.message),
+        _ => Amounts::new(),
+    }
+}
+
+/// The format is that of k8s.io/apiserver/pkg/admission/plugin/resourcequota/controller.go.
+fn parse_requested(message: &str) -> Amounts {
+    let after = message.split_once(", requested: ").map_or("", |(_, after)| after);
+    let list = after.split_once(", used: ").map_or("", |(list, _)| list);
+    list.split(',')
+        .filter_map(|entry| entry.split_once('='))
+        .map(|(resource, quantity)| (resource.to_owned(), amount(&Quantity(quantity.to_owned()))))
+        .collect()
+}
+
+/// What keeps `new` from being created once `old` is gone. `None` if it fits. It needs at least what is `requested`.
+pub(super) fn obstacle(quota: &ResourceQuota, old: &Pod, new: &Pod, requested: &Amounts) -> Option<String> {
     let (old, new) = (old.spec.as_ref()?, new.spec.as_ref()?);
     if !applies(quota, new) {
         return None;
@@ -20,7 +43,7 @@ pub(super) fn obstacle(quota: &ResourceQuota, old: &Pod, new: &Pod) -> Option<St
     status.hard.iter().flatten().find_map(|(resource, hard)| {
         let used = status.used.as_ref().and_then(|used| used.get(resource));
         let freed = if applies(quota, old) { usage(old, resource) } else { 0 };
-        let needed = usage(new, resource);
+        let needed = usage(new, resource).max(requested.get(resource).copied().unwrap_or(0));
         let total = used.map_or(0, amount).saturating_sub(freed) + needed;
         (needed > 0 && total > amount(hard)).then(|| {
             let (name, used) = (quota.name_any(), used.map_or("0", |used| &used.0));
@@ -106,7 +129,13 @@ mod tests {
     }
 
     fn fits(quota: &str, memory: &str) -> bool {
-        obstacle(&serde_yaml::from_str(quota).unwrap(), &pod("1Gi"), &pod(memory)).is_none()
+        obstacle(
+            &serde_yaml::from_str(quota).unwrap(),
+            &pod("1Gi"),
+            &pod(memory),
+            &Amounts::new(),
+        )
+        .is_none()
     }
 
     #[test]
@@ -114,6 +143,21 @@ mod tests {
         let full = "status: {hard: {pods: '3', requests.memory: 4Gi, services: '0'}, used: {pods: '3', requests.memory: 3840Mi, services: '2'}}";
         assert!(fits(full, "1Gi") && fits(full, "1280Mi"));
         assert!(!fits(full, "1281Mi"));
+    }
+
+    #[test]
+    fn what_admission_adds_counts() {
+        let quota = "status: {hard: {pods: '1', limits.memory: 800Mi}, used: {pods: '1', limits.memory: '0'}}";
+        let quota = serde_yaml::from_str(quota).unwrap();
+        let fits = |limit: &str| {
+            let message = format!(
+                "pods \"db\" is forbidden: exceeded quota: room, requested: limits.memory={limit},pods=1, used: limits.memory=0,pods=1, \
+                 limited: limits.memory=800Mi,pods=1"
+            );
+            obstacle(&quota, &pod("1Gi"), &pod("1Gi"), &parse_requested(&message)).is_none()
+        };
+        assert!(fits("800Mi"));
+        assert!(!fits("1Gi"));
     }
 
     #[test]

@@ -10,8 +10,6 @@ use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
 use mutant::Bug;
 
-type Amounts = std::collections::BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>;
-
 pub(super) fn keeps_running(because: impl std::fmt::Display) -> Failure {
     Failure::Other(format!(
         "it keeps running with its previous settings, because {because}"
@@ -33,7 +31,7 @@ impl KubernetesRuntime {
             Err(_) if mutant::planted(Bug::TakeDryRunErrorAsPermission) => Ok(rendered),
             // It may only lack room for both pods at once.
             Err(error) if quota::is_exceeded(&error) => {
-                let expected = self.with_limit_ranges(live, rendered.clone()).await?;
+                let expected = self.with_limit_ranges(rendered.clone()).await?;
                 self.check_quotas(live, &expected_pod(live, next, &expected), error)
                     .await?;
                 Ok(rendered)
@@ -45,20 +43,8 @@ impl KubernetesRuntime {
         }
     }
 
-    /// Adds the defaults of the namespace, if the new pod omits a request or a limit that the `live` one has.
-    async fn with_limit_ranges(
-        &self,
-        live: &Pod,
-        rendered: ResourceRequirements,
-    ) -> Result<ResourceRequirements, Failure> {
-        let current = resources::of_pod(live).unwrap_or_default();
-        let omits = |old: &Option<Amounts>, new: &Option<Amounts>| {
-            let mut names = old.iter().flat_map(Amounts::keys);
-            names.any(|name| !new.as_ref().is_some_and(|new| new.contains_key(name)))
-        };
-        if !omits(&current.limits, &rendered.limits) && !omits(&current.requests, &rendered.requests) {
-            return Ok(rendered);
-        }
+    /// Adds the defaults of the namespace. They may be newer than the pod that runs.
+    async fn with_limit_ranges(&self, rendered: ResourceRequirements) -> Result<ResourceRequirements, Failure> {
         match self.api::<LimitRange>().list(&ListParams::default()).await {
             Ok(ranges) => Ok(apply_defaults(rendered, &ranges.items)),
             Err(error) => Err(keeps_running(format!(
@@ -94,7 +80,11 @@ impl KubernetesRuntime {
                 Failure::Api(rejection)
             )));
         }
-        match quotas.iter().find_map(|one| quota::obstacle(one, live, next)) {
+        let requested = quota::requested(&rejection);
+        match quotas
+            .iter()
+            .find_map(|one| quota::obstacle(one, live, next, &requested))
+        {
             Some(obstacle) => Err(keeps_running(format!(
                 "{obstacle}: raise the quota, or lower spec.resources"
             ))),
