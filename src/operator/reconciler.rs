@@ -11,6 +11,7 @@
 //! limits     limits of clients, and their use
 //! comparison compares the data of members in the background
 //! pace       how far the next reconciliation may be postponed
+//! prerequisites  the Secrets that a member needs to start
 //! passwords  reads and generates passwords and token keys
 //! reported_quota  the quota of external members before etcd 3.6
 //! ```
@@ -33,6 +34,7 @@ mod limits;
 pub mod member_names;
 pub mod pace;
 pub mod passwords;
+mod prerequisites;
 pub mod preview;
 mod reported_quota;
 pub mod runtime;
@@ -45,9 +47,10 @@ use crate::api::status::ConditionStatus;
 use crate::api::status::ConditionType;
 use crate::etcd_client::usage::{self, Usage};
 use crate::planner::Timestamp;
+use crate::planner::journal::Shortage;
 use crate::planner::state::AlarmKind;
 use crate::planner::step::{CreateMode, RestoreData};
-use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Reason, Step, forecast, plan};
+use crate::planner::{BackgroundTask, ClusterState, Next, Reason, Step, forecast, plan};
 use pace::Pace;
 use std::sync::Arc;
 
@@ -176,11 +179,11 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
         }
         complaints.insert(format!("cannot publish the status: {error}"));
     }
-    let mut has_certificates = true;
+    let mut secrets = prerequisites::SecretFailures::default();
     for ensure in &plan.ensure {
         if let Err(error) = runtime.ensure(ensure).await {
-            has_certificates &= !matches!(ensure, Ensure::Certificates { .. } | Ensure::Login(_));
             complaints.insert(format!("cannot apply the {}: {error}", ensure.object()));
+            secrets.note_failure(ensure, &error);
         }
     }
     for due in &plan.background {
@@ -231,11 +234,14 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
             memory.blocked(runtime, Some(why)).await;
             Ok(waiting(false, REQUEUE_BLOCKED))
         }
-        // Without its certificates or its token key the process would not start. They are retried first.
-        Next::Take {
-            step: Step::StartMember { .. } | Step::RestartMember { .. },
-            ..
-        } if !has_certificates => Ok(waiting(false, REQUEUE_SETTLED)),
+        Next::Take { step, .. } if secrets.prevents(step, &observed, now) => {
+            if let Some(error) = secrets.exceeded_quota() {
+                let mut journal = plan.journal.clone();
+                journal.note_shortage(step, Shortage::SecretQuota, error, now);
+                runtime.persist(&journal).await?;
+            }
+            Ok(waiting(false, REQUEUE_SETTLED))
+        }
         Next::Take { step, reason: why } => {
             if *why == Reason::Bootstrap
                 && matches!(step, Step::Record { .. })

@@ -335,6 +335,7 @@ pub enum Shortage {
     Nodes,
     PodQuota,
     VolumeQuota,
+    SecretQuota,
 }
 
 /// The last progress toward a spec.
@@ -401,13 +402,18 @@ impl Journal {
 
     /// As [`Journal::note_failed`], if a quota has rejected the step.
     pub fn note_exceeded_quota(&mut self, step: &Step, error: &str, now: Timestamp) {
+        match step {
+            Step::CreateMember { .. } => self.note_shortage(step, Shortage::VolumeQuota, error, now),
+            Step::StartMember { .. } => self.note_shortage(step, Shortage::PodQuota, error, now),
+            _ => self.note_failed(step, error, now),
+        }
+    }
+
+    /// As [`Journal::note_failed`], if it is known what the step lacks.
+    pub fn note_shortage(&mut self, step: &Step, shortage: Shortage, error: &str, now: Timestamp) {
         self.note_failed(step, error, now);
         if let Some(failure) = self.failures.last_mut() {
-            failure.shortage = match step {
-                Step::CreateMember { .. } => Some(Shortage::VolumeQuota),
-                Step::StartMember { .. } => Some(Shortage::PodQuota),
-                _ => None,
-            };
+            failure.shortage = Some(shortage);
         }
     }
 

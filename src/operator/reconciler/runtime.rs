@@ -33,7 +33,7 @@ pub enum Error {
     /// The work continues in the background. The step is repeated to get its result.
     #[error("{0}")]
     InProgress(String),
-    /// A quota has no room for the pod or the volume of a member.
+    /// A quota has no room for an object.
     #[error("{0}")]
     QuotaExceeded(String),
     /// The data to restore is damaged, missing, another one than planned, or encrypted with a missing key.

@@ -496,7 +496,10 @@ impl MemberRuntime for KubernetesRuntime {
             }
             Err(failure) => {
                 self.ensure_errors.insert(key, format!("{key}: {failure}"));
-                Err(failure.into())
+                Err(match failure {
+                    Failure::Api(error) => members::creation_error(error),
+                    failure => failure.into(),
+                })
             }
         }
     }

@@ -60,6 +60,7 @@ fn holds(member: &Member, shortage: Shortage) -> bool {
             !member.node.name.is_empty() && member.may_run() && !matches!(member.process, Process::Unknown { .. })
         }
         Shortage::PodQuota => has_pod,
+        Shortage::SecretQuota => member.certificate.is_some(),
         // A volume with data is retained.
         Shortage::VolumeQuota => member.data == Data::Lost || (member.volume.deleted && has_pod),
     }

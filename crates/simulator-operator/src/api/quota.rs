@@ -1,4 +1,4 @@
-//! ResourceQuotas on the number of pods and claims, and on CPU requests.
+//! ResourceQuotas on the number of pods, claims and Secrets, and on CPU requests.
 
 use super::object::{Key, is_deleting, text, timestamp};
 use super::store::{ApiError, Store};
@@ -29,7 +29,7 @@ fn has_ended(pod: &Value) -> bool {
 /// What an object uses of a resource, in thousandths.
 fn usage(plural: &str, object: &Value, resource: &str) -> u64 {
     match (plural, resource) {
-        ("pods", "pods") | ("persistentvolumeclaims", "persistentvolumeclaims") => 1000,
+        ("pods", "pods") | ("persistentvolumeclaims", "persistentvolumeclaims") | ("secrets", "secrets") => 1000,
         ("pods", "requests.cpu") => cpu_requests(object),
         _ => 0,
     }
@@ -42,7 +42,7 @@ fn used(store: &Store, namespace: &str, resource: &str) -> u64 {
         let is_overdue = is_deleting(object) && *text(object, "/metadata/deletionTimestamp") < *now;
         key.plural != "pods" || !(has_ended(object) || is_overdue)
     };
-    let objects = ["pods", "persistentvolumeclaims"].map(|plural| store.list(plural, Some(namespace)));
+    let objects = ["pods", "persistentvolumeclaims", "secrets"].map(|plural| store.list(plural, Some(namespace)));
     let charged = objects.into_iter().flatten().filter(is_charged);
     charged.map(|(key, object)| usage(key.plural, &object, resource)).sum()
 }

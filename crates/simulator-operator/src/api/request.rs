@@ -99,6 +99,9 @@ impl ApiRequest {
             (&Method::PUT, Some(_)) => store.replace(kind, &key, body.clone(), manager, subresource)?,
             (&Method::PATCH, Some(_)) if self.is_apply() => {
                 let force = self.parameter("force") == Some("true");
+                if store.get(&key).is_none() {
+                    super::quota::admit(store, &key, body)?;
+                }
                 store.apply(kind, &key, body, manager, force, subresource)?
             }
             (&Method::PATCH, Some(_)) if subresource == Some("resize") => {

@@ -100,20 +100,25 @@ impl KubernetesRuntime {
                 self.client_secrets(&source).await?;
             }
         }
+        // A Secret that is refused must not keep the others from being renewed.
+        let mut result = Ok(());
         for (member, data) in parts {
-            if let Some(certificate) = summary(|file| text(&data, file)) {
+            let certificate = summary(|file| text(&data, file));
+            let written = self.put_secret(&Names::member_secret(member), "Opaque", data).await;
+            if let (Ok(()), Some(certificate)) = (&written, certificate) {
                 self.observer
                     .secrets
                     .certificates
                     .insert(member.to_owned(), certificate);
             }
-            self.put_secret(&Names::member_secret(member), "Opaque", data).await?;
+            result = result.and(written);
         }
         self.observer
             .secrets
             .certificates
             .retain(|member, _| members.contains(member));
-        self.observer.load_client_certificate().await
+        self.observer.load_client_certificate().await?;
+        result
     }
 
     /// The Secrets of the operator and of users.

@@ -26,7 +26,7 @@ const REPORT_DELAY: Duration = Duration::from_secs(30);
 /// A pod that is not resized within this time is restarted.
 const RESIZE_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn creation_error(error: kube::Error) -> Error {
+pub(super) fn creation_error(error: kube::Error) -> Error {
     if quota::is_exceeded(&error) {
         return Error::QuotaExceeded(Failure::Api(error).to_string());
     }
