@@ -112,6 +112,9 @@ pub struct JournalRecord {
     /// Since when a member on a cordoned node has had no other node to move to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_without_room: Option<i64>,
+    /// Members that are down, and could not start with the settings of a healthy member.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_with_good_settings: Vec<String>,
     /// Failed steps since the last success.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<FailureRecord>,
@@ -423,6 +426,7 @@ impl From<&Journal> for JournalRecord {
                 .collect(),
             move_started: j.move_started.map(millis),
             drain_without_room: j.drain_without_room.map(millis),
+            failed_with_good_settings: j.failed_with_good_settings.clone(),
             headway: j
                 .learner_progress
                 .iter()
@@ -533,6 +537,7 @@ impl From<&JournalRecord> for Journal {
                 .collect(),
             move_started: t.move_started.map(moment),
             drain_without_room: t.drain_without_room.map(moment),
+            failed_with_good_settings: t.failed_with_good_settings.clone(),
             learner_progress: t
                 .headway
                 .iter()
@@ -834,6 +839,7 @@ mod tests {
             }],
             move_started: Some(Timestamp(13)),
             drain_without_room: Some(Timestamp(14)),
+            failed_with_good_settings: vec!["a".into()],
             learner_progress: vec![LearnerProgress {
                 member: "a".into(),
                 lag: 4000,

@@ -73,6 +73,8 @@ pub struct Journal {
     pub move_started: Option<Timestamp>,
     /// Since when a member on a cordoned node has had no other node to move to.
     pub drain_without_room: Option<Timestamp>,
+    /// Members that are down, and could not start with the settings of a healthy member.
+    pub failed_with_good_settings: Vec<String>,
     /// Failed steps; cleared when a step succeeds.
     pub failures: Vec<Failure>,
     /// The current step or wait and its start.

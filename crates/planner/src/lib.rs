@@ -259,6 +259,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     survey::collect(&view, &mut journal);
     restorable::note_recorded(&view, &mut journal);
     selection.note(&view, &mut journal);
+    membership::note_failing_members(&view, &mut journal);
     let next = decide(&view, &selection, &mut journal);
     migration::note(&view, &mut journal, &next);
     // Before the back-off, so that a failing step counts as the same step throughout.

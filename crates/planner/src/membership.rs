@@ -30,8 +30,8 @@ use super::state::{Data, ListedMember, Member, Origin, Process, Scheduling};
 use super::step::{CreateMode, Placement, StartMode, Step};
 use super::view::ClusterView;
 use super::{Next, bootstrap, migration, placement, processes, resources, rollout, safety, verification};
-pub(super) use causes::cause;
 use causes::unreachable_for;
+pub(super) use causes::{cause, note_failing_members};
 
 /// Maximum requeue interval while waiting for members.
 const REQUEUE: Duration = Duration::from_secs(5);

@@ -103,10 +103,11 @@ pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, se
             });
         };
         if !member.healthy() {
-            return Some(Reason::OtherUnhealthy {
-                member: name,
-                detail: member.health.message.clone(),
-            });
+            let detail = match member.process {
+                Process::Pending { .. } | Process::Exited { .. } => bootstrap::detail(member),
+                Process::Absent | Process::Running { .. } | Process::Unknown { .. } => member.health.message.clone(),
+            };
+            return Some(Reason::OtherUnhealthy { member: name, detail });
         }
         let is_just_resized = member
             .resized

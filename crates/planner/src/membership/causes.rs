@@ -3,10 +3,14 @@
 use crate::prelude::*;
 use core::time::Duration;
 
+use crate::journal::Journal;
 use crate::reason::Cause;
 use crate::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling};
 use crate::view::ClusterView;
 use crate::{resources, rollout};
+
+/// A member that is down for less than this may only be restarting.
+const RESTART_TIME: Duration = Duration::from_secs(10);
 
 /// Why a listed member must be replaced.
 pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cause> {
@@ -79,18 +83,40 @@ pub(super) fn unreachable_for(view: &ClusterView<'_>, member: &Member) -> Option
 }
 
 /// The member keeps exiting or cannot start (missing image, no node with enough resources), with settings that no
-/// healthy member uses. A replacement would fail as well; the fix is another edit of the spec, which the rollout
-/// applies to this member first.
+/// healthy member uses, and no other cause is known. A replacement would fail as well; the fix is another edit of the
+/// spec, which the rollout applies to this member first.
 fn fails_with_new_settings(view: &ClusterView<'_>, member: &Member) -> bool {
-    let mut others = view
-        .state
-        .members
-        .iter()
-        .filter(|m| m.name != member.name && m.healthy())
-        .peekable();
+    let awaits_its_node = matches!(member.process, Process::Pending { .. })
+        && member.volume.bound_to_node
+        && (member.node.scheduling == Scheduling::Cordoned || member.node.state != NodeState::Ready);
+    let has_other_cause = awaits_its_node || view.state.journal.failed_with_good_settings.contains(&member.name);
+    cannot_start(member)
+        && !has_other_cause
+        && view.state.members.iter().any(Member::healthy)
+        && !has_good_settings(view, member)
+}
+
+fn cannot_start(member: &Member) -> bool {
     matches!(member.process, Process::Exited { .. } | Process::Pending { .. })
-        && others.peek().is_some()
-        && others.all(|other| other.template != member.template)
+}
+
+/// Whether a healthy member runs with the same settings.
+fn has_good_settings(view: &ClusterView<'_>, member: &Member) -> bool {
+    let mut healthy = view.state.members.iter().filter(|other| other.healthy());
+    healthy.any(|other| other.name != member.name && other.template == member.template)
+}
+
+/// Records the members that cannot start although their settings work, so that a later edit is not blamed for it.
+pub(crate) fn note_failing_members(view: &ClusterView<'_>, journal: &mut Journal) {
+    let is_known = |member: &Member| journal.failed_with_good_settings.contains(&member.name);
+    let is_failing = |member: &Member| {
+        cannot_start(member) && member.health_for(view.now) >= RESTART_TIME && has_good_settings(view, member)
+    };
+    let down = view.state.members.iter().filter(|member| !member.healthy());
+    journal.failed_with_good_settings = down
+        .filter(|member| member.data == Data::Present && (is_known(member) || is_failing(member)))
+        .map(|member| member.name.clone())
+        .collect();
 }
 
 /// Corrupt members are replaced only while they are a minority, and only if the policy allows it.
