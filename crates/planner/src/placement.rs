@@ -4,7 +4,8 @@
 //!
 //! Invariants:
 //! - A move is carried out like any replacement. One that only spreads the voters starts only while all are healthy and caught up.
-//! - A move that finds no node, or no quota, is abandoned. While a node seems to have room, it is retried after a pause.
+//! - A move that finds no node, or no quota, is abandoned. While a node seems to have room, it is retried after a pause. A single voter on
+//!   a cordoned node waits for the quota instead.
 //! - A drain evicts pods at once, so evictions of members with such volumes are held in advance. They are allowed once it is known that
 //!   a member cannot be moved. A lack of room counts only after [`ROOM_WAIT`].
 
@@ -195,17 +196,31 @@ pub(super) fn note_start(view: &ClusterView<'_>, journal: &mut Journal, cause: O
     }
 }
 
+/// Adjusts how long a move waits for a quota that has refused its new member.
+fn note_quota(view: &ClusterView<'_>, journal: &mut Journal, next: &Move<'_>) {
+    let refusal = journal.failures.last().filter(|failure| failure.shortage.is_some());
+    let (Some(refusal), Some(started)) = (refusal, &mut journal.move_started) else {
+        return;
+    };
+    if !next.is_cordoned {
+        // The move is optional, and the cluster is not `Ready` meanwhile.
+        *started = view.now.minus(SCHEDULING_MAX).min(*started);
+    } else if view.voters().count() == 1 {
+        // The eviction of the only voter would be an outage.
+        *started = refusal.at.max(*started);
+    }
+}
+
 /// Records since when a drain has found no room. A lack of room also ends the pause after a failed move, because the next node that has
-/// room is worth an attempt. A move that only spreads the voters does not wait for a quota, because the cluster is not `Ready` meanwhile.
+/// room is worth an attempt.
 pub(super) fn note_room(view: &ClusterView<'_>, journal: &mut Journal) {
     let next = Move::next(view);
     let has_room = next.as_ref().is_some_and(|next| next.has_room(view));
     if !has_room {
         journal.move_started = None;
     }
-    if journal.shortage().is_some() && next.as_ref().is_some_and(|next| !next.is_cordoned) {
-        let expired = view.now.minus(SCHEDULING_MAX);
-        journal.move_started = journal.move_started.map(|started| started.min(expired));
+    if let Some(next) = &next {
+        note_quota(view, journal, next);
     }
     if !has_room && next.is_some_and(|next| next.is_cordoned && !next.is_on(view)) {
         journal.drain_without_room.get_or_insert(view.now);
