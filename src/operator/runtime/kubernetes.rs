@@ -24,7 +24,7 @@
 //! digest    detects changed values (pure)          fleet          the turns of all clusters for updates
 //! image_trial  tries an image before a member runs it   labels   restores the labels of members' pods
 //! successor evidence that a member can start again   quota          what ResourceQuotas admit (pure)
-//! references what a kubelet would wait for
+//! references what a kubelet would wait for         cordoned_nodes  keeps a moving member off them
 //! scheduling  which nodes can run a member (pure)   excluded_node  starts a member outside its node selection
 //! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
 //! ```
@@ -48,6 +48,7 @@ mod clients;
 mod cluster_jobs;
 pub mod containers;
 mod copies;
+mod cordoned_nodes;
 pub mod data_command;
 mod data_jobs;
 mod digest;

@@ -88,6 +88,9 @@ impl KubernetesRuntime {
         if *start == StartMode::Resume && self.is_on_excluded_node(member).await {
             excluded_node::remove_node_selection(&mut pod);
         }
+        if matches!(start, StartMode::Join { placement, .. } if placement.required) {
+            self.avoid_cordoned_nodes(&mut pod).await?;
+        }
         match pod_security::create(&self.client, &apply::post(), &pod).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 409 => {

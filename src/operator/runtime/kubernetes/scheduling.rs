@@ -73,6 +73,13 @@ fn untolerated<'a>(node: &'a Node, pod: &'a PodSpec) -> impl Iterator<Item = &'a
     taints(node).filter(|taint| !pod.tolerations.iter().any(|toleration| tolerates(toleration, taint)))
 }
 
+/// Whether a pod could be scheduled on a node that is being drained.
+pub(super) fn tolerates_drains(pod: &PodSpec) -> bool {
+    let matches_drain = |key: &String| key.is_empty() || DRAIN_TAINTS.contains(&key.as_str());
+    let mut keys = pod.tolerations.iter().map(|toleration| toleration.key.as_ref());
+    keys.any(|key| key.is_none_or(matches_drain))
+}
+
 fn is_drain_taint(taint: &Taint) -> bool {
     DRAIN_TAINTS.contains(&taint.key.as_str())
 }
