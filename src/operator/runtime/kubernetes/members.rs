@@ -205,17 +205,18 @@ impl KubernetesRuntime {
             return Ok(false);
         };
         let next = self.observer.render.pod(member, &StartMode::Resume);
-        let desired = self.admit_successor(&live, &next).await?;
+        let admitted = self.admit_successor(&live, &next).await?;
+        let desired = &admitted.resources;
         if pods::address(&live).is_none() || live.metadata.deletion_timestamp.is_some() {
             return Ok(false);
         }
         let current = resources::of_pod(&live).unwrap_or_default();
         let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
         // An earlier attempt may have changed the spec of the pod, and not its container.
-        let is_unchanged = resources::equal(&current, &desired) && pods::resize_rejection(&live).is_none();
-        if !same_shape || !(is_unchanged || self.resize_pod(member, &current, &desired).await?) {
+        let is_unchanged = resources::equal(&current, desired) && pods::resize_rejection(&live).is_none();
+        if !same_shape || !(is_unchanged || self.resize_pod(member, &current, desired).await?) {
             self.check_variables(&live, &next).await?;
-            self.check_nodes(member, &desired).await?;
+            self.check_nodes(member, &live, &admitted).await?;
             return Ok(false);
         }
         let mut annotations = json!({ TEMPLATE: template(&self.observer.render.desired) });

@@ -56,7 +56,7 @@ pub(super) fn obstacle(quota: &ResourceQuota, old: &Pod, new: &Pod, requested: &
 }
 
 /// What a pod uses of a resource that a quota names, in thousandths.
-fn usage(pod: &PodSpec, resource: &str) -> u128 {
+pub(super) fn usage(pod: &PodSpec, resource: &str) -> u128 {
     if ["pods", "count/pods"].contains(&resource) {
         return 1000;
     }

@@ -1,10 +1,11 @@
-//! Which nodes could run a new pod of a member, as far as the node and the pod alone decide that. Pure.
+//! Which nodes could run a new pod of a member, as far as nodes and resource requests decide that. Pure.
 
+use super::quota::usage;
 use super::resources::amount;
 use crate::api::parts::PodSpec;
 use crate::planner::state::Scheduling;
 use k8s_openapi::api::core::v1::{
-    Node, NodeSelectorRequirement, NodeSelectorTerm, ResourceRequirements, Taint, Toleration,
+    self as core, Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, ResourceRequirements, Taint, Toleration,
 };
 use kube::ResourceExt;
 
@@ -14,6 +15,8 @@ const DRAIN_TAINTS: [&str; 3] = [
     "ToBeDeletedByClusterAutoscaler",
     "karpenter.sh/disrupted",
 ];
+/// The resources for which the pods of a node compete.
+const SHARED_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 /// Kubernetes sets and removes these taints with the conditions of a node.
 const CONDITION_TAINT_PREFIX: &str = "node.kubernetes.io/";
 /// Only repeats the condition `Ready`, with a delay.
@@ -62,6 +65,31 @@ pub(super) fn is_large_enough(node: &Node, resources: &ResourceRequirements) -> 
     };
     let mut requests = resources.requests.iter().flatten();
     requests.all(|(name, request)| amount(request) <= allocatable.get(name).map_or(0, amount))
+}
+
+/// Whether a pod requests more of some resource than another one.
+pub(super) fn needs_more(pod: &core::PodSpec, other: &core::PodSpec) -> bool {
+    SHARED_RESOURCES
+        .iter()
+        .any(|name| usage(pod, name) > usage(other, name))
+}
+
+/// Whether a node has room for a pod without preempting the `others`, which are assigned to it.
+pub(super) fn fits_beside(node: &Node, pod: &core::PodSpec, others: &[Pod]) -> bool {
+    let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
+    let has_ended = |pod: &Pod| {
+        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+        matches!(phase, Some("Succeeded" | "Failed"))
+    };
+    SHARED_RESOURCES.iter().all(|name| {
+        let running = others
+            .iter()
+            .filter(|other| !has_ended(other))
+            .flat_map(|other| &other.spec);
+        let used: u128 = running.map(|other| usage(other, name)).sum();
+        let (needed, size) = (usage(pod, name), allocatable.and_then(|sizes| sizes.get(*name)));
+        needed == 0 || size.is_none_or(|size| used + needed <= amount(size))
+    })
 }
 
 fn taints(node: &Node) -> impl Iterator<Item = &Taint> {

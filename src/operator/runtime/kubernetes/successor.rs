@@ -3,12 +3,25 @@
 //! Invariant: an error is never such evidence. The member keeps running, and the failure says why.
 
 use super::resources::{self, with_defaults};
-use super::{Failure, KubernetesRuntime, apply, containers, nodes, pod_security, quota, references, scheduling};
+use super::{Failure, KubernetesRuntime, apply, containers, nodes, pod_security, pods, quota, references, scheduling};
+use crate::api::parts;
 use crate::operator::reconciler::runtime::Observer;
-use k8s_openapi::api::core::v1::{LimitRange, Node, PersistentVolumeClaim, Pod, ResourceQuota, ResourceRequirements};
+use k8s_openapi::api::core::v1::{
+    LimitRange, Node, PersistentVolumeClaim, Pod, PodSpec, ResourceQuota, ResourceRequirements,
+};
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
 use mutant::Bug;
+
+/// Of the nodes that match a pod, only this many are searched for room.
+const NODES_MAX: usize = 50;
+
+/// The next pod of a member, with what admission is known to add, such as the node selector of a RuntimeClass.
+pub(super) struct Admitted {
+    /// Those of the member's container.
+    pub resources: ResourceRequirements,
+    pub pod: PodSpec,
+}
 
 pub(super) fn keeps_running(because: impl std::fmt::Display) -> Failure {
     Failure::Other(format!(
@@ -17,8 +30,8 @@ pub(super) fn keeps_running(because: impl std::fmt::Display) -> Failure {
 }
 
 impl KubernetesRuntime {
-    /// The resources that the API server would give `next` in place of `live`. Fails unless it would admit that pod.
-    pub(super) async fn admit_successor(&self, live: &Pod, next: &Pod) -> Result<ResourceRequirements, Failure> {
+    /// What the API server would make of `next` in place of `live`. Fails unless it would admit that pod.
+    pub(super) async fn admit_successor(&self, live: &Pod, next: &Pod) -> Result<Admitted, Failure> {
         let mut probe = next.clone();
         probe.metadata.name = Some(format!("{}-probe", next.name_any()));
         let dry = PostParams {
@@ -26,21 +39,23 @@ impl KubernetesRuntime {
             ..apply::post()
         };
         let rendered = with_defaults(resources::of_pod(next).unwrap_or_default());
-        match pod_security::create(&self.client, &dry, &probe).await {
-            Ok(admitted) => Ok(resources::of_pod(&admitted).map_or(rendered, with_defaults)),
-            Err(_) if mutant::planted(Bug::TakeDryRunErrorAsPermission) => Ok(rendered),
+        let (resources, pod) = match pod_security::create(&self.client, &dry, &probe).await {
+            Ok(admitted) => (resources::of_pod(&admitted).map_or(rendered, with_defaults), admitted),
+            Err(_) if mutant::planted(Bug::TakeDryRunErrorAsPermission) => (rendered, probe),
             // It may only lack room for both pods at once.
             Err(error) if quota::is_exceeded(&error) => {
                 let expected = self.with_limit_ranges(rendered.clone()).await?;
                 self.check_quotas(live, &expected_pod(live, next, &expected), error)
                     .await?;
-                Ok(rendered)
+                (rendered, probe)
             }
-            Err(error) => Err(keeps_running(format!(
-                "its new pod cannot be created: {}",
-                Failure::Api(error)
-            ))),
-        }
+            Err(error) => {
+                let error = Failure::Api(error);
+                return Err(keeps_running(format!("its new pod cannot be created: {error}")));
+            }
+        };
+        let pod = pod.spec.unwrap_or_default();
+        Ok(Admitted { resources, pod })
     }
 
     /// Adds the defaults of the namespace. They may be newer than the pod that runs.
@@ -100,9 +115,9 @@ impl KubernetesRuntime {
 
     /// Fails unless a node could run the next pod of a member. Beside other members, one that is free to move may wait for a node:
     /// an autoscaler adds one only for a pending pod.
-    pub(super) async fn check_nodes(&mut self, member: &str, resources: &ResourceRequirements) -> Result<(), Failure> {
+    pub(super) async fn check_nodes(&mut self, member: &str, live: &Pod, next: &Admitted) -> Result<(), Failure> {
         let only = self.only_node(member).await?;
-        let candidates: Vec<Node> = match &only {
+        let mut candidates: Vec<Node> = match &only {
             Some(name) => self.observer.node(name).await?.into_iter().collect(),
             None if self.observer.render.desired.replicas > 1 => return Ok(()),
             None => {
@@ -114,26 +129,55 @@ impl KubernetesRuntime {
                     .items
             }
         };
-        let template = self.observer.render.pod_template().spec.unwrap_or_default();
+        let template = parts::PodSpec {
+            affinity: next.pod.affinity.clone(),
+            node_selector: next.pod.node_selector.clone().unwrap_or_default(),
+            tolerations: next.pod.tolerations.clone().unwrap_or_default(),
+            ..self.observer.render.pod_template().spec.unwrap_or_default()
+        };
         let now = self.observer.now();
-        let can_run = |node: &Node| {
+        candidates.retain(|node| {
             nodes::is_ready(node, now)
                 && scheduling::admits(node, &template)
-                && scheduling::is_large_enough(node, resources)
-        };
-        if candidates.iter().any(can_run) {
-            return Ok(());
+                && scheduling::is_large_enough(node, &next.resources)
+        });
+        candidates.sort_by_key(|node| node.name_any() != pods::node_name(live));
+        for node in candidates.iter().take(NODES_MAX) {
+            if self.has_room(node, live, &next.pod).await? {
+                return Ok(());
+            }
         }
         Err(keeps_running(match only {
             Some(node) => format!(
-                "its volume is bound to node {node}, which is cordoned, tainted, too small or not matched by spec.podTemplate: correct that, or \
+                "its volume is bound to node {node}, which is cordoned, tainted, too full or not matched by spec.podTemplate: correct that, or \
                  replace the member with kubectl quorate replace"
             ),
             None => format!(
-                "no node matches spec.podTemplate and is large enough for spec.resources: correct them, or delete pod {member} \
+                "no node matches spec.podTemplate and has room for spec.resources: correct them, or delete pod {member} \
                  to restart it anyway"
             ),
         }))
+    }
+
+    /// Whether `next` fits beside the other pods of a node. An operator that is limited to some namespaces cannot see them.
+    async fn has_room(&self, node: &Node, live: &Pod, next: &PodSpec) -> Result<bool, Failure> {
+        let name = node.name_any();
+        if name == pods::node_name(live)
+            && live
+                .spec
+                .as_ref()
+                .is_some_and(|live| !scheduling::needs_more(next, live))
+        {
+            return Ok(true);
+        }
+        let on_node = ListParams::default().fields(&format!("spec.nodeName={name}"));
+        let mut others = match self.observer.reader.all::<Pod>().list(&on_node).await {
+            Ok(listed) => listed.items,
+            Err(kube::Error::Api(status)) if status.code == 403 => return Ok(true),
+            Err(error) => return Err(error.into()),
+        };
+        others.retain(|pod| pod.uid() != live.uid() && pods::node_name(pod) == name);
+        Ok(scheduling::fits_beside(node, next, &others))
     }
 }
 
