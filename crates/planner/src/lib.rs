@@ -333,6 +333,7 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::SelectedProgram, jo
         .or_else(|| rollout::wait_for_quota(view))
         .or_else(|| selection.wait(view, journal))
         .or_else(|| membership::wait(view))
+        .or_else(|| processes::wait_for_service(view))
         .or_else(|| {
             if view.spec.rejected.is_none() {
                 view.update.wait()

@@ -299,7 +299,7 @@ fn stays_until_promotion(
 ) -> bool {
     let is_relocated = matches!(
         cause,
-        Cause::NodeCordoned(_) | Cause::NodeExcluded(_) | Cause::VolumeGone
+        Cause::NodeCordoned(_) | Cause::NodeExcluded(_) | Cause::NodeNotReady(_) | Cause::VolumeGone
     );
     is_relocated && view.voters().count() == voter_set.desired && view.member_for(voter).is_some_and(Member::healthy)
 }

@@ -10,7 +10,7 @@ use core::time::Duration;
 use super::journal::Journal;
 use super::reason::{Cause, Reason};
 use super::spec::DeletionPolicy;
-use super::state::{Data, Member, Process};
+use super::state::{Data, Member, NodeState, Process};
 use super::step::{StartMode, Step};
 use super::view::ClusterView;
 use super::{Next, failure_backoff, migration};
@@ -84,6 +84,24 @@ fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> {
             member: view.member_ref(member),
         },
         reason,
+    })
+}
+
+/// Reports a cluster that has a quorum, but that no client can reach.
+pub(super) fn wait_for_service(view: &ClusterView<'_>) -> Option<Next> {
+    let members = &view.state.members;
+    if !view.quorate || members.iter().any(|member| member.in_service) {
+        return None;
+    }
+    let nodes = members
+        .iter()
+        .map(|member| &member.node)
+        .filter(|node| node.state != NodeState::Ready);
+    Some(Next::Wait {
+        reason: Reason::NotInService {
+            nodes: nodes.map(|node| node.name.clone()).collect(),
+        },
+        requeue_after: Duration::from_secs(1),
     })
 }
 

@@ -178,6 +178,11 @@ pub enum Reason {
     SettlingDown {
         member: String,
     },
+    /// The members are healthy, but the platform routes no clients to them.
+    NotInService {
+        /// The nodes of members that are not ready.
+        nodes: Vec<String>,
+    },
     FarBehind {
         member: String,
         /// Entries behind the leader.
@@ -415,6 +420,8 @@ pub enum Cause {
     /// The node that the volume is bound to is gone.
     NodeGone,
     Unreachable(Duration),
+    /// It responds, but gets no clients, because this node has not been ready for `repair.after`.
+    NodeNotReady(String),
     /// The member is in the member list but has no volume.
     NoVolume,
     Requested,
@@ -445,6 +452,7 @@ impl fmt::Display for Cause {
             Cause::VolumeGone => f.write_str("its volume was deleted"),
             Cause::NodeGone => f.write_str("the node that its volume is bound to is gone"),
             Cause::Unreachable(since) => write!(f, "unreachable for {} s", since.as_secs()),
+            Cause::NodeNotReady(node) => write!(f, "its node {node} is not ready"),
             Cause::NoVolume => f.write_str("it is in the member list but has no volume"),
             Cause::VolumeTooSmall => f.write_str("its volume is smaller than spec.storage.size"),
             Cause::OtherStorageClass => {
@@ -546,6 +554,7 @@ impl Reason {
             Reason::NoSuchVoter { .. } => ConditionReason::NoSuchVoter,
             Reason::QuorumAtRisk { .. } => ConditionReason::QuorumAtRisk,
             Reason::OtherUnhealthy { .. } => ConditionReason::OtherUnhealthy,
+            Reason::NotInService { .. } => ConditionReason::NotInService,
             Reason::SettlingDown { .. } => ConditionReason::SettlingDown,
             Reason::FarBehind { .. } => ConditionReason::FarBehind,
             Reason::SplitBrain { .. } => ConditionReason::SplitBrain,
@@ -699,6 +708,8 @@ impl fmt::Display for Reason {
             } => write!(f, "without {member}, only {healthy} healthy voters would remain; quorum is {quorum}"),
             Reason::OtherUnhealthy { member, detail } if detail.is_empty() => write!(f, "{member} is unhealthy"),
             Reason::OtherUnhealthy { member, detail } => write!(f, "{member} is unhealthy ({})", short(detail)),
+            Reason::NotInService { nodes } if nodes.is_empty() => f.write_str("no pod is ready, so clients cannot connect"),
+            Reason::NotInService { nodes } => write!(f, "no pod is ready, so clients cannot connect; nodes that are not ready: {}", nodes.join(", ")),
             Reason::SettlingDown { member } => write!(f, "{member} has only just become healthy"),
             Reason::FarBehind { member, lag } => write!(f, "{member} is {lag} entries behind the leader"),
             Reason::SplitBrain { found, expected } => {

@@ -6,9 +6,9 @@ use core::time::Duration;
 use mutant::Bug;
 
 use super::reason::Reason;
-use super::state::{AlarmKind, ListedMember, Member};
-use super::verification;
+use super::state::{AlarmKind, ListedMember, Member, Process};
 use super::view::ClusterView;
+use super::{bootstrap, verification};
 
 /// A member with at most this lag counts as caught up. etcd requires 90% of the leader's index; an absolute limit is
 /// stricter for long logs.

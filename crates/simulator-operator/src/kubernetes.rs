@@ -35,6 +35,8 @@ pub struct Kubernetes {
     volumes: u64,
     /// Since when a node is partitioned.
     silent_nodes: BTreeMap<String, Instant>,
+    /// The nodes whose containers run without a kubelet.
+    pub stopped_kubelets: BTreeSet<String>,
     /// Since when the node of a pod is missing.
     orphaned_pods: BTreeMap<String, Instant>,
     last_client_write: Option<Instant>,
@@ -87,7 +89,11 @@ pub fn tick(state: &mut State) {
     }
     let kubernetes = &state.kubernetes;
     let timing_out = !kubernetes.silent_nodes.is_empty() || !kubernetes.orphaned_pods.is_empty();
-    if changed || timing_out || !state.etcd.partitioned_nodes.is_empty() {
+    if changed
+        || timing_out
+        || !state.etcd.partitioned_nodes.is_empty()
+        || !state.kubernetes.stopped_kubelets.is_empty()
+    {
         controllers::update_nodes(state);
         controllers::delete_orphaned_pods(state);
     }

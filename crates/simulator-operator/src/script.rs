@@ -26,6 +26,7 @@
 //! cordon NODE ...              no new pods               uncordon NODE ...
 //! drain N ...                  evicts from their nodes   until-drained        end-drains   uncordons those nodes
 //! node-size [CPU]              of all nodes; without it, unlimited            reboot N ...   their nodes
+//! stop-kubelet N...            their containers keep running, until `heal`
 //! quota [{hard}]               of the namespace; without it, none             webhook down|up   for pods
 //! delete-volume N ...          claims, while their pods run                   unlabel N KEY   removes a label of a pod
 //! keep-voters COUNT            from now on, that many must run                never NAME TEXT ...   in its status so far
@@ -474,6 +475,7 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
         ["delete-volume", members @ ..] => for_each_member(state, members, delete_volume),
         ["heal"] => {
             state.etcd.partitioned_nodes.clear();
+            state.kubernetes.stopped_kubelets.clear();
             state.etcd.external_isolated = false;
         }
         ["kill", members @ ..] => for_each_member(state, members, kill),
@@ -490,6 +492,9 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
                 .edit(&key, |claim| claim["metadata"]["labels"][*label] = json!(value));
         }),
         ["partition", members @ ..] => for_each_member(state, members, partition),
+        ["stop-kubelet", members @ ..] => for_each_node(state, members, |state, node| {
+            state.kubernetes.stopped_kubelets.insert(node.to_owned());
+        }),
         ["remove-node", members @ ..] => for_each_node(state, members, remove_node),
         ["alarm", member, kind] => {
             let alarm = match *kind {

@@ -54,6 +54,12 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cau
     if is_stranded(view, member) {
         return Some(Cause::NodeExcluded(member.node.name.clone()));
     }
+    if let NodeState::NotReady(since) = member.node.state
+        && member.healthy()
+        && view.now.since(since) >= view.spec.repair.after
+    {
+        return Some(Cause::NodeNotReady(member.node.name.clone()));
+    }
     // It continues with its data once there is space. A new volume of the same size would be as full.
     if member.disk_full && member.report.is_some() && !listed.learner {
         return None;

@@ -4,7 +4,7 @@ use super::Condition;
 use super::values::ConditionStatus::{self, False, True, Unknown};
 use crate::cause::abridge;
 use crate::prelude::*;
-use crate::status::values::ConditionType;
+use crate::status::values::{ConditionReason, ConditionType};
 
 const LENGTH_MAX: usize = 120;
 
@@ -37,7 +37,12 @@ pub(super) fn summarize(conditions: &[Condition], failure: Option<&str>) -> Opti
     let text = match failure {
         Some(error) => format!("StepFailed: {error}"),
         None => {
-            let condition = PROBLEMS.iter().find_map(find)?;
+            // `Available` is also false while a cluster starts or hibernates.
+            let unreachable = conditions.iter().find(|condition| {
+                condition.kind == ConditionType::Available && condition.reason == ConditionReason::NotInService
+            });
+            let (stalled, others) = PROBLEMS.split_first()?;
+            let condition = find(stalled).or(unreachable).or_else(|| others.iter().find_map(find))?;
             format!("{}: {}", condition.reason, condition.message)
         }
     };

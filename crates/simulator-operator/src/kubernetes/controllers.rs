@@ -91,12 +91,23 @@ pub fn release_claims(state: &mut State) {
     }
 }
 
+fn mark_pods_unready(state: &mut State, node: &str) {
+    for (key, pod) in state.store.list("pods", None) {
+        if text(&pod, "/spec/nodeName") == node {
+            state.store.edit(&key, |pod| {
+                pod["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}])
+            });
+        }
+    }
+}
+
 /// Sets the condition Ready of nodes.
 pub fn update_nodes(state: &mut State) {
     let now = timestamp(state.store.now());
     for (key, node) in state.store.list("nodes", None) {
         let silent_nodes = &mut state.kubernetes.silent_nodes;
-        let ready = if state.etcd.partitioned_nodes.contains(&key.name) {
+        let has_stopped = state.kubernetes.stopped_kubelets.contains(&key.name);
+        let ready = if has_stopped || state.etcd.partitioned_nodes.contains(&key.name) {
             let since = *silent_nodes.entry(key.name.clone()).or_insert_with(clock::now);
             clock::since(since) < NODE_MONITOR_GRACE_PERIOD
         } else {
@@ -104,6 +115,9 @@ pub fn update_nodes(state: &mut State) {
             true
         };
         if ready != (text(&node, "/status/conditions/0/status") == "True") {
+            if has_stopped {
+                mark_pods_unready(state, &key.name);
+            }
             let status = if ready { "True" } else { "Unknown" };
             state.store.edit(&key, |node| {
                 node["status"]["conditions"] =

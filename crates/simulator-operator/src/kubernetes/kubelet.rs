@@ -45,8 +45,8 @@ struct ReportedStatus {
 /// Advances one pod.
 pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
     let node = text(pod, "/spec/nodeName");
-    let partitioned = state.etcd.partitioned_nodes.contains(node);
-    if node.is_empty() || partitioned || state.store.get(&Key::new("nodes", "", node)).is_none() {
+    let is_silent = state.etcd.partitioned_nodes.contains(node) || state.kubernetes.stopped_kubelets.contains(node);
+    if node.is_empty() || is_silent || state.store.get(&Key::new("nodes", "", node)).is_none() {
         return;
     }
     let id = uid(pod);
