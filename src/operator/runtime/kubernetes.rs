@@ -108,7 +108,7 @@ use crate::system::clock::Instant;
 use crate::system::environment::Environment;
 use events::Recorder;
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{Api, Patch};
@@ -203,6 +203,8 @@ pub struct KubernetesRuntime {
     published: status::Published,
     /// Objects that could not be applied.
     ensure_errors: BTreeMap<&'static str, String>,
+    /// The member whose pod has not taken these resources in place.
+    abandoned_resize: Option<(String, ResourceRequirements)>,
 }
 
 impl KubernetesRuntime {
@@ -227,6 +229,7 @@ impl KubernetesRuntime {
             requested_certificates: BTreeMap::new(),
             published: status::Published::default(),
             ensure_errors: BTreeMap::new(),
+            abandoned_resize: None,
         }
     }
 
@@ -544,7 +547,7 @@ impl MemberRuntime for KubernetesRuntime {
     }
 
     async fn resize_in_place(&mut self, member: &str) -> Result<bool, Error> {
-        Ok(self.resize(member).await?)
+        self.resize(member).await
     }
 
     async fn retire_member(&mut self, member: &str) -> Result<(), Error> {

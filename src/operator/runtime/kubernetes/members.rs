@@ -84,6 +84,7 @@ impl KubernetesRuntime {
             self.wait_until_gone(&pod, REPORT_DELAY * 2).await?;
         }
         self.save_volume(member, state).await?;
+        self.abandoned_resize.take_if(|(resized, _)| resized == member);
         let mut pod = self.observer.render.pod(member, start);
         if *start == StartMode::Resume && self.is_on_excluded_node(member).await {
             excluded_node::remove_node_selection(&mut pod);
@@ -200,7 +201,7 @@ impl KubernetesRuntime {
 
     /// Updates a running pod if it needs no restart: nothing changes, or only its resources and the API server supports that.
     /// Otherwise checks that it can be replaced.
-    pub(super) async fn resize(&mut self, member: &str) -> Result<bool, Failure> {
+    pub(super) async fn resize(&mut self, member: &str) -> Result<bool, Error> {
         let Some(live) = self.observer.find::<Pod>(member).await? else {
             return Ok(false);
         };
@@ -228,13 +229,17 @@ impl KubernetesRuntime {
     }
 
     /// False if the API server or the kubelet does not change the resources of a running pod. It then has its `current` ones. Fails if
-    /// the only node that the member can use has no room.
+    /// the only node that the member can use has no room. After a wait, the restart is planned again, because it may no longer be safe.
     async fn resize_pod(
         &mut self,
         member: &str,
         current: &ResourceRequirements,
         desired: &ResourceRequirements,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, Error> {
+        let attempt = (member.to_owned(), desired.clone());
+        if self.abandoned_resize.as_ref() == Some(&attempt) {
+            return Ok(false);
+        }
         let pods: Api<Pod> = self.api();
         let request = async |resources: &ResourceRequirements| {
             let body = json!({ "spec": { "containers": [{ "name": containers::MEMBER, "resources": resources }] } });
@@ -264,8 +269,11 @@ impl KubernetesRuntime {
             (Some(why), Some(node)) => Err(successor::keeps_running(format!(
                 "its volume is bound to node {node}, which has no room for the new resources ({why}): lower spec.resources, or \
                  replace the member with kubectl quorate replace"
-            ))),
-            _ => Ok(false),
+            )).into()),
+            _ => {
+                self.abandoned_resize = Some(attempt);
+                Err(Error::InProgress("the pod was not resized, so it is restarted".to_owned()))
+            }
         }
     }
 
