@@ -54,8 +54,9 @@ mod tests {
             affinity: pod.spec.unwrap().affinity,
             ..PodSpec::default()
         };
-        let node =
-            |name| serde_yaml::from_str(&format!("metadata: {{name: {name}, labels: {{pool: {name}}}}}")).unwrap();
+        let node = |name: &str| {
+            serde_yaml::from_str(&format!("metadata: {{name: {name}, labels: {{pool: {name}}}}}")).unwrap()
+        };
         let nodes = ["a", "b", "c", "d"].into_iter();
         nodes
             .filter(|name| scheduling::is_selected(&node(name), &template))
