@@ -420,7 +420,7 @@ impl Journal {
     }
 
     /// The quota that has rejected the last step that failed, if nothing has succeeded since.
-    pub(super) fn shortage(&self) -> Option<Shortage> {
+    pub fn shortage(&self) -> Option<Shortage> {
         self.failures.last()?.shortage
     }
 

@@ -1,4 +1,4 @@
-//! ResourceQuotas on the number of pods, claims and Secrets, and on CPU requests.
+//! ResourceQuotas on the number of pods, claims, Secrets and Services, and on CPU requests.
 
 use super::object::{Key, is_deleting, text, timestamp};
 use super::store::{ApiError, Store};
@@ -29,20 +29,24 @@ fn has_ended(pod: &Value) -> bool {
 /// What an object uses of a resource, in thousandths.
 fn usage(plural: &str, object: &Value, resource: &str) -> u64 {
     match (plural, resource) {
-        ("pods", "pods") | ("persistentvolumeclaims", "persistentvolumeclaims") | ("secrets", "secrets") => 1000,
+        ("pods", "pods" | "count/pods")
+        | ("services", "services")
+        | ("persistentvolumeclaims", "persistentvolumeclaims")
+        | ("secrets", "secrets") => 1000,
         ("pods", "requests.cpu") => cpu_requests(object),
         _ => 0,
     }
 }
 
-/// A pod is not charged once it has ended, or its grace period has.
+/// A pod is not charged once it has ended, or its grace period has, except as an object.
 fn used(store: &Store, namespace: &str, resource: &str) -> u64 {
     let now = timestamp(store.now());
     let is_charged = |(key, object): &(Key, std::sync::Arc<Value>)| {
         let is_overdue = is_deleting(object) && *text(object, "/metadata/deletionTimestamp") < *now;
-        key.plural != "pods" || !(has_ended(object) || is_overdue)
+        key.plural != "pods" || resource == "count/pods" || !(has_ended(object) || is_overdue)
     };
-    let objects = ["pods", "persistentvolumeclaims", "secrets"].map(|plural| store.list(plural, Some(namespace)));
+    let objects =
+        ["pods", "persistentvolumeclaims", "secrets", "services"].map(|plural| store.list(plural, Some(namespace)));
     let charged = objects.into_iter().flatten().filter(is_charged);
     charged.map(|(key, object)| usage(key.plural, &object, resource)).sum()
 }

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 
 pub(super) enum Chore {
     DeletePod(Box<Pod>),
+    /// Deletes a pod without waiting for its kubelet.
+    ForceDeletePod(Box<Pod>),
     DeleteClaim(Box<PersistentVolumeClaim>),
     /// Applies a merge patch to the annotations of a pod.
     Annotate(Box<Pod>, serde_json::Value),
@@ -40,6 +42,10 @@ impl KubernetesRuntime {
                 Chore::DeletePod(pod) => {
                     let deleted = apply::delete(&self.api::<Pod>(), &*pod, None).await;
                     report("delete the unneeded pod", pod.name_any(), deleted);
+                }
+                Chore::ForceDeletePod(pod) => {
+                    let deleted = apply::delete(&self.api::<Pod>(), &*pod, Some(0)).await;
+                    report("delete the terminating pod", pod.name_any(), deleted);
                 }
                 Chore::DeleteClaim(claim) => {
                     let deleted = apply::delete(&self.api::<PersistentVolumeClaim>(), &*claim, None).await;

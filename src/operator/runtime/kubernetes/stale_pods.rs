@@ -5,13 +5,17 @@
 //! Invariants:
 //! 1. A job on a volume is created with a scheduling gate. The patch that removes the gate requires the pod's resource version.
 //! 2. Each observation deletes gated pods and pods of retired members.
+//! 3. A pod is deleted by force only if its member is retired, its grace period has ended, and a quota refuses another member's pod.
+//!    The quota `count/pods` counts it for as long as its node is down.
 
 use super::chores::Chore;
 use super::names::WORK_GATE;
 use super::names::{CLUSTER_UID, MEMBER, Names};
-use super::pods::is_member;
+use super::pods::{is_member, timestamp};
 use super::record::state_of;
 use super::{Failure, KubernetesObserver, apply};
+use crate::operator::reconciler::runtime::Observer;
+use crate::planner::journal::Shortage;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSchedulingGate};
 use kube::ResourceExt;
 use kube::api::{Api, Patch};
@@ -47,12 +51,19 @@ fn is_gated(pod: &Pod) -> bool {
 
 impl KubernetesObserver {
     pub(super) fn find_stale_pods(&mut self, pods: &[Pod], claims: &BTreeMap<String, PersistentVolumeClaim>) {
+        let shortage = self.record.as_ref().and_then(|record| record.journal.shortage());
+        let lacks_pod_quota = shortage == Some(Shortage::PodQuota);
         for pod in pods {
-            if !self.is_ours(pod) || pod.metadata.deletion_timestamp.is_some() {
+            if !self.is_ours(pod) {
                 continue;
             }
-            if is_gated(pod) || self.is_of_retired_member(pod, claims) {
-                self.chores.push(Chore::DeletePod(Box::new(pod.clone())));
+            let is_retired = self.is_of_retired_member(pod, claims);
+            match &pod.metadata.deletion_timestamp {
+                None if is_retired || is_gated(pod) => self.chores.push(Chore::DeletePod(Box::new(pod.clone()))),
+                Some(deadline) if is_retired && lacks_pod_quota && timestamp(deadline) < self.now() => {
+                    self.chores.push(Chore::ForceDeletePod(Box::new(pod.clone())));
+                }
+                None | Some(_) => {}
             }
         }
     }
