@@ -236,9 +236,8 @@ fn available(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
     let on = (view.quorate && in_service) || mutant::planted(Bug::ReportAvailableWithoutQuorum);
     if view.quorate && in_service {
         Draft::new(kind, on, ConditionReason::QuorumConfirmsReads, healthy_count(view))
-    } else if view.quorate {
-        let message = "the cluster has quorum, but none of its pods is ready, so clients cannot reach it";
-        Draft::new(kind, on, ConditionReason::NotInService, message)
+    } else if let Some(reason) = super::processes::reason_not_in_service(view) {
+        Draft::because(kind, on, &reason)
     } else if view.spec.replicas == 0 {
         Draft::new(kind, on, ConditionReason::Hibernating, "replicas is 0")
     } else {

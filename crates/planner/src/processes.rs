@@ -89,20 +89,23 @@ fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> {
 
 /// Reports a cluster that has a quorum, but that no client can reach.
 pub(super) fn wait_for_service(view: &ClusterView<'_>) -> Option<Next> {
+    Some(Next::Wait {
+        reason: reason_not_in_service(view)?,
+        requeue_after: Duration::from_secs(1),
+    })
+}
+
+pub(super) fn reason_not_in_service(view: &ClusterView<'_>) -> Option<Reason> {
     let members = &view.state.members;
     if !view.quorate || members.iter().any(|member| member.in_service) {
         return None;
     }
-    let nodes = members
-        .iter()
-        .map(|member| &member.node)
-        .filter(|node| node.state != NodeState::Ready);
-    Some(Next::Wait {
-        reason: Reason::NotInService {
-            nodes: nodes.map(|node| node.name.clone()).collect(),
-        },
-        requeue_after: Duration::from_secs(1),
-    })
+    let unready = members.iter().filter(|member| member.node.state != NodeState::Ready);
+    let mut causes: Vec<String> = unready
+        .map(|member| format!("node {} is not ready", member.node.name))
+        .collect();
+    causes.extend_from_slice(&view.state.problems);
+    Some(Reason::NotInService { causes })
 }
 
 /// Starts stopped members on their existing data.

@@ -180,8 +180,8 @@ pub enum Reason {
     },
     /// The members are healthy, but the platform routes no clients to them.
     NotInService {
-        /// The nodes of members that are not ready.
-        nodes: Vec<String>,
+        /// What is known to be wrong with the platform.
+        causes: Vec<String>,
     },
     FarBehind {
         member: String,
@@ -708,8 +708,8 @@ impl fmt::Display for Reason {
             } => write!(f, "without {member}, only {healthy} healthy voters would remain; quorum is {quorum}"),
             Reason::OtherUnhealthy { member, detail } if detail.is_empty() => write!(f, "{member} is unhealthy"),
             Reason::OtherUnhealthy { member, detail } => write!(f, "{member} is unhealthy ({})", short(detail)),
-            Reason::NotInService { nodes } if nodes.is_empty() => f.write_str("no pod is ready, so clients cannot connect"),
-            Reason::NotInService { nodes } => write!(f, "no pod is ready, so clients cannot connect; nodes that are not ready: {}", nodes.join(", ")),
+            Reason::NotInService { causes } if causes.is_empty() => f.write_str("no pod is ready, so clients cannot connect"),
+            Reason::NotInService { causes } => write!(f, "clients cannot connect: {}", causes.join("; ")),
             Reason::SettlingDown { member } => write!(f, "{member} has only just become healthy"),
             Reason::FarBehind { member, lag } => write!(f, "{member} is {lag} entries behind the leader"),
             Reason::SplitBrain { found, expected } => {

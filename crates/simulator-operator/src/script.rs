@@ -26,6 +26,7 @@
 //! cordon NODE ...              no new pods               uncordon NODE ...
 //! drain N ...                  evicts from their nodes   until-drained        end-drains   uncordons those nodes
 //! node-size [CPU]              of all nodes; without it, unlimited            reboot N ...   their nodes
+//! delete-service NAME
 //! stop-kubelet N...            their containers keep running, until `heal`
 //! quota [{hard}]               of the namespace; without it, none             webhook down|up   for pods
 //! delete-volume N ...          claims, while their pods run                   unlabel N KEY   removes a label of a pod
@@ -313,6 +314,7 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
         ["external", count] => state.etcd.start_external(parse(count)?)?,
         ["edit", name, ..] => edit_spec(state, name, json()?)?,
         ["delete", name] => delete(state, &cluster_key(name))?,
+        ["delete-service", name] => delete(state, &Key::new("services", NAMESPACE, name))?,
         ["delete-foreground", name] => {
             let cluster = state.store.get(&cluster_key(name)).ok_or("cluster not found")?;
             delete(state, &cluster_key(name))?;

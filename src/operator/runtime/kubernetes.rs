@@ -108,7 +108,7 @@ use crate::system::clock::Instant;
 use crate::system::environment::Environment;
 use events::Recorder;
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Pod, ResourceRequirements, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{Api, Patch};
@@ -312,6 +312,17 @@ impl KubernetesRuntime {
         }
     }
 
+    /// Whether the client Service could not be created, and is known not to exist.
+    async fn lacks_client_service(&self) -> bool {
+        let render = &self.observer.render;
+        let service = Ensure::ClientService(render.desired.client_service.clone());
+        self.ensure_errors.contains_key(service.object())
+            && matches!(
+                self.api::<Service>().get_opt(render.names.client_service()).await,
+                Ok(None)
+            )
+    }
+
     async fn ensure_object(&mut self, what: &Ensure) -> Result<(), Failure> {
         let render = Arc::clone(&self.observer.render);
         match what {
@@ -363,6 +374,11 @@ impl Runtime for KubernetesRuntime {
         self.must_be_managed_here().await?;
         state.problems.extend(self.do_chores().await?);
         state.problems.extend(self.ensure_errors.values().cloned());
+        if self.lacks_client_service().await {
+            for member in &mut state.members {
+                member.in_service = false;
+            }
+        }
         let render = &self.observer.render;
         state.operator = Some(Operator {
             release: render.settings.release(),
