@@ -124,11 +124,17 @@ impl Published {
             return Ok(());
         };
         // The message keeps this error. Later ones are reported as events.
-        let message = format!("the operator cannot update the status: {error}");
+        let message = format!("the operator cannot manage the cluster, and this status is stale: {error}");
         if let Some(plan) = status.plan.as_mut().filter(|plan| plan.blocked_by.is_none()) {
             "observe the cluster again".clone_into(&mut plan.next_action);
             plan.blocked_by = Some(message.clone());
-            status.problem = Some(format!("ReconcileFailed: {}", cause::truncate(&message)));
+            status.problem = Some(format!("ReconcileFailed: {}", cause::truncate(error)));
+        }
+        if [ClusterPhase::Running, ClusterPhase::Progressing]
+            .iter()
+            .any(|phase| status.phase == Some(phase.to_string()))
+        {
+            status.phase = Some(ClusterPhase::Degraded.to_string());
         }
         for condition in &mut status.conditions {
             if condition.is_true() && HEALTH_CONDITIONS.iter().any(|kind| condition.kind == *kind) {
