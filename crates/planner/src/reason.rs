@@ -461,7 +461,10 @@ impl fmt::Display for Cause {
             Cause::Requested => f.write_str("replacement requested"),
             Cause::NodeCordoned(node) => write!(f, "its volume is bound to node {node}, which is cordoned"),
             Cause::NodeExcluded(node) => {
-                write!(f, "its volume is bound to node {node}, which spec.podTemplate excludes")
+                write!(
+                    f,
+                    "its volume is bound to node {node}, which is tainted or not matched by spec.podTemplate"
+                )
             }
             Cause::SharesNode(node) => write!(
                 f,

@@ -196,7 +196,10 @@ pub fn pending_reason(pod: &Pod, container: &str) -> String {
     match unmet {
         Some(condition) => {
             let reason = condition.reason.clone().unwrap_or_else(|| condition.type_.clone());
-            format!("{reason}: {}", condition.message.clone().unwrap_or_default())
+            let message = condition.message.as_deref().unwrap_or_default();
+            // The scheduler ends with a remark on preemption, which would displace the cause from a shortened message.
+            let cause = message.split_once(" preemption: ").map_or(message, |(cause, _)| cause);
+            format!("{reason}: {cause}")
         }
         None => "its pod is starting".to_owned(),
     }
