@@ -1,7 +1,7 @@
 //! Decides when a change of the members' settings may start. [`super::rollout`] then restarts them.
 //!
 //! A change is an edit of the spec, or comes from the operator: a new default image, or flags that a new release renders differently. It
-//! waits for the maintenance window, then for its turn among all clusters ([`super::fleet`]), then for a trial of its image.
+//! waits for the maintenance window, then for its turn among all clusters ([`super::fleet`]), then for a trial of its image and sandbox.
 //!
 //! Invariants:
 //! - Until a change has started, no healthy member is restarted for it, and repairs use the previous image.
@@ -42,6 +42,8 @@ pub struct Operator {
     /// How long a cluster must stay healthy with a change before more clusters get it.
     pub soak: Duration,
     pub turn: Turn,
+    /// The spec asks for something that a node has to support, such as a RuntimeClass or a sysctl, and no running member has it yet.
+    pub has_new_sandbox: bool,
     /// The image that is being tried, once there is a result.
     pub trial: Option<(String, Trial)>,
 }
@@ -56,14 +58,33 @@ pub enum Trial {
     Rejected(String),
 }
 
+/// What a trial is about.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Tried {
+    Image(String),
+    Sandbox,
+    ImageAndSandbox(String),
+}
+
+impl fmt::Display for Tried {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const SANDBOX: &str = "the new securityContext or runtimeClassName";
+        match self {
+            Tried::Image(image) => write!(f, "the image {image}"),
+            Tried::Sandbox => f.write_str(SANDBOX),
+            Tried::ImageAndSandbox(image) => write!(f, "the image {image} and {SANDBOX}"),
+        }
+    }
+}
+
 /// Why an update does not start or continue.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Hold {
     Window { next: Option<Timestamp> },
     Others { stage: Option<u32> },
     Halted { cluster: String },
-    Trying { image: String },
-    Unusable { image: String, why: String },
+    Trying { tried: Tried },
+    Unusable { tried: Tried, why: String },
     Failed { why: String },
 }
 
@@ -98,11 +119,10 @@ impl fmt::Display for Hold {
                 f,
                 "the operator's update is halted, because it failed in EtcdCluster {cluster}"
             ),
-            Hold::Trying { image } => write!(f, "trying the image {image} before a member is restarted with it"),
-            Hold::Unusable { image, why } => write!(
+            Hold::Trying { tried } => write!(f, "trying {tried} before a member is restarted with it"),
+            Hold::Unusable { tried, why } => write!(
                 f,
-                "no member is restarted with the image {image}, because its trial pod {why}. Correct the image, or what keeps the pod \
-                 from running"
+                "no member is restarted with {tried}, because its trial pod {why}. Correct that, or what keeps the pod from running"
             ),
             Hold::Failed { why } => write!(
                 f,
@@ -465,19 +485,19 @@ fn wait_for_turn(view: &ClusterView<'_>, change: &Change<'_>, phase: RolloutPhas
 
 /// A failed trial of the operator's image is remembered until one passes.
 fn wait_for_trial(view: &ClusterView<'_>, updates: &mut Updates, change: &Change<'_>) -> Option<Hold> {
-    if change.program.image == updates.started.image {
-        return None;
-    }
+    let operator = view.state.operator.as_ref()?;
     let image = change.program.image.clone()?;
-    let result = view
-        .state
-        .operator
-        .as_ref()?
-        .trial
-        .as_ref()
-        .filter(|(tried, _)| *tried == image);
+    let has_new_image = change.program.image != updates.started.image;
+    let has_new_sandbox = operator.has_new_sandbox && change.origin.is_none();
+    let tried = match (has_new_image, has_new_sandbox) {
+        (false, false) => return None,
+        (true, false) => Tried::Image(image.clone()),
+        (false, true) => Tried::Sandbox,
+        (true, true) => Tried::ImageAndSandbox(image.clone()),
+    };
+    let result = operator.trial.as_ref().filter(|(other, _)| *other == image);
     let why = match result.map(|(_, trial)| trial) {
-        None => return Some(Hold::Trying { image }),
+        None => return Some(Hold::Trying { tried }),
         Some(Trial::Passed) => return None,
         // The first member serves as the trial if that costs no availability.
         Some(Trial::NoRoom(_)) if view.voters().count() > 2 || !view.quorate || !view.spec.update.rolling => {
@@ -496,7 +516,7 @@ fn wait_for_trial(view: &ClusterView<'_>, updates: &mut Updates, change: &Change
         }
     };
     Some(Hold::Unusable {
-        image,
+        tried,
         why: why.clone(),
     })
 }

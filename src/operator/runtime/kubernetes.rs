@@ -386,6 +386,7 @@ impl Runtime for KubernetesRuntime {
             is_image_default: render.spec().image.is_none(),
             soak: self.shared.update_soak,
             turn: self.turn.clone(),
+            has_new_sandbox: self.observer.has_new_sandbox,
             trial: self.trial_result(),
         });
         Ok(())

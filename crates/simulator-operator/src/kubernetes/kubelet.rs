@@ -17,6 +17,8 @@ use std::time::Duration;
 /// Pulling of the image, and attaching of the volume.
 const POD_START_DELAY: Duration = Duration::from_millis(400);
 const POD_STOP_DELAY: Duration = Duration::from_millis(600);
+/// A kubelet allows it only with `--allowed-unsafe-sysctls`.
+const UNSAFE_SYSCTL: &str = "net.core.somaxconn";
 /// How often changed Secrets are updated in running pods.
 const SECRET_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 const BOOT_TIME: Duration = Duration::from_secs(30);
@@ -77,7 +79,12 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
         return;
     }
     let record = record.clone();
-    if text(container(pod), "/image").ends_with(":missing") {
+    if text(pod, "/spec/securityContext/sysctls/0/name") == UNSAFE_SYSCTL {
+        state.store.edit(key, |pod| {
+            pod["status"]["phase"] = json!("Failed");
+            pod["status"]["reason"] = json!("SysctlForbidden");
+        });
+    } else if text(container(pod), "/image").ends_with(":missing") {
         let waiting = json!({"waiting": {"reason": "ImagePullBackOff", "message": "Back-off pulling image"}});
         let status = json!({"name": container(pod)["name"], "state": waiting});
         state.store.edit(key, |pod| set_container_status(pod, status));

@@ -1,4 +1,5 @@
-//! Runs `--version` of a new image in a pod of its own, before a member is stopped for that image.
+//! Runs `--version` of a new image in a pod of its own, before a member is stopped for that image. The same pod tries a new sandbox:
+//! the settings that the API server accepts, although a node may not support them.
 //!
 //! Invariant: the pod has the members' placement, user and pull settings, but none of their volumes or Secrets.
 
@@ -10,7 +11,7 @@ use crate::operator::reconciler::runtime::Observer;
 use crate::planner::spec::Engine;
 use crate::planner::update::Trial;
 use crate::planner::{Program, Timestamp};
-use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Pod, PodSecurityContext, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use std::time::Duration;
@@ -27,11 +28,40 @@ const UNSTARTABLE: [&str; 6] = [
     "RunContainerError",
 ];
 
+/// The kubelet's reasons for rejecting the sandbox of a pod.
+const SANDBOX_REJECTIONS: [&str; 2] = ["SysctlForbidden", "AppArmor"];
+
 pub(super) fn image_of(pod: &Pod) -> Option<&String> {
     pod.annotations().get(TRIAL_IMAGE)
 }
 
+/// Whether a pod has everything of a sandbox that a node has to support. Admission may have added more.
+fn has_sandbox(pod: &Pod, class: Option<&String>, wanted: &PodSecurityContext) -> bool {
+    let Some(spec) = &pod.spec else { return false };
+    let actual = spec.security_context.clone().unwrap_or_default();
+    let sysctls = actual.sysctls.unwrap_or_default();
+    // Only a profile that is a file on the node can be missing.
+    let has_seccomp_file = wanted
+        .seccomp_profile
+        .as_ref()
+        .is_some_and(|profile| profile.localhost_profile.is_some());
+    (class.is_none() || class == spec.runtime_class_name.as_ref())
+        && wanted.sysctls.iter().flatten().all(|sysctl| sysctls.contains(sysctl))
+        && (!has_seccomp_file || wanted.seccomp_profile == actual.seccomp_profile)
+        && (wanted.app_armor_profile.is_none() || wanted.app_armor_profile == actual.app_armor_profile)
+}
+
 impl Render {
+    /// Whether members run, and none of them with the sandbox of the spec.
+    pub(super) fn has_new_sandbox<'a>(&self, members: impl Iterator<Item = &'a Pod>) -> bool {
+        let template = self.pod_template().spec.unwrap_or_default();
+        let context = template.security_context.unwrap_or_default();
+        let mut running = members
+            .filter(|pod| containers::is_running(pod, containers::MEMBER))
+            .peekable();
+        running.peek().is_some() && !running.any(|pod| has_sandbox(pod, template.runtime_class_name.as_ref(), &context))
+    }
+
     fn trial_pod(&self, program: &Program) -> Pod {
         let small =
             [("cpu", "50m"), ("memory", "64Mi")].map(|(name, amount)| (name.to_owned(), Quantity(amount.into())));
@@ -68,8 +98,13 @@ fn result(pod: &Pod, progress: Progress) -> Option<Trial> {
     let state = containers::status(pod, containers::JOB).and_then(|status| status.state.as_ref());
     let waiting = state.and_then(|state| state.waiting.as_ref()?.reason.as_deref());
     let why = format!("does not start ({})", pods::pending_reason(pod, containers::JOB));
+    let rejection = pod.status.as_ref().and_then(|status| status.reason.as_deref());
     match progress {
         Progress::Succeeded(_) => Some(Trial::Passed),
+        _ if rejection.is_some_and(|reason| SANDBOX_REJECTIONS.contains(&reason)) => Some(Trial::Failed(format!(
+            "is rejected by its node ({})",
+            pods::end_reason(pod)
+        ))),
         _ if waiting.is_some_and(|reason| UNSTARTABLE.contains(&reason)) => Some(Trial::Failed(why)),
         Progress::Blocked(_) if waiting == Some("ErrImagePull") => Some(Trial::Failed(why)),
         Progress::Blocked(_) | Progress::Failed(_) if pods::node_name(pod).is_empty() => Some(Trial::NoRoom(why)),

@@ -267,8 +267,8 @@ impl KubernetesRuntime {
         }
         match (rejection, self.only_node(member).await?) {
             (Some(why), Some(node)) => Err(successor::keeps_running(format!(
-                "its volume is bound to node {node}, which has no room for the new resources ({why}): lower spec.resources, or \
-                 replace the member with kubectl quorate replace"
+                "no room for spec.resources on node {node} ({why}), and its volume is bound there: correct that, or run kubectl \
+                 quorate replace"
             )).into()),
             _ => {
                 self.abandoned_resize = Some(attempt);

@@ -60,6 +60,7 @@ pub struct KubernetesObserver {
     pub(super) namespace_terminating: bool,
     pub(super) chores: Vec<Chore>,
     pub(super) trial_pod: Option<Box<Pod>>,
+    pub(super) has_new_sandbox: bool,
 }
 
 impl KubernetesObserver {
@@ -94,6 +95,7 @@ impl KubernetesObserver {
             namespace_terminating: false,
             chores: Vec::new(),
             trial_pod: None,
+            has_new_sandbox: false,
         }
     }
 

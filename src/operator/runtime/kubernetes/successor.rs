@@ -21,12 +21,13 @@ pub(super) struct Admitted {
     /// Those of the member's container.
     pub resources: ResourceRequirements,
     pub pod: PodSpec,
+    /// A new RuntimeClass whose additions are missing, because a full quota has ended the dry run.
+    pub unknown_class: Option<String>,
 }
 
+/// The prefix is short, so that the cause fits into the column `PROBLEM`.
 pub(super) fn keeps_running(because: impl std::fmt::Display) -> Failure {
-    Failure::Other(format!(
-        "it keeps running with its previous settings, because {because}"
-    ))
+    Failure::Other(format!("not restarted: {because}"))
 }
 
 impl KubernetesRuntime {
@@ -39,6 +40,7 @@ impl KubernetesRuntime {
             ..apply::post()
         };
         let rendered = with_defaults(resources::of_pod(next).unwrap_or_default());
+        let mut unknown_class = None;
         let (resources, pod) = match pod_security::create(&self.client, &dry, &probe).await {
             Ok(admitted) => (resources::of_pod(&admitted).map_or(rendered, with_defaults), admitted),
             Err(_) if mutant::planted(Bug::TakeDryRunErrorAsPermission) => (rendered, probe),
@@ -47,6 +49,10 @@ impl KubernetesRuntime {
                 let expected = self.with_limit_ranges(rendered.clone()).await?;
                 self.check_quotas(live, &expected_pod(live, next, &expected), error)
                     .await?;
+                let class = |pod: &Pod| pod.spec.as_ref()?.runtime_class_name.clone();
+                if class(next) != class(live) {
+                    unknown_class = class(next);
+                }
                 (rendered, probe)
             }
             Err(error) => {
@@ -55,7 +61,11 @@ impl KubernetesRuntime {
             }
         };
         let pod = pod.spec.unwrap_or_default();
-        Ok(Admitted { resources, pod })
+        Ok(Admitted {
+            resources,
+            pod,
+            unknown_class,
+        })
     }
 
     /// Adds the defaults of the namespace. They may be newer than the pod that runs.
@@ -129,6 +139,11 @@ impl KubernetesRuntime {
                     .items
             }
         };
+        if let Some(class) = &next.unknown_class {
+            return Err(keeps_running(format!(
+                "a ResourceQuota is full, so the nodes of RuntimeClass {class} cannot be checked: make room for one more member"
+            )));
+        }
         let template = parts::PodSpec {
             affinity: next.pod.affinity.clone(),
             node_selector: next.pod.node_selector.clone().unwrap_or_default(),
@@ -136,27 +151,37 @@ impl KubernetesRuntime {
             ..self.observer.render.pod_template().spec.unwrap_or_default()
         };
         let now = self.observer.now();
-        candidates.retain(|node| {
-            nodes::is_ready(node, now)
-                && scheduling::admits(node, &template)
-                && scheduling::is_large_enough(node, &next.resources)
-        });
+        candidates.retain(|node| nodes::is_ready(node, now));
+        let has_ready_node = !candidates.is_empty();
+        candidates.retain(|node| scheduling::admits(node, &template));
+        let has_matching_node = !candidates.is_empty();
+        candidates.retain(|node| scheduling::is_large_enough(node, &next.resources));
         candidates.sort_by_key(|node| node.name_any() != pods::node_name(live));
         for node in candidates.iter().take(NODES_MAX) {
             if self.has_room(node, live, &next.pod).await? {
                 return Ok(());
             }
         }
-        Err(keeps_running(match only {
-            Some(node) => format!(
-                "its volume is bound to node {node}, which is cordoned, tainted, too full or not matched by spec.podTemplate: correct that, or \
-                 replace the member with kubectl quorate replace"
-            ),
-            None => format!(
-                "no node matches spec.podTemplate and has room for spec.resources: correct them, or delete pod {member} \
-                 to restart it anyway"
-            ),
-        }))
+        let Some(node) = only else {
+            let cause = if has_matching_node {
+                "no node has room for spec.resources"
+            } else {
+                "no node matches spec.podTemplate and takes new pods"
+            };
+            return Err(keeps_running(format!(
+                "{cause}: correct that, or delete pod {member} to restart it anyway"
+            )));
+        };
+        let cause = if has_matching_node {
+            format!("no room for spec.resources on node {node}")
+        } else if has_ready_node {
+            format!("a cordon, a taint or spec.podTemplate excludes node {node}")
+        } else {
+            format!("node {node} is not ready")
+        };
+        Err(keeps_running(format!(
+            "{cause}, and its volume is bound there: correct that, or run kubectl quorate replace"
+        )))
     }
 
     /// Whether `next` fits beside the other pods of a node. An operator that is limited to some namespaces cannot see them.
