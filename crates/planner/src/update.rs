@@ -11,6 +11,7 @@
 
 mod probation;
 mod state;
+mod trial;
 
 use crate::prelude::*;
 use crate::status::values::ConditionReason;
@@ -25,6 +26,7 @@ use super::view::ClusterView;
 use super::{Next, Timestamp, conditions, maintenance, migration, resources, status};
 pub use probation::{Probation, Verdict};
 pub use state::{Cause, Pending, Previous, Requested, Started, Updates};
+pub use trial::{Trial, Tried};
 
 /// A member that has been unhealthy for this long is not just restarting.
 const BROKEN_AFTER: Duration = Duration::from_secs(60);
@@ -46,35 +48,6 @@ pub struct Operator {
     pub has_new_sandbox: bool,
     /// The image that is being tried, once there is a result.
     pub trial: Option<(String, Trial)>,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub enum Trial {
-    Passed,
-    Failed(String),
-    /// The nodes or a quota have no room for the pod, which shows nothing about the image.
-    NoRoom(String),
-    /// A policy rejects the pod, and would probably reject a member with this image.
-    Rejected(String),
-}
-
-/// What a trial is about.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Tried {
-    Image(String),
-    Sandbox,
-    ImageAndSandbox(String),
-}
-
-impl fmt::Display for Tried {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const SANDBOX: &str = "the new securityContext or runtimeClassName";
-        match self {
-            Tried::Image(image) => write!(f, "the image {image}"),
-            Tried::Sandbox => f.write_str(SANDBOX),
-            Tried::ImageAndSandbox(image) => write!(f, "the image {image} and {SANDBOX}"),
-        }
-    }
 }
 
 /// Why an update does not start or continue.
@@ -380,7 +353,7 @@ impl Decision {
                 updates.probation = Some(Probation::new(origin, change.template.clone(), view.now));
             }
         }
-        self.hold = wait_for_trial(view, updates, change);
+        self.hold = trial::wait(view, updates, change);
         match self.hold {
             Some(_) => self.trial = Some(change.program.clone()),
             None if closed.is_some() => (updates.probation, updates.pending) = (None, Pending::Waiting { since }),
@@ -481,42 +454,4 @@ fn wait_for_turn(view: &ClusterView<'_>, change: &Change<'_>, phase: RolloutPhas
         (Turn::WaitForStage(stage), Some(_)) => Some(Hold::Others { stage: Some(*stage) }),
         _ => Some(Hold::Others { stage: None }),
     }
-}
-
-/// A failed trial of the operator's image is remembered until one passes.
-fn wait_for_trial(view: &ClusterView<'_>, updates: &mut Updates, change: &Change<'_>) -> Option<Hold> {
-    let operator = view.state.operator.as_ref()?;
-    let image = change.program.image.clone()?;
-    let has_new_image = change.program.image != updates.started.image;
-    let has_new_sandbox = operator.has_new_sandbox && change.origin.is_none();
-    let tried = match (has_new_image, has_new_sandbox) {
-        (false, false) => return None,
-        (true, false) => Tried::Image(image.clone()),
-        (false, true) => Tried::Sandbox,
-        (true, true) => Tried::ImageAndSandbox(image.clone()),
-    };
-    let result = operator.trial.as_ref().filter(|(other, _)| *other == image);
-    let why = match result.map(|(_, trial)| trial) {
-        None => return Some(Hold::Trying { tried }),
-        Some(Trial::Passed) => return None,
-        // The first member serves as the trial if that costs no availability.
-        Some(Trial::NoRoom(_)) if view.voters().count() > 2 || !view.quorate || !view.spec.update.rolling => {
-            return None;
-        }
-        Some(Trial::NoRoom(why) | Trial::Rejected(why)) => why,
-        Some(Trial::Failed(why)) => {
-            if let Some(probation) = updates
-                .probation
-                .as_mut()
-                .filter(|probation| probation.template == change.template)
-            {
-                probation.verdict = Verdict::Failed(format!("the trial pod of {image} {why}"));
-            }
-            why
-        }
-    };
-    Some(Hold::Unusable {
-        tried,
-        why: why.clone(),
-    })
 }

@@ -6,7 +6,7 @@
 use super::jobs::{self, JobPod, Progress};
 use super::names::TRIAL_IMAGE;
 use super::render::Render;
-use super::{Failure, KubernetesRuntime, containers, pods};
+use super::{Failure, KubernetesRuntime, containers, pods, quota};
 use crate::operator::reconciler::runtime::Observer;
 use crate::planner::spec::Engine;
 use crate::planner::update::Trial;
@@ -160,11 +160,11 @@ impl KubernetesRuntime {
             }
             created = jobs::create(&self.client, &pod).await;
         }
+        let lacks_room = created.as_ref().is_err_and(quota::is_exceeded);
         match created {
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
                 let why = format!("is rejected ({})", status.message);
-                // The API server has no reason code for a ResourceQuota.
-                let trial = if status.message.contains("exceeded quota") {
+                let trial = if lacks_room {
                     Trial::NoRoom(why)
                 } else {
                     Trial::Rejected(why)

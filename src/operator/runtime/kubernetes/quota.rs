@@ -8,6 +8,7 @@ use kube::ResourceExt;
 use std::collections::BTreeMap;
 
 /// Whether the API server has rejected an object because a quota has no room. It checks quotas last, so everything else has passed.
+/// It has no reason code for them.
 pub(super) fn is_exceeded(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 403 && status.message.contains("exceeded quota"))
 }
