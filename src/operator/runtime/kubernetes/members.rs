@@ -159,6 +159,12 @@ impl KubernetesRuntime {
             if !same || pod.metadata.deletion_timestamp.is_some() {
                 return Ok(first.or(Some(pod)));
             }
+            if first.as_ref().is_some_and(|first| pods::address(first).is_none()) && pods::address(&pod).is_some() {
+                // The quorum may now depend on it.
+                return Err(Failure::Other(format!(
+                    "pod {member} has just started, so it is not deleted"
+                )));
+            }
             let deleted = apply::delete(&pods, &pod, None).await;
             first = Some(pod);
             match deleted {
