@@ -1,7 +1,7 @@
 //! Decides when a change of the members' settings may start. [`super::rollout`] then restarts them.
 //!
 //! A change is an edit of the spec, or comes from the operator: a new default image, or flags that a new release renders differently. It
-//! waits for the maintenance window, then for its turn among all clusters ([`super::fleet`]), then for a trial of its image and sandbox.
+//! waits for the maintenance window, then for its turn among all clusters ([`super::fleet`]), then for a trial.
 //!
 //! Invariants:
 //! - Until a change has started, no healthy member is restarted for it, and repairs use the previous image.
@@ -44,8 +44,8 @@ pub struct Operator {
     /// How long a cluster must stay healthy with a change before more clusters get it.
     pub soak: Duration,
     pub turn: Turn,
-    /// The spec asks for something that a node has to support, such as a RuntimeClass or a sysctl, and no running member has it yet.
-    pub has_new_sandbox: bool,
+    /// An edit needs a trial even without a new image, such as for a new RuntimeClass or sysctl, which a node has to support.
+    pub needs_trial: bool,
     /// The image that is being tried, once there is a result.
     pub trial: Option<(String, Trial)>,
 }

@@ -386,7 +386,7 @@ impl Runtime for KubernetesRuntime {
             is_image_default: render.spec().image.is_none(),
             soak: self.shared.update_soak,
             turn: self.turn.clone(),
-            has_new_sandbox: self.observer.has_new_sandbox,
+            needs_trial: self.observer.needs_trial,
             trial: self.trial_result(),
         });
         Ok(())

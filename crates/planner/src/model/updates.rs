@@ -24,7 +24,7 @@ impl World {
             is_image_default: true,
             soak: Duration::from_secs(100),
             turn: Turn::Wait,
-            has_new_sandbox: false,
+            needs_trial: false,
             trial: None,
         });
         let image = self.spec.image.clone().unwrap_or_default();

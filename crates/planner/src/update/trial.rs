@@ -1,4 +1,4 @@
-//! Holds a change until a pod of its own has shown that a node can run the new image and sandbox.
+//! Holds a change until a pod of its own has shown that a node can run the new image and settings.
 
 use crate::prelude::*;
 use core::fmt;
@@ -20,17 +20,16 @@ pub enum Trial {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Tried {
     Image(String),
-    Sandbox,
-    ImageAndSandbox(String),
+    Settings,
+    ImageAndSettings(String),
 }
 
 impl fmt::Display for Tried {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const SANDBOX: &str = "the new securityContext or runtimeClassName";
         match self {
             Tried::Image(image) => write!(f, "the image {image}"),
-            Tried::Sandbox => f.write_str(SANDBOX),
-            Tried::ImageAndSandbox(image) => write!(f, "the image {image} and {SANDBOX}"),
+            Tried::Settings => f.write_str("the new spec"),
+            Tried::ImageAndSettings(image) => write!(f, "the image {image} and the new spec"),
         }
     }
 }
@@ -40,12 +39,12 @@ pub(super) fn wait(view: &ClusterView<'_>, updates: &mut Updates, change: &Chang
     let operator = view.state.operator.as_ref()?;
     let image = change.program.image.clone()?;
     let has_new_image = change.program.image != updates.started.image;
-    let has_new_sandbox = operator.has_new_sandbox && change.origin.is_none();
-    let tried = match (has_new_image, has_new_sandbox) {
+    let needs_trial = operator.needs_trial && change.origin.is_none();
+    let tried = match (has_new_image, needs_trial) {
         (false, false) => return None,
         (true, false) => Tried::Image(image.clone()),
-        (false, true) => Tried::Sandbox,
-        (true, true) => Tried::ImageAndSandbox(image.clone()),
+        (false, true) => Tried::Settings,
+        (true, true) => Tried::ImageAndSettings(image.clone()),
     };
     let result = operator.trial.as_ref().filter(|(other, _)| *other == image);
     let why = match result.map(|(_, trial)| trial) {

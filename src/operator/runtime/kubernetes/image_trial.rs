@@ -7,6 +7,7 @@ use super::jobs::{self, JobPod, Progress};
 use super::names::TRIAL_IMAGE;
 use super::render::Render;
 use super::{Failure, KubernetesRuntime, containers, pods, quota};
+use crate::api::etcd_cluster::ImagePullPolicy;
 use crate::operator::reconciler::runtime::Observer;
 use crate::planner::spec::Engine;
 use crate::planner::update::Trial;
@@ -52,8 +53,12 @@ fn has_sandbox(pod: &Pod, class: Option<&String>, wanted: &PodSecurityContext) -
 }
 
 impl Render {
-    /// Whether members run, and none of them with the sandbox of the spec.
-    pub(super) fn has_new_sandbox<'a>(&self, members: impl Iterator<Item = &'a Pod>) -> bool {
+    /// Whether a member that runs is no evidence that one with the spec would start: the image is pulled for every start, or no running
+    /// member has the sandbox.
+    pub(super) fn needs_trial<'a>(&self, members: impl Iterator<Item = &'a Pod>) -> bool {
+        if self.spec().image_pull_policy == Some(ImagePullPolicy::Always) {
+            return true;
+        }
         let template = self.pod_template().spec.unwrap_or_default();
         let context = template.security_context.unwrap_or_default();
         let mut running = members

@@ -60,7 +60,7 @@ pub struct KubernetesObserver {
     pub(super) namespace_terminating: bool,
     pub(super) chores: Vec<Chore>,
     pub(super) trial_pod: Option<Box<Pod>>,
-    pub(super) has_new_sandbox: bool,
+    pub(super) needs_trial: bool,
 }
 
 impl KubernetesObserver {
@@ -95,7 +95,7 @@ impl KubernetesObserver {
             namespace_terminating: false,
             chores: Vec::new(),
             trial_pod: None,
-            has_new_sandbox: false,
+            needs_trial: false,
         }
     }
 
