@@ -139,6 +139,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
     }
     extra_args(check, &spec.extra_args);
     pod_template(check, spec.pod_template.as_ref());
+    limits(check, spec);
     if let Some(domain) = &spec.cluster_domain {
         check.require(
             is_domain(domain),
@@ -231,6 +232,20 @@ impl From<plan::Engine> for spec::Engine {
             plan::Engine::Quorate => spec::Engine::Quorate,
             plan::Engine::Etcd => spec::Engine::Etcd,
         }
+    }
+}
+
+/// Kubernetes accepts `512m`, which is half a byte. No container starts with it.
+fn limits(check: &mut Checker, spec: &EtcdClusterSpec) {
+    const BYTES_MIN: u64 = 4 << 20;
+    let limits = spec.resources.iter().flat_map(|resources| &resources.limits).flatten();
+    for (name, limit) in limits.filter(|(name, _)| ["memory", "ephemeral-storage"].contains(&name.as_str())) {
+        let thousandths = crate::quantity::Quantity(limit.0.clone()).thousandths();
+        check.require(
+            thousandths.is_none_or(|amount| amount / 1000 >= BYTES_MIN),
+            &format!("spec.resources.limits.{name}"),
+            "is below 4Mi, so no member could start: check the unit, as in 512Mi (the suffix m means thousandths of a byte)",
+        );
     }
 }
 
