@@ -2354,7 +2354,7 @@ spec:
                     type: string
                   retainFor:
                     default: 24h
-                    description: 'With `Retain`, how long the volume is kept. It is deleted afterwards, once the cluster is healthy. Only the newest `replicas` volumes are kept, but at least 3. Those from before a recovery or a restore do not count. Default: 24h.'
+                    description: 'With `Retain`, how long the volume is kept. It is deleted afterwards, once the cluster is healthy. Only the newest `replicas` volumes are kept, but at least 3, and none if they fill a ResourceQuota. Those from before a recovery or a restore do not count. Default: 24h.'
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:

@@ -235,7 +235,8 @@ pub struct Storage {
     #[serde(default)]
     pub reclaim_policy: ReclaimPolicy,
     /// With `Retain`, how long the volume is kept. It is deleted afterwards, once the cluster is healthy. Only the newest
-    /// `replicas` volumes are kept, but at least 3. Those from before a recovery or a restore do not count.
+    /// `replicas` volumes are kept, but at least 3, and none if they fill a ResourceQuota. Those from before a recovery or a
+    /// restore do not count.
     #[serde(default = "defaults::retain_for")]
     pub retain_for: Duration,
 }

@@ -12,7 +12,7 @@ use super::spec::Reclaim;
 use super::state::{Data, RetiredVolume};
 use super::view::ClusterView;
 
-/// At least this many retired volumes are kept during their retention. Larger clusters keep one for each member.
+/// At least this many retired volumes are kept during their retention, unless they fill a quota. Larger clusters keep one for each member.
 const KEPT_MIN: usize = 3;
 
 pub(super) fn volumes_to_purge(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
@@ -25,8 +25,13 @@ pub(super) fn volumes_to_purge(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
     }
     let is_removed = |volume: &&RetiredVolume| !view.list.iter().any(|listed| Some(listed.id) == volume.member_id);
     let retired: Vec<&RetiredVolume> = view.state.retired.iter().filter(is_removed).collect();
-    let surplus = surplus(view, &retired);
     let lacks_volumes = view.state.journal.shortage() == Some(Shortage::VolumeQuota);
+    let kept = if lacks_volumes {
+        0
+    } else {
+        KEPT_MIN.max(view.spec.replicas as usize)
+    };
+    let surplus = surplus(view, &retired, kept);
     let storage = &view.spec.storage;
     let is_due = |volume: &&RetiredVolume| {
         let is_surplus = surplus.contains(volume);
@@ -48,12 +53,11 @@ fn is_empty(volume: &RetiredVolume) -> bool {
 }
 
 /// The volumes beyond the number that is kept: empty ones first, then the oldest states of the current data.
-fn surplus<'a>(view: &ClusterView<'_>, retired: &[&'a RetiredVolume]) -> Vec<&'a RetiredVolume> {
+fn surplus<'a>(view: &ClusterView<'_>, retired: &[&'a RetiredVolume], kept: usize) -> Vec<&'a RetiredVolume> {
     let is_superseded =
         |volume: &&RetiredVolume| is_empty(volume) || volume.cluster_id.is_some_and(|id| Some(id) == view.cluster_id());
     let mut superseded: Vec<&RetiredVolume> = retired.iter().copied().filter(is_superseded).collect();
     superseded.sort_by_key(|volume| (!is_empty(volume), volume.at));
-    let kept = KEPT_MIN.max(view.spec.replicas as usize);
     superseded.truncate(superseded.len().saturating_sub(kept));
     superseded
 }
