@@ -23,6 +23,8 @@ use super::{journal::Journal, migration, safety};
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 /// The same for a cordoned node. A drain may evict the member in the second half of this time.
 const CORDON_RETRY_INTERVAL: Duration = Duration::from_secs(600);
+/// A new member is given up if its own node is cordoned or the spec is edited, which does not make a drain harmless.
+const CORDON_ATTEMPTS: usize = 5;
 /// A new member that does not run after this time is given up.
 const SCHEDULING_MAX: Duration = Duration::from_secs(300);
 /// A rolling upgrade drains the next node as soon as the previous one is back. Its taints are removed a little later.
@@ -133,7 +135,7 @@ impl<'a> Move<'a> {
                 } else {
                     RETRY_INTERVAL
                 };
-                (since_start.is_none_or(|time| time >= pause) || was_interrupted(view))
+                (since_start.is_none_or(|time| time >= pause) || has_attempts_left(view))
                     && self.has_room(view)
                     && (self.is_cordoned || is_calm())
             }
@@ -147,10 +149,13 @@ fn may_move_voters(view: &ClusterView<'_>) -> bool {
         && migration::active(view).is_none()
 }
 
-/// Whether a recent move never created its member, as after a crash of the operator. One that failed has left a retired volume.
-fn was_interrupted(view: &ClusterView<'_>) -> bool {
+/// Whether a recent move has attempts left. Each that failed has left a retired volume, and a crash of the operator leaves none.
+fn has_attempts_left(view: &ClusterView<'_>) -> bool {
+    let is_cordoned = Move::next(view).is_some_and(|next| next.is_cordoned);
+    let attempts = if is_cordoned { CORDON_ATTEMPTS } else { 1 };
     view.state.journal.move_started.is_some_and(|started| {
-        view.now.since(started) < SCHEDULING_MAX && view.state.retired.iter().all(|volume| volume.at < started)
+        let failed = view.state.retired.iter().filter(|volume| volume.at >= started);
+        view.now.since(started) < SCHEDULING_MAX && failed.count() < attempts
     })
 }
 
@@ -191,7 +196,7 @@ pub(super) fn holds_evictions(view: &ClusterView<'_>) -> bool {
 
 /// Records the start of a move, so that it is not repeated at once if it fails.
 pub(super) fn note_start(view: &ClusterView<'_>, journal: &mut Journal, cause: Option<&Cause>) {
-    if cause.is_some_and(Cause::is_move) && !was_interrupted(view) {
+    if cause.is_some_and(Cause::is_move) && !has_attempts_left(view) {
         journal.move_started = Some(view.now);
     }
 }
