@@ -79,7 +79,7 @@ pub struct Journal {
     pub failures: Vec<Failure>,
     /// The current step or wait and its start.
     pub next_since: Option<(String, Timestamp)>,
-    /// `None` while the cluster matches its spec, or is blocked.
+    /// `None` while the cluster matches its spec, or is blocked while no member starts.
     pub progress: Option<Progress>,
     /// Conditions with the time of their last change: type, status, since.
     pub conditions: Vec<(String, String, Timestamp)>,

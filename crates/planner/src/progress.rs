@@ -7,6 +7,7 @@ use mutant::Bug;
 
 use super::Next;
 use super::journal::{Journal, Progress};
+use super::state::{Member, Process};
 use super::step::{CreateMode, Step};
 use super::view::ClusterView;
 
@@ -45,6 +46,11 @@ pub(super) fn is_overdue(view: &ClusterView<'_>, journal: &mut Journal, next: &N
     let generation = view.spec.generation;
     let known = journal.progress.take().filter(|known| known.generation == generation);
     if !is_working {
+        // Pods that are created again and again alternate with a blocked plan.
+        let is_starting = |member: &Member| matches!(member.process, Process::Pending { .. });
+        if matches!(next, Next::Blocked { .. }) && view.state.members.iter().any(is_starting) {
+            journal.progress = known;
+        }
         return false;
     }
     let since = if matches_spec || mutant::planted(Bug::CountRoutineWorkAsProgress) {

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// A container that exits sooner than this after its start counts as one that did not come up.
 const EARLY_EXIT: Duration = Duration::from_secs(30);
+/// A pod that its kubelet has rejected counts as pending for this long, because the next one would probably be rejected too.
+const REJECTION_PAUSE: Duration = Duration::from_secs(20);
 /// The exit codes after SIGKILL and SIGTERM.
 const KILLED: [i32; 2] = [137, 143];
 
@@ -71,6 +73,12 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
     }
     if containers::have_all_ended(pod) {
         let ended = container_of(pod).and_then(|container| container.state.as_ref()?.terminated.clone());
+        if ended.is_none() && at.since(created) < REJECTION_PAUSE {
+            return Process::Pending {
+                since: created,
+                reason: end_reason(pod),
+            };
+        }
         return Process::Exited {
             at: ended
                 .as_ref()
