@@ -180,10 +180,12 @@ impl Checks {
         }
         if request.method == Method::DELETE {
             check_delete_pinned(state, request, &key);
-            // The API server refuses a late one that was meant for an earlier object of that name.
-            let expected = request.delete_options().uid;
-            let object = state.checks.before.as_deref();
-            if expected.is_none_or(|expected| object.is_some_and(|object| *uid(object) == *expected)) {
+            // The API server refuses a late one that was meant for an earlier object of that name, or an earlier version.
+            let (options, object) = (request.delete_options(), state.checks.before.as_deref());
+            let is_met = |expected: Option<String>, actual: fn(&Value) -> &str| {
+                expected.is_none_or(|expected| object.is_some_and(|object| actual(object) == expected))
+            };
+            if is_met(options.uid, uid) && is_met(options.resource_version, resource_version) {
                 check_claim_delete(state, &key);
                 check_pod_delete(state, &key);
             }
