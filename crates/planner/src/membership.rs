@@ -299,9 +299,17 @@ fn stays_until_promotion(
 ) -> bool {
     let is_relocated = matches!(
         cause,
-        Cause::NodeCordoned(_) | Cause::NodeExcluded(_) | Cause::NodeNotReady(_) | Cause::VolumeGone
+        Cause::NodeCordoned(_)
+            | Cause::NodeExcluded(_)
+            | Cause::NodeNotReady(_)
+            | Cause::SharesNode(_)
+            | Cause::VolumeGone
+            | Cause::VolumeTooSmall
+            | Cause::OtherStorageClass
+            | Cause::Requested
     );
-    is_relocated && view.voters().count() == voter_set.desired && view.member_for(voter).is_some_and(Member::healthy)
+    let is_intact = view.member_for(voter).is_some_and(Member::healthy) && !view.verification.is_damaged(voter.id);
+    is_relocated && is_intact && view.voters().count() == voter_set.desired
 }
 
 /// How long the learner has made no progress, if that is too long. Its successor may fare no better and each leaves a
@@ -404,7 +412,7 @@ fn start_next_change(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &
     None
 }
 
-/// The voter to remove at scale-in: an unhealthy or damaged one, else the newest.
+/// The voter to remove at scale-in: an unhealthy or damaged one, else the newest on the fullest node. That also completes a move.
 fn scale_in_candidate<'a>(view: &'a ClusterView<'_>) -> Option<&'a ListedMember> {
     let rank = |l: &&ListedMember| {
         let member = view.member_for(l);
@@ -412,6 +420,7 @@ fn scale_in_candidate<'a>(view: &'a ClusterView<'_>) -> Option<&'a ListedMember>
         (
             !healthy,
             view.verification.is_damaged(l.id),
+            member.map_or(0, |m| placement::voters_on(view, &m.node.name)),
             member.map(|m| m.volume.created),
             view.name_of(l.id),
         )

@@ -44,6 +44,10 @@ fn voters_by_node<'a>(view: &'a ClusterView<'_>) -> BTreeMap<&'a str, Vec<&'a Li
     nodes
 }
 
+pub(super) fn voters_on(view: &ClusterView<'_>, node: &str) -> usize {
+    voters_by_node(view).get(node).map_or(0, Vec::len)
+}
+
 /// Nodes whose loss would break the quorum, with the voters there. None for a cluster that tolerates no loss anyway.
 pub(super) fn critical_nodes(view: &ClusterView<'_>) -> Vec<String> {
     let voters = view.voters().count();
@@ -102,9 +106,7 @@ impl<'a> Move<'a> {
 
     /// Whether the voters would be spread more evenly with it on this node, or as evenly if it has to leave.
     fn suits(&self, view: &ClusterView<'_>, target: &str) -> bool {
-        let nodes = voters_by_node(view);
-        let voters_on = |node: &str| nodes.get(node).map_or(0, Vec::len);
-        voters_on(target) + usize::from(!self.is_cordoned) < voters_on(&self.member.node.name)
+        voters_on(view, target) + usize::from(!self.is_cordoned) < voters_on(view, &self.member.node.name)
     }
 
     fn has_room(&self, view: &ClusterView<'_>) -> bool {
