@@ -113,6 +113,14 @@ impl<'a> Move<'a> {
         view.state.usable_nodes.iter().any(|target| self.suits(view, target))
     }
 
+    /// Whether a drain should wait for `new`, although it was added for another reason or has to leave its own node too.
+    fn may_succeed(&self, view: &ClusterView<'_>, new: &Member) -> bool {
+        let created = new.volume.created;
+        let started = view.state.journal.move_started;
+        let is_unrelated = started.is_none_or(|started| created.since(started) >= SCHEDULING_MAX);
+        (is_unrelated || must_leave_node(view, new)) && view.now.since(created) < SCHEDULING_MAX && self.has_room(view)
+    }
+
     /// Whether it is under way, or may start.
     fn is_on(&self, view: &ClusterView<'_>) -> bool {
         // Its successor is promoted first.
@@ -126,6 +134,7 @@ impl<'a> Move<'a> {
             None => member.id().is_none(),
         };
         match view.state.members.iter().find(is_joining) {
+            Some(new) if self.is_cordoned && self.may_succeed(view, new) => true,
             Some(new) if !new.node.name.is_empty() => {
                 self.suits(view, &new.node.name) && (is_recent || matches!(new.process, Process::Running { .. }))
             }
