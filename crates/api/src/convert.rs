@@ -32,7 +32,7 @@ pub use changes::{check_backup_change, check_change};
 pub use cluster::{
     DEFRAG_ANNOTATION, HANDOVER_ANNOTATION, MOVE_LEADER_ANNOTATION, PAUSE_ANNOTATION, RECOVER_ANNOTATION,
     REPLACE_ANNOTATION, RESTART_ANNOTATION, RESTORE_ANNOTATION, check_cluster, cluster_spec, defrag_tick,
-    lineage_start, schedule_problem,
+    lineage_start, pod_settings, schedule_problem,
 };
 pub use continuous::{continuous, restore_target};
 pub(super) use options::{EXTRA_ARGS_MESSAGE, EXTRA_ARGS_RULE};

@@ -36,7 +36,11 @@ pub(super) fn retry_expansion(view: &ClusterView<'_>, journal: &Journal) -> Opti
 /// the current ones. A cluster that cannot bootstrap because of a missing image recovers this way once the image is
 /// corrected.
 pub(super) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
-    if view.quorate || view.state.journal.recovery.is_some() || !view.spec.update.rolling {
+    if view.quorate
+        || view.state.journal.recovery.is_some()
+        || !view.spec.update.rolling
+        || view.update.keeps_pod_settings
+    {
         return None;
     }
     let template = resources::template(view.spec);
@@ -166,7 +170,7 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
 
 /// The next member to restart, or `None` if all are up to date.
 pub(super) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    if !view.quorate {
+    if !view.quorate || view.update.keeps_pod_settings {
         return None;
     }
     let template = resources::template(view.spec);

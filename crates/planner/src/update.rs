@@ -4,7 +4,7 @@
 //! waits for the maintenance window, then for its turn among all clusters ([`super::fleet`]), then for a trial.
 //!
 //! Invariants:
-//! - Until a change has started, no healthy member is restarted for it, and repairs use the previous image.
+//! - Until a change has started, no healthy member is restarted for it, and repairs use the previous image and pod settings.
 //! - Repairs also use the previous image if the default image has failed here, and no healthy voter runs it.
 //! - A change that has started waits for neither the window nor other clusters.
 //! - A reverting edit waits for nothing. An edit of a cluster in trouble waits only for the trial.
@@ -46,6 +46,8 @@ pub struct Operator {
     pub turn: Turn,
     /// An edit needs a trial even without a new image, such as for a new RuntimeClass or sysctl, which a node has to support.
     pub needs_trial: bool,
+    /// The spec has other pod settings than the last change that has started.
+    pub has_new_pod_settings: bool,
     /// The image that is being tried, once there is a result.
     pub trial: Option<(String, Trial)>,
 }
@@ -95,7 +97,7 @@ impl fmt::Display for Hold {
             Hold::Trying { tried } => write!(f, "trying {tried} before a member is restarted with it"),
             Hold::Unusable { tried, why } => write!(
                 f,
-                "no member is restarted with {tried}, because its trial pod {why}. Correct that, or what keeps the pod from running"
+                "no member is restarted with {tried}. Correct it, or what keeps a pod from running: its trial pod {why}"
             ),
             Hold::Failed { why } => write!(
                 f,
@@ -110,6 +112,8 @@ pub(super) struct Decision {
     pub updates: Option<Updates>,
     /// The program that members keep instead of the selected one.
     pub kept: Option<Program>,
+    /// A restart would not give a member the pod settings of the spec.
+    pub keeps_pod_settings: bool,
     pub hold: Option<Hold>,
     /// The cluster is as ready as its spec demands, although an update is pending.
     pub is_deferred: bool,
@@ -200,6 +204,8 @@ pub(super) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
         });
         decision.rollout_status.change = halting.map(|probation| (probation.origin.clone(), RolloutPhase::Failed));
     }
+    decision.keeps_pod_settings =
+        updates.keeps_pod_settings(spec) && operator.is_some_and(|operator| operator.has_new_pod_settings);
     decision.updates = Some(updates);
     decision
 }

@@ -26,6 +26,7 @@
 //! successor evidence that a member can start again   quota          what ResourceQuotas admit (pure)
 //! references what a kubelet would wait for         cordoned_nodes  keeps a moving member off them
 //! scheduling  which nodes can run a member (pure)   excluded_node  starts a member outside its node selection
+//! started_pod  the pod settings that members keep while an edit waits (pure)
 //! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
 //! ```
 //! Invariants:
@@ -83,6 +84,7 @@ mod scheduling;
 mod settings;
 mod source;
 mod stale_pods;
+mod started_pod;
 mod status;
 mod successor;
 pub mod surveys;
@@ -119,6 +121,7 @@ pub use pods::creation_time;
 pub use releases::ManagedElsewhere;
 use serde_json::json;
 pub use settings::Settings;
+use started_pod::StartedPod;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -380,13 +383,19 @@ impl Runtime for KubernetesRuntime {
             }
         }
         let render = &self.observer.render;
+        let started = self
+            .observer
+            .record
+            .as_ref()
+            .and_then(|record| record.started_pod.as_ref());
         state.operator = Some(Operator {
             release: render.settings.release(),
             default_image: render.default_image(),
             is_image_default: render.spec().image.is_none(),
             soak: self.shared.update_soak,
             turn: self.turn.clone(),
-            needs_trial: self.observer.needs_trial,
+            needs_trial: started.is_some_and(|pod| pod.needs_trial_for(render.spec())),
+            has_new_pod_settings: started.is_some_and(|pod| *pod != StartedPod::of(render.spec())),
             trial: self.trial_result(),
         });
         Ok(())
@@ -428,6 +437,10 @@ impl Runtime for KubernetesRuntime {
             )));
         };
         record.accepted = serde_json::to_string(&convert::Accepted::of(&render.object)).ok();
+        let started = journal.updates.as_ref().map(|updates| &updates.started.template);
+        if started.is_none_or(|started| *started == crate::planner::resources::template(&render.desired)) {
+            record.started_pod = Some(StartedPod::of(render.spec()));
+        }
         if let Err(failure) = record
             .write(
                 &api,

@@ -175,10 +175,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         audit_log: audit_log(check, spec),
         options,
         extra_args: spec.extra_args.clone(),
-        pod: plan::PodSettings {
-            resources: canonical(&spec.resources),
-            template: canonical(&spec.pod_template) + &pull_settings(spec),
-        },
+        pod: pod_settings(spec),
         client_service: client_service(check, &spec.service.client),
         disruption_budget: spec.pod_disruption_budget.enabled,
         network_policy: spec.network_policy.enabled,
@@ -357,10 +354,13 @@ fn client_service(check: &mut Checker, service: &spec::ServiceSettings) -> plan:
     }
 }
 
-/// Empty by default, so that the hash of a cluster without these settings does not depend on them.
-fn pull_settings(spec: &EtcdClusterSpec) -> String {
+/// An unset field adds no text, so that the hash of a cluster without it does not depend on it.
+pub fn pod_settings(spec: &EtcdClusterSpec) -> plan::PodSettings {
     let secrets = Some(&spec.image_pull_secrets).filter(|secrets| !secrets.is_empty());
-    canonical(&spec.image_pull_policy) + &canonical(&secrets)
+    plan::PodSettings {
+        resources: canonical(&spec.resources),
+        template: canonical(&spec.pod_template) + &canonical(&spec.image_pull_policy) + &canonical(&secrets),
+    }
 }
 
 fn bootstrap(check: &mut Checker, bootstrap: Option<&spec::Bootstrap>) -> plan::Bootstrap {

@@ -25,6 +25,7 @@ impl World {
             soak: Duration::from_secs(100),
             turn: Turn::Wait,
             needs_trial: false,
+            has_new_pod_settings: false,
             trial: None,
         });
         let image = self.spec.image.clone().unwrap_or_default();

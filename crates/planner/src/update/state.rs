@@ -11,6 +11,7 @@
 use super::{Change, Probation, Verdict, is_complete};
 use crate::Timestamp;
 use crate::prelude::*;
+use crate::spec::ClusterSpec;
 use crate::view::ClusterView;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -84,6 +85,12 @@ impl Pending {
 }
 
 impl Updates {
+    /// Whether a member that loses its pod gets the pod settings that have started, instead of those of the spec. With `OnDelete`,
+    /// deleting a pod is the way to apply an edit.
+    pub fn keeps_pod_settings(&self, spec: &ClusterSpec) -> bool {
+        self.pending != Pending::Nothing && spec.update.rolling
+    }
+
     /// Whether the settings that have started are a change of the operator that has failed.
     pub(super) fn has_failed(&self) -> bool {
         self.probation

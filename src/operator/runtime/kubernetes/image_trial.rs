@@ -1,5 +1,5 @@
-//! Runs `--version` of a new image in a pod of its own, before a member is stopped for that image. The same pod tries a new sandbox:
-//! the settings that the API server accepts, although a node may not support them.
+//! Runs `--version` of a new image in a pod of its own, before a member is stopped for that image. The same pod tries the settings
+//! that a node may not support (see [`super::started_pod`]).
 //!
 //! Invariant: the pod has the members' placement, user and pull settings, but none of their volumes or Secrets.
 
@@ -7,12 +7,11 @@ use super::jobs::{self, JobPod, Progress};
 use super::names::TRIAL_IMAGE;
 use super::render::Render;
 use super::{Failure, KubernetesRuntime, containers, pods, quota};
-use crate::api::etcd_cluster::ImagePullPolicy;
 use crate::operator::reconciler::runtime::Observer;
 use crate::planner::spec::Engine;
 use crate::planner::update::Trial;
 use crate::planner::{Program, Timestamp};
-use k8s_openapi::api::core::v1::{Pod, PodSecurityContext, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use std::time::Duration;
@@ -36,37 +35,7 @@ pub(super) fn image_of(pod: &Pod) -> Option<&String> {
     pod.annotations().get(TRIAL_IMAGE)
 }
 
-/// Whether a pod has everything of a sandbox that a node has to support. Admission may have added more.
-fn has_sandbox(pod: &Pod, class: Option<&String>, wanted: &PodSecurityContext) -> bool {
-    let Some(spec) = &pod.spec else { return false };
-    let actual = spec.security_context.clone().unwrap_or_default();
-    let sysctls = actual.sysctls.unwrap_or_default();
-    // Only a profile that is a file on the node can be missing.
-    let has_seccomp_file = wanted
-        .seccomp_profile
-        .as_ref()
-        .is_some_and(|profile| profile.localhost_profile.is_some());
-    (class.is_none() || class == spec.runtime_class_name.as_ref())
-        && wanted.sysctls.iter().flatten().all(|sysctl| sysctls.contains(sysctl))
-        && (!has_seccomp_file || wanted.seccomp_profile == actual.seccomp_profile)
-        && (wanted.app_armor_profile.is_none() || wanted.app_armor_profile == actual.app_armor_profile)
-}
-
 impl Render {
-    /// Whether a member that runs is no evidence that one with the spec would start: the image is pulled for every start, or no running
-    /// member has the sandbox.
-    pub(super) fn needs_trial<'a>(&self, members: impl Iterator<Item = &'a Pod>) -> bool {
-        if self.spec().image_pull_policy == Some(ImagePullPolicy::Always) {
-            return true;
-        }
-        let template = self.pod_template().spec.unwrap_or_default();
-        let context = template.security_context.unwrap_or_default();
-        let mut running = members
-            .filter(|pod| containers::is_running(pod, containers::MEMBER))
-            .peekable();
-        running.peek().is_some() && !running.any(|pod| has_sandbox(pod, template.runtime_class_name.as_ref(), &context))
-    }
-
     fn trial_pod(&self, program: &Program) -> Pod {
         let small =
             [("cpu", "50m"), ("memory", "64Mi")].map(|(name, amount)| (name.to_owned(), Quantity(amount.into())));

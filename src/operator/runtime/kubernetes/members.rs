@@ -85,7 +85,10 @@ impl KubernetesRuntime {
         }
         self.save_volume(member, state).await?;
         self.abandoned_resize.take_if(|(resized, _)| resized == member);
-        let mut pod = self.observer.render.pod(member, start);
+        let mut pod = match self.kept_pod_settings() {
+            Some(kept) if *start == StartMode::Resume => kept.apply_to(&self.observer.render).pod(member, start),
+            _ => self.observer.render.pod(member, start),
+        };
         if *start == StartMode::Resume && self.is_on_excluded_node(member).await {
             excluded_node::remove_node_selection(&mut pod);
         }
@@ -101,6 +104,19 @@ impl KubernetesRuntime {
             }
             Err(error) => Err(creation_error(error)),
         }
+    }
+
+    fn kept_pod_settings(&self) -> Option<&super::started_pod::StartedPod> {
+        let record = self.observer.record.as_ref()?;
+        if !record
+            .journal
+            .updates
+            .as_ref()?
+            .keeps_pod_settings(&self.observer.render.desired)
+        {
+            return None;
+        }
+        record.started_pod.as_ref()
     }
 
     /// Changes the member list that a container reads when it starts.

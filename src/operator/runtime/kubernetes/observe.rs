@@ -73,7 +73,6 @@ impl KubernetesObserver {
             .filter(|pod| self.is_ours(pod) && pods::is_member(pod))
             .map(|pod| (pod.name_any(), pod))
             .collect();
-        self.needs_trial = render.needs_trial(pods.values());
         for pod in pods.values().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
             let patch = render.eviction_patch(pod);
             self.chores

@@ -60,7 +60,6 @@ pub struct KubernetesObserver {
     pub(super) namespace_terminating: bool,
     pub(super) chores: Vec<Chore>,
     pub(super) trial_pod: Option<Box<Pod>>,
-    pub(super) needs_trial: bool,
 }
 
 impl KubernetesObserver {
@@ -95,7 +94,6 @@ impl KubernetesObserver {
             namespace_terminating: false,
             chores: Vec::new(),
             trial_pod: None,
-            needs_trial: false,
         }
     }
 

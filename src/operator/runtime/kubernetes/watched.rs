@@ -117,7 +117,7 @@ pub fn trim<K: Resource>(mut object: K) -> K {
     object
 }
 
-/// Of the spec, keeps the node, the deadline, the scheduling gates, the sandbox, and which init containers are sidecars.
+/// Of the spec, keeps the node, the deadline, the scheduling gates, and which init containers are sidecars.
 pub fn trim_pod(mut pod: Pod) -> Pod {
     let init_container = |container: &Container| Container {
         name: container.name.clone(),
@@ -128,8 +128,6 @@ pub fn trim_pod(mut pod: Pod) -> Pod {
         node_name: spec.node_name,
         active_deadline_seconds: spec.active_deadline_seconds,
         scheduling_gates: spec.scheduling_gates,
-        runtime_class_name: spec.runtime_class_name,
-        security_context: spec.security_context,
         init_containers: spec.init_containers.map(|all| all.iter().map(init_container).collect()),
         ..PodSpec::default()
     });
