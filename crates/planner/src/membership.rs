@@ -215,9 +215,12 @@ fn learner(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'
     let Some(member) = view.member_for(listed) else {
         return remove("it has no volume");
     };
-    // A new learner would have to wait for a node or an image, too.
     let waits = matches!(member.process, Process::Pending { .. });
-    if let Some(cause) = cause(view, listed).filter(|cause| !(waits && matches!(cause, Cause::Unreachable(_)))) {
+    // A new learner would have to wait for a node or an image too, unless only its volume keeps this one from a better node.
+    let is_worth_waiting = waits && !placement::is_bound_to_fuller_node(view, member);
+    if let Some(cause) =
+        cause(view, listed).filter(|cause| !(is_worth_waiting && matches!(cause, Cause::Unreachable(_))))
+    {
         return remove(&cause.to_string());
     }
     // The rollout restarts only members with data, and the current settings may let a new learner start.

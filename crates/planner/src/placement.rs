@@ -48,6 +48,12 @@ pub(super) fn voters_on(view: &ClusterView<'_>, node: &str) -> usize {
     voters_by_node(view).get(node).map_or(0, Vec::len)
 }
 
+/// Whether the volume of a member keeps it on a node that has more voters than a usable one.
+pub(super) fn is_bound_to_fuller_node(view: &ClusterView<'_>, member: &Member) -> bool {
+    let here = voters_on(view, &member.node.name);
+    member.volume.bound_to_node && view.state.usable_nodes.iter().any(|node| voters_on(view, node) < here)
+}
+
 /// Nodes whose loss would break the quorum, with the voters there. None for a cluster that tolerates no loss anyway.
 pub(super) fn critical_nodes(view: &ClusterView<'_>) -> Vec<String> {
     let voters = view.voters().count();
