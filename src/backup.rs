@@ -166,10 +166,3 @@ impl Error {
         }
     }
 }
-
-/// Reports how far a long piece of work has come.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Progress {
-    pub step: &'static str,
-    pub bytes: u64,
-}

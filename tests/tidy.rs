@@ -24,7 +24,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("planner", &["mutant"]),
     ("api", &["planner", "user-text"]),
-    ("archive", &["bolt", "disk", "proto"]),
+    ("archive", &["bolt", "disk", "planner", "proto"]),
     ("history", &["archive"]),
     ("load", &["proto"]),
     (

@@ -20,6 +20,7 @@ mod scope;
 pub use branches::Marker;
 pub use inventory::{Draft, inventory};
 pub use predecessor::predecessor;
+pub use retention::RecordedCluster;
 pub use routes::Lookups;
 pub use scope::{Place, exclude_unencrypted};
 
@@ -64,7 +65,7 @@ pub(super) fn milliseconds(time: jiff::Timestamp) -> u64 {
 fn base(manifest: &Manifest) -> Base {
     Base {
         name: manifest.artifact.clone(),
-        cluster_id: ClusterId::parse(&manifest.cluster_id).map_or(0, |id| id.0),
+        cluster_id: manifest.cluster_id,
         revision: manifest.current_revision(),
         started: manifest.started_at.map_or(0, milliseconds),
         taken: milliseconds(manifest.taken_at),
@@ -155,7 +156,7 @@ impl Contents {
 
     fn window(&self, timeline: &Timeline, window: &archive::Window) -> Window {
         Window {
-            cluster_id: Some(ClusterId(timeline.id.cluster_id)),
+            cluster_id: Some(timeline.id.cluster_id),
             timeline: timeline.id.to_string(),
             first: window.first,
             last: window.last,
@@ -196,7 +197,7 @@ impl Contents {
         let shares: BTreeMap<ClusterId, Share> = shares.into_iter().map(|share| (share.id, share)).collect();
         let own = timelines
             .iter()
-            .filter(|timeline| shares.contains_key(&ClusterId(timeline.id.cluster_id)));
+            .filter(|timeline| shares.contains_key(&timeline.id.cluster_id));
         let own: Vec<Timeline> = own.cloned().collect();
         let windows = self.windows(&own, bases).into_iter();
         let windows = windows

@@ -51,9 +51,8 @@ pub struct Manifest {
     pub format: u32,
     pub backup: String,
     pub cluster: String,
-    /// Hexadecimal.
     #[serde(rename = "clusterID")]
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     /// UID of the EtcdCluster. It stays the same when a recovery changes the cluster id.
     #[serde(default, rename = "clusterUID", skip_serializing_if = "Option::is_none")]
     pub cluster_uid: Option<String>,
@@ -124,7 +123,7 @@ impl Manifest {
 
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint {
-            cluster_id: ClusterId::parse(&self.cluster_id),
+            cluster_id: Some(self.cluster_id),
             revision: self.revision,
             checksum: self.artifact_sha256.clone(),
         }

@@ -2,7 +2,7 @@
 
 use super::checksum::{Checksum, Hashing};
 use super::worker::{Input, PIECE, Worker};
-use super::{Compression, Error, Progress, seal};
+use super::{Compression, Error, seal};
 use crate::etcd_client::Member;
 use bytes::Bytes;
 use std::fs::File;
@@ -26,7 +26,6 @@ pub(super) async fn receive(
     directory: &Path,
     compression: Compression,
     key: Option<seal::Key>,
-    progress: &(dyn Fn(Progress) + Sync),
 ) -> Result<Received, Error> {
     let broken = |what: String| Error::Stream {
         endpoint: member.endpoint().into(),
@@ -55,7 +54,6 @@ pub(super) async fn receive(
                 is_open &= writer.worker.send(piece.clone()).await;
             }
             bytes += piece.len() as u64;
-            progress(Progress { step: "reading", bytes });
         }
     }
     let mut files = Vec::new();

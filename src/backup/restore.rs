@@ -109,7 +109,7 @@ pub async fn execute(
 pub fn provenance(plan: &RestorePlan, source: &str) -> Provenance {
     Provenance {
         source: abridge(source, TEXT_BYTES_MAX),
-        lineage: Some(plan.lineage.clone()),
+        lineage: Some(plan.lineage.to_string()),
         cluster_id: plan.cluster_id.map(|id| id.to_string()),
         revision: plan.route.revision,
         start_revision: 0,

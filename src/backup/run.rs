@@ -24,7 +24,7 @@ use super::location::{KEY_FIELD, StoreLocation};
 use super::manifest::SUFFIX;
 use super::take::BackupJob;
 use super::witnesses::Voter;
-use super::{Compression, Error, Etcdutl, Manifest, Progress, Verification, trial};
+use super::{Compression, Error, Etcdutl, Manifest, Verification, trial};
 use crate::api::EtcdBackup;
 use crate::api::convert;
 use crate::api::etcd_backup::{self as spec, Artifact, EtcdBackupStatus, VerificationResult};
@@ -319,15 +319,10 @@ pub async fn take(
         etcdutl: tools.etcdutl,
         server: tools.server,
     };
-    let progress = |progress: Progress| {
-        if progress.step == "verifying" {
-            on_verify();
-        }
-    };
     let mut outcome = Outcome::default();
     for Voter { id, member } in &members {
         let others: Vec<Voter> = members.iter().filter(|other| other.id != *id).cloned().collect();
-        match job.take(member, &others, &progress).await {
+        match job.take(member, &others, on_verify).await {
             Ok(manifest) => {
                 outcome = Outcome::default();
                 mark_completed(
@@ -439,7 +434,7 @@ fn artifact(manifest: &Manifest, uri: String) -> Artifact {
         checksum: format!("sha256:{}", manifest.artifact_sha256),
         revision: manifest.revision,
         raft_term: signed(manifest.raft_term),
-        cluster_id: manifest.cluster_id.clone(),
+        cluster_id: manifest.cluster_id.to_string(),
         etcd_version: manifest.etcd_version.clone(),
         keys: signed(manifest.keys),
         compression: match manifest.compression {

@@ -23,7 +23,7 @@ use super::manifest::{Encryption, FORMAT, SCHEME, SUFFIX};
 use super::pack::{self, Received};
 use super::store::{CLEANUP_TIMEOUT, Cause};
 use super::witnesses::{self, HashVotes, Voter};
-use super::{Compression, Error, Etcdutl, Manifest, Progress, Verification};
+use super::{Compression, Error, Etcdutl, Manifest, Verification};
 use super::{examine, store, trial};
 use crate::etcd_client::{HashKv, Member};
 use archive::database::Summary;
@@ -59,7 +59,7 @@ impl BackupJob {
         &self,
         member: &Member,
         others: &[Voter],
-        progress: &(dyn Fn(Progress) + Sync),
+        on_verify: &(dyn Fn() + Sync),
     ) -> Result<Manifest, Error> {
         let db_bytes = member.status().await.map_or(0, |status| status.db_size);
         let timeout = crate::system::clock::scaled_to_size(self.timeout, db_bytes);
@@ -93,13 +93,9 @@ impl BackupJob {
             .into());
         };
         let spool = Spool::create(&self.spool, &self.name).await?;
-        let (mut manifest, files, support) = timeout_at(end, self.prepare(member, others, &spool, progress))
+        let (mut manifest, files, support) = timeout_at(end, self.prepare(member, others, &spool))
             .await
             .map_err(|_| late())??;
-        progress(Progress {
-            step: "storing",
-            bytes: manifest.artifact_bytes,
-        });
         manifest.artifact = match self.store(&files.artifact.0, preferred, last, end).await {
             Err(store::Error::Late { .. }) => return Err(late()),
             stored => stored?,
@@ -110,7 +106,7 @@ impl BackupJob {
         }
         let published = timeout_at(
             end,
-            self.verify_and_publish(&mut manifest, support, snapshot, &spool, progress),
+            self.verify_and_publish(&mut manifest, support, snapshot, &spool, on_verify),
         )
         .await;
         let published = published.unwrap_or_else(|_| Err(late()));
@@ -172,12 +168,11 @@ impl BackupJob {
         member: &Member,
         others: &[Voter],
         spool: &Spool,
-        progress: &(dyn Fn(Progress) + Sync),
     ) -> Result<(Manifest, Received, Ordering), Error> {
         let seal = self.location.keys.first();
         let stated = member.status().await?;
         let started_at = Some(Timestamp::now());
-        let files = pack::receive(member, &spool.dir, self.compression, seal.cloned(), progress).await?;
+        let files = pack::receive(member, &spool.dir, self.compression, seal.cloned()).await?;
         let ((path, streamed), (_, artifact)) = (&files.snapshot, &files.artifact);
         let unusable = |error: archive::Error| Error::Stream {
             endpoint: member.endpoint().into(),
@@ -229,7 +224,7 @@ impl BackupJob {
             format: if seal.is_some() { FORMAT } else { 1 },
             backup: self.name.clone(),
             cluster: self.cluster.clone(),
-            cluster_id: self.cluster_id.to_string(),
+            cluster_id: self.cluster_id,
             cluster_uid: self.cluster_uid.clone(),
             backup_uid: Some(self.uid.clone()),
             parent: self.parent.clone(),
@@ -268,14 +263,11 @@ impl BackupJob {
         support: Ordering,
         snapshot: &Path,
         spool: &Spool,
-        progress: &(dyn Fn(Progress) + Sync),
+        on_verify: &(dyn Fn() + Sync),
     ) -> Result<(), Error> {
         let (store, key) = (&self.location.store, &manifest.artifact.clone());
         if let Some(verification) = self.verify {
-            progress(Progress {
-                step: "verifying",
-                bytes: manifest.artifact_bytes,
-            });
+            on_verify();
             // From here on, what holds for the snapshot file holds for the stored artifact.
             fetch::read_back(&self.location, manifest, std::io::sink(), snapshot).await?;
             if verification == Verification::Restore {

@@ -6,11 +6,11 @@ use crate::api::continuous::ArchiveWindow;
 use crate::backup::catalog::{self, Contents, Lookups, Place};
 use crate::backup::listing::Listing;
 use crate::backup::{Manifest, pod, restore};
-use crate::planner::ClusterId;
 use crate::planner::resolver::graph::{Graph, Node};
 use crate::planner::resolver::{
     self, Choice, Inventory, KnownStore, Question, Reading, Request, Scope, Source, Subject,
 };
+use crate::planner::{ClusterId, LineageLabel};
 use crate::system::environment::{Environment, SystemEnvironment};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ struct Listed {
 #[serde(rename_all = "camelCase")]
 struct ListedLineage {
     cluster: String,
-    lineage: String,
+    lineage: LineageLabel,
     size_bytes: u64,
     /// The revision of the latest state, or why there is none.
     latest_revision: Option<i64>,
@@ -54,9 +54,9 @@ struct ListedLineage {
 #[serde(rename_all = "camelCase")]
 struct ListedBranch {
     #[serde(rename = "clusterID")]
-    cluster_id: String,
+    cluster_id: ClusterId,
     #[serde(rename = "parentClusterID")]
-    parent_cluster_id: Option<String>,
+    parent_cluster_id: Option<ClusterId>,
     parent_revision: Option<i64>,
     size_bytes: u64,
     windows: Vec<ArchiveWindow>,
@@ -139,9 +139,7 @@ fn list_branches(contents: &Contents) -> BTreeMap<ClusterId, ListedBranch> {
     let mut manifests: Vec<&Manifest> = contents.manifests.values().collect();
     manifests.sort_by_key(|manifest| manifest.taken_at);
     for manifest in manifests {
-        let branch = branches
-            .entry(ClusterId::parse(&manifest.cluster_id).unwrap_or_default())
-            .or_default();
+        let branch = branches.entry(manifest.cluster_id).or_default();
         branch.size_bytes = branch.size_bytes.saturating_add(manifest.artifact_bytes);
         branch.snapshots.push(ListedSnapshot {
             key: manifest.artifact.clone(),
@@ -155,7 +153,7 @@ fn list_branches(contents: &Contents) -> BTreeMap<ClusterId, ListedBranch> {
     }
     let timelines = contents.timelines();
     for timeline in &timelines {
-        let branch = branches.entry(ClusterId(timeline.id.cluster_id)).or_default();
+        let branch = branches.entry(timeline.id.cluster_id).or_default();
         branch.size_bytes = timeline
             .segments()
             .iter()
@@ -176,7 +174,7 @@ fn list(
     store: &KnownStore,
     whole: &Inventory,
     nodes: &[&Node<'_>],
-    lineage: String,
+    lineage: LineageLabel,
     described: &mut BTreeMap<ClusterId, ListedBranch>,
 ) -> ListedLineage {
     let inventory = Inventory {
@@ -202,10 +200,10 @@ fn list(
     };
     let branches = Vec::from_iter(nodes.iter().map(|node| {
         ListedBranch {
-            cluster_id: node.id.to_string(),
+            cluster_id: node.id,
             parent_cluster_id: node
                 .parent
-                .map(|parent| parent.cluster_id.unwrap_or_default().to_string()),
+                .map(|parent| parent.cluster_id.unwrap_or(ClusterId::UNKNOWN)),
             parent_revision: node.parent.map(|parent| parent.revision),
             ..described.remove(&node.id).unwrap_or_default()
         }
@@ -233,9 +231,9 @@ fn text(listed: &Listed) -> String {
             bytes(lineage.size_bytes)
         ));
         for branch in &lineage.branches {
-            let parent = branch.parent_cluster_id.as_ref().zip(branch.parent_revision);
+            let parent = branch.parent_cluster_id.zip(branch.parent_revision);
             let parent = parent.map(|(id, revision)| format!(", restored from revision {revision} of {id}"));
-            let (id, size) = (&branch.cluster_id, bytes(branch.size_bytes));
+            let (id, size) = (branch.cluster_id, bytes(branch.size_bytes));
             lines.push(format!("  cluster id {id}, {size}{}", parent.unwrap_or_default()));
             lines.extend(branch.windows.iter().map(|window| {
                 let revisions = format!("revisions {} to {}", window.first_revision, window.last_revision);

@@ -3,6 +3,7 @@
 //! They use generated clients, because `etcd_client` has neither `AuthStatus` nor the fragment flag of a watch response.
 
 use super::{Error, Member};
+use crate::planner::ClusterId;
 use crate::planner::access::prefix_range;
 use crate::system::clock;
 use bytes::Bytes;
@@ -109,9 +110,9 @@ impl KeySpace {
     }
 
     /// The cluster id and the latest committed revision. The client needs the permission to read `range`.
-    pub async fn head(&self, range: &Range) -> Result<(u64, i64), Error> {
+    pub async fn head(&self, range: &Range) -> Result<(ClusterId, i64), Error> {
         let header = self.touch(range, 0).await?;
-        Ok((header.cluster_id, header.revision))
+        Ok((ClusterId(header.cluster_id), header.revision))
     }
 
     /// The oldest revision from `known` to `head` that can be read. No call returns it, so it is found by bisection.

@@ -5,7 +5,8 @@ use crate::store::{Access, Body, Cloud};
 use archive::recorder::{Cut, Recorder};
 use archive::{Base, Segment, Timeline, TimelineId, replay, segment};
 use proto::etcdserverpb::WatchResponse;
-use quorate::backup::catalog::Contents;
+use quorate::backup::catalog::{Contents, RecordedCluster};
+use quorate::planner::ClusterId;
 
 const INTERVAL: u64 = 5_000;
 
@@ -39,7 +40,7 @@ impl Archiver {
 
     /// Receives all new revisions. With `flush`, the open segment ends even if it is not due.
     pub fn record(&mut self, model: &Model, cloud: &mut Cloud, access: &Access, now: u64, flush: bool) {
-        let (id, probe) = (model.head().position.0, model.probe(now));
+        let (id, probe) = (ClusterId(model.head().position.0), model.probe(now));
         if self
             .recorder
             .as_ref()
@@ -58,7 +59,7 @@ impl Archiver {
             *recorder = Recorder::start(id, probe);
             recorder.connect(probe).unwrap()
         });
-        for commit in model.branch(id).filter(|commit| commit.position.1 >= start) {
+        for commit in model.branch(id.0).filter(|commit| commit.position.1 >= start) {
             let response = WatchResponse {
                 events: commit.events.clone(),
                 ..WatchResponse::default()
@@ -74,7 +75,7 @@ impl Archiver {
         self.upload(cloud, access);
     }
 
-    fn resume(&self, id: u64, cloud: &Cloud, access: &Access) -> Option<Recorder> {
+    fn resume(&self, id: ClusterId, cloud: &Cloud, access: &Access) -> Option<Recorder> {
         let timelines = self.timelines(&cloud.contents(access));
         let timeline = timelines.iter().rfind(|timeline| timeline.id.cluster_id == id)?;
         let tip = timeline.tip()?;
@@ -114,7 +115,7 @@ impl Archiver {
             access,
             key,
             Body::Segment(file),
-            ((timeline.cluster_id, segment.last), segment.to),
+            ((timeline.cluster_id.0, segment.last), segment.to),
         );
     }
 
@@ -141,7 +142,7 @@ impl Archiver {
         &self,
         (cloud, access): (&mut Cloud, &Access),
         (contents, timelines, bases): (&Contents, &[Timeline], &[Base]),
-        cluster: (u64, Option<&str>),
+        cluster: &RecordedCluster,
         horizon: u64,
     ) -> usize {
         let mut count = 0;

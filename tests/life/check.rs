@@ -300,8 +300,7 @@ pub fn all(world: &World, is_thorough: bool) -> Result<BTreeMap<(String, &'stati
                 format!("the status has {window:?}")
             })?;
             let mut manifests = contents.manifests.values();
-            let base =
-                manifests.find(|manifest| manifest.backup == window.base && manifest.cluster_id == format!("{id:x}"));
+            let base = manifests.find(|manifest| manifest.backup == window.base && manifest.cluster_id.0 == id);
             let taken = base.unwrap().taken_at.as_millisecond() as u64;
             for (target, position, time) in targets(model, &window) {
                 let index = (format!("{target:?}"), policy.name);

@@ -9,8 +9,8 @@ use quorate::api::schedule::rfc3339;
 use quorate::api::{EtcdBackup, convert};
 use quorate::backup::manifest::{Encryption, SCHEME, SUFFIX};
 use quorate::backup::{Compression, Manifest};
-use quorate::planner::Timestamp;
 use quorate::planner::backup::{Parent, Run};
+use quorate::planner::{ClusterId, Timestamp};
 use serde_json::json;
 
 pub const CLUSTER: &str = "db";
@@ -133,7 +133,7 @@ impl Policy {
             artifact: Some(Artifact {
                 checksum: manifest.artifact_sha256.clone(),
                 revision: manifest.revision,
-                cluster_id: manifest.cluster_id.clone(),
+                cluster_id: manifest.cluster_id.to_string(),
                 keys: state.data.len() as i64,
                 store: entries.map(|(name, value)| (name.to_owned(), value.clone())).collect(),
                 ..Artifact::default()
@@ -164,7 +164,7 @@ pub fn manifest(backup: &str, key: &str, (cluster_id, revision): (u64, i64), now
         format: 1,
         backup: backup.to_owned(),
         cluster: CLUSTER.to_owned(),
-        cluster_id: format!("{cluster_id:x}"),
+        cluster_id: ClusterId(cluster_id),
         cluster_uid: None,
         backup_uid: None,
         parent: None,

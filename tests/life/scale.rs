@@ -6,17 +6,17 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use quorate::backup::catalog::{self, Contents, Lookups, Place};
+use quorate::backup::catalog::{self, Contents, Lookups, Place, RecordedCluster};
 use quorate::backup::listing::Listing;
 use quorate::backup::location::StoreLocation;
 use quorate::backup::manifest::SUFFIX;
 use quorate::backup::s3::{Location, static_credentials};
 use quorate::backup::survey::message;
 use quorate::backup::{Destination, Store};
-use quorate::planner::Timestamp;
 use quorate::planner::backup::child_name;
 use quorate::planner::continuous::Target;
 use quorate::planner::resolver::{self, KnownStore, Question, Reading, Source};
+use quorate::planner::{ClusterId, Timestamp};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -40,11 +40,11 @@ fn objects(count: usize, per_branch: usize) -> Objects {
     for snapshot in 0..count / OBJECTS_PER_SNAPSHOT {
         if snapshot.is_multiple_of(per_branch) {
             revision += 1;
-            (timeline.start, timeline.cluster_id) = (time(revision), timeline.cluster_id + 1);
+            (timeline.start, timeline.cluster_id) = (time(revision), ClusterId(timeline.cluster_id.0 + 1));
         }
         let name = child_name("daily", Timestamp(time(revision)));
         let key = format!("{CLUSTER}/{name}.db.zst");
-        let mut manifest = manifest(&name, &key, (timeline.cluster_id, revision), time(revision));
+        let mut manifest = manifest(&name, &key, (timeline.cluster_id.0, revision), time(revision));
         manifest.cluster_uid = Some("uid".to_owned());
         objects.insert(format!("{key}{SUFFIX}"), serde_json::to_vec(&manifest).unwrap().into());
         objects.insert(key, Bytes::new());
@@ -147,8 +147,12 @@ fn time_queries(contents: &Contents) -> Duration {
         assert!(resolved.is_ok(), "{target}: {resolved:?}");
     }
     let bases = contents.bases_of("daily", &[]);
+    let cluster = RecordedCluster {
+        id: ClusterId(1),
+        uid: Some("uid".to_owned()),
+    };
     for timeline in &contents.timelines() {
-        assert!(contents.expired(timeline, &bases, (1, Some("uid")), START).is_empty());
+        assert!(contents.expired(timeline, &bases, &cluster, START).is_empty());
     }
     started.elapsed()
 }

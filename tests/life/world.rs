@@ -13,7 +13,7 @@ use proto::mvccpb::event::EventType;
 use quorate::api::parts::{NameRef, Store};
 use quorate::api::schedule::rfc3339;
 use quorate::api::{EtcdBackup, EtcdCluster, convert};
-use quorate::backup::catalog::{self, Contents, Marker};
+use quorate::backup::catalog::{self, Contents, Marker, RecordedCluster};
 use quorate::backup::stores::ClusterStores;
 use quorate::planner::backup::{self, Provenance, Request};
 use quorate::planner::continuous::{Target, Window, extra_snapshot};
@@ -504,7 +504,11 @@ impl World {
             needs_snapshot = contents.missing_base(current, &bases, revision).is_some();
             let merges = archiver.merge(&mut self.cloud, &access, &timelines, now.0);
             let archive = (&contents, &timelines[..], &bases[..]);
-            let (cluster, horizon) = ((identity.cluster_id.0, identity.uid.as_deref()), now.0 - policy.max_age);
+            let cluster = &RecordedCluster {
+                id: identity.cluster_id,
+                uid: identity.uid.clone(),
+            };
+            let horizon = now.0 - policy.max_age;
             let expired = archiver.delete_garbage((&mut self.cloud, &access), archive, cluster, horizon);
             self.count("merges", merges);
             self.count("expired archive objects", expired);

@@ -10,6 +10,7 @@
 
 use crate::segment::{Kind, Writer};
 use crate::{Change, Error, Segment, TimelineId};
+use planner::ClusterId;
 use proto::etcdserverpb::WatchResponse;
 use proto::mvccpb::event::EventType;
 use std::collections::VecDeque;
@@ -78,7 +79,7 @@ pub struct Recorder {
 
 impl Recorder {
     /// Starts a timeline at the current revision.
-    pub fn start(cluster_id: u64, probe: Probe) -> Recorder {
+    pub fn start(cluster_id: ClusterId, probe: Probe) -> Recorder {
         let timeline = TimelineId {
             start: probe.time,
             cluster_id,

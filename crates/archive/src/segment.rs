@@ -14,6 +14,7 @@
 use crate::change::digest;
 use crate::{Change, Error, Sink};
 use bytes::{Buf, Bytes};
+use planner::ClusterId;
 use prost::Message;
 use std::fmt;
 
@@ -28,12 +29,12 @@ const NOT_ENCRYPTED: &str = "plain";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TimelineId {
     pub start: u64,
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
 }
 
 impl fmt::Display for TimelineId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}-{}", self.cluster_id, self.start)
+        write!(f, "{}-{}", self.cluster_id, self.start)
     }
 }
 
@@ -42,7 +43,7 @@ impl TimelineId {
         let (cluster_id, start) = text.split_once('-')?;
         Some(TimelineId {
             start: start.parse().ok()?,
-            cluster_id: u64::from_str_radix(cluster_id, 16).ok()?,
+            cluster_id: ClusterId::parse(cluster_id)?,
         })
     }
 }

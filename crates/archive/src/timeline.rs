@@ -8,6 +8,7 @@
 
 use crate::segment::Kind;
 use crate::{Segment, TimelineId};
+use planner::ClusterId;
 use std::collections::BTreeMap;
 
 /// The end of the name of the directory with a policy's timelines.
@@ -22,7 +23,7 @@ const MERGED_BYTES_MAX: u64 = 16 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Base {
     pub name: String,
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     pub revision: i64,
     /// The snapshot was read between these times.
     pub started: u64,

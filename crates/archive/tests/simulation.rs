@@ -6,13 +6,14 @@ use archive::replay::{self, Cursor, RevisionAt};
 use archive::segment::{self, Kind};
 use archive::timeline::Lookup;
 use archive::{Base, Change, Segment, Timeline, TimelineId};
+use planner::ClusterId;
 use proto::etcdserverpb::WatchResponse;
 use proto::mvccpb::{Event, KeyValue};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};
 
-const CLUSTER: u64 = 7;
+const CLUSTER: ClusterId = ClusterId(7);
 const STEP: u64 = 1000;
 const INTERVAL: u64 = 5000;
 

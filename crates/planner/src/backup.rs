@@ -7,6 +7,7 @@
 //! - Retention never deletes the last verified backup, the last one with keys, or a backup of an earlier cluster.
 
 use super::continuous::Continuous;
+use crate::LineageLabel;
 use crate::prelude::*;
 use core::time::Duration;
 
@@ -150,12 +151,12 @@ pub struct Provenance {
 impl Provenance {
     pub fn parent(&self) -> Option<Parent> {
         Some(Parent {
-            lineage: self.lineage.clone()?,
+            lineage: LineageLabel::stored(self.lineage.as_deref()?),
             cluster_id: self
                 .cluster_id
                 .as_deref()
                 .and_then(ClusterId::parse)
-                .filter(|id| *id != UNKNOWN_PARENT),
+                .filter(|id| *id != ClusterId::UNKNOWN),
             revision: self.revision,
             start: self.start_revision,
         })
@@ -174,20 +175,17 @@ impl Provenance {
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Parent {
-    pub lineage: String,
+    pub lineage: LineageLabel,
     pub cluster_id: Option<ClusterId>,
     pub revision: i64,
     /// See [`Provenance::start_revision`].
     pub start: i64,
 }
 
-/// Stands for an unknown id in the encoded form.
-const UNKNOWN_PARENT: ClusterId = ClusterId(0);
-
 impl Parent {
     /// The form in manifests, object names and arguments.
     pub fn encode(&self) -> String {
-        let cluster_id = self.cluster_id.unwrap_or(UNKNOWN_PARENT);
+        let cluster_id = self.cluster_id.unwrap_or(ClusterId::UNKNOWN);
         format!("{}_{cluster_id}_{}_{}", self.lineage, self.revision, self.start)
     }
 
@@ -195,10 +193,12 @@ impl Parent {
         let [lineage, cluster_id, revision, start] = text.split('_').collect::<Vec<_>>()[..] else {
             return None;
         };
-        let is_plain = lineage.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        if !lineage.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+            return None;
+        }
         Some(Parent {
-            lineage: is_plain.then(|| lineage.to_owned())?,
-            cluster_id: Some(ClusterId::parse(cluster_id)?).filter(|id| *id != UNKNOWN_PARENT),
+            lineage: LineageLabel::stored(lineage),
+            cluster_id: Some(ClusterId::parse(cluster_id)?).filter(|id| *id != ClusterId::UNKNOWN),
             revision: revision.parse().ok()?,
             start: start.parse().ok()?,
         })

@@ -42,6 +42,7 @@ pub mod estimate;
 mod external;
 pub mod fleet;
 pub mod forecast;
+mod ids;
 pub mod journal;
 pub mod limits;
 mod maintenance;
@@ -73,6 +74,7 @@ mod view;
 mod model;
 
 use crate::prelude::*;
+pub use ids::{ClusterId, LineageLabel, MemberId};
 use journal::Failure;
 pub use journal::Journal;
 pub use reason::Reason;
@@ -134,45 +136,6 @@ impl Timestamp {
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.calendar().strftime("%Y-%m-%d %H:%M UTC"))
-    }
-}
-
-/// etcd's member id, in hexadecimal as in etcdctl.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MemberId(pub u64);
-
-impl fmt::Display for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}", self.0)
-    }
-}
-
-/// etcd's cluster id, in hexadecimal as in etcdctl.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClusterId(pub u64);
-
-impl ClusterId {
-    pub fn parse(text: &str) -> Option<ClusterId> {
-        u64::from_str_radix(text, 16).ok().map(ClusterId)
-    }
-}
-
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}", self.0)
-    }
-}
-
-impl serde::Serialize for ClusterId {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> serde::Deserialize<'de> for ClusterId {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<ClusterId, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        ClusterId::parse(&text).ok_or_else(|| serde::de::Error::custom(format!("{text:?} is not a cluster id")))
     }
 }
 

@@ -48,10 +48,16 @@ pub(super) fn voters_on(view: &ClusterView<'_>, node: &str) -> usize {
     voters_by_node(view).get(node).map_or(0, Vec::len)
 }
 
+/// The number of voters on the usable node that has the fewest.
+fn fewest_voters(view: &ClusterView<'_>) -> Option<usize> {
+    let nodes = voters_by_node(view);
+    let usable = view.state.usable_nodes.iter();
+    usable.map(|node| nodes.get(node.as_str()).map_or(0, Vec::len)).min()
+}
+
 /// Whether the volume of a member keeps it on a node that has more voters than a usable one.
 pub(super) fn is_bound_to_fuller_node(view: &ClusterView<'_>, member: &Member) -> bool {
-    let here = voters_on(view, &member.node.name);
-    member.volume.bound_to_node && view.state.usable_nodes.iter().any(|node| voters_on(view, node) < here)
+    member.volume.bound_to_node && fewest_voters(view).is_some_and(|fewest| fewest < voters_on(view, &member.node.name))
 }
 
 /// Nodes whose loss would break the quorum, with the voters there. None for a cluster that tolerates no loss anyway.
@@ -110,13 +116,13 @@ impl<'a> Move<'a> {
         })
     }
 
-    /// Whether the voters would be spread more evenly with it on this node, or as evenly if it has to leave.
-    fn suits(&self, view: &ClusterView<'_>, target: &str) -> bool {
-        voters_on(view, target) + usize::from(!self.is_cordoned) < voters_on(view, &self.member.node.name)
+    /// Whether the voters would be spread more evenly with it beside so many others, or as evenly if it has to leave.
+    fn may_run_beside(&self, view: &ClusterView<'_>, voters: usize) -> bool {
+        voters + usize::from(!self.is_cordoned) < voters_on(view, &self.member.node.name)
     }
 
     fn has_room(&self, view: &ClusterView<'_>) -> bool {
-        view.state.usable_nodes.iter().any(|target| self.suits(view, target))
+        fewest_voters(view).is_some_and(|voters| self.may_run_beside(view, voters))
     }
 
     /// Whether a drain should wait for `new`, although it was added for another reason or has to leave its own node too.
@@ -142,7 +148,8 @@ impl<'a> Move<'a> {
         match view.state.members.iter().find(is_joining) {
             Some(new) if self.is_cordoned && self.may_succeed(view, new) => true,
             Some(new) if !new.node.name.is_empty() => {
-                self.suits(view, &new.node.name) && (is_recent || matches!(new.process, Process::Running { .. }))
+                self.may_run_beside(view, voters_on(view, &new.node.name))
+                    && (is_recent || matches!(new.process, Process::Running { .. }))
             }
             Some(_) => is_recent && self.has_room(view),
             None => {

@@ -30,10 +30,9 @@ pub use inventory::{
 pub use outcome::{Cause, Caveat, Choice, Refusal, Resolution, RestorePlan, Unread};
 pub use store::{KnownStore, StoredBackup};
 
-use crate::Timestamp;
 use crate::continuous::{self, Target, Window};
 use crate::prelude::*;
-use crate::resources::short_hash;
+use crate::{LineageLabel, Timestamp};
 use core::cmp::Reverse;
 use graph::{Graph, Node, Share};
 
@@ -45,8 +44,6 @@ pub const REVISION_MARGIN: i64 = 1_000_000_000;
 /// A list of choices must fit into a status.
 const CHOICES_MAX: usize = 8;
 const REMARKS_MAX: usize = 3;
-/// Starts the label of a lineage whose origin is a file without a manifest.
-const FILE_LINEAGE: &str = "file-";
 
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
@@ -185,14 +182,16 @@ impl<'a> Resolver<'a> {
         // The branch itself may have expired, while its descendants still name it.
         let is_child = |node: &&Node<'a>| {
             node.parent
-                .is_some_and(|parent| parent.cluster_id == Some(id) || parent.lineage == id.to_string())
+                .is_some_and(|parent| parent.cluster_id == Some(id) || parent.lineage == LineageLabel::of_cluster(id))
         };
         if let Some(node) = self.graph.node(id) {
             return Ok(Some(node));
         }
         let children: Vec<&Node<'a>> = self.graph.nodes().filter(is_child).collect();
         // A lineage is named after its first EtcdCluster, so such a child is the same cluster, and not a copy of it.
-        let is_same_cluster = |node: &&Node<'a>| node.uid == node.parent.map(|parent| parent.lineage.as_str());
+        let is_same_cluster = |node: &&Node<'a>| {
+            node.uid.map(LineageLabel::of_object).as_ref() == node.parent.map(|parent| &parent.lineage)
+        };
         if let Some(node) = children.iter().copied().find(is_same_cluster) {
             return Ok(Some(node));
         }
@@ -509,10 +508,10 @@ impl<'a> Resolver<'a> {
             route,
             cluster_id,
             // The clusters that are restored from one file are a lineage.
-            lineage: cluster_id.map_or_else(
-                || format!("{FILE_LINEAGE}{}", short_hash(&format!("{} {}", store.id, file.key))),
-                |id| id.to_string(),
-            ),
+            lineage: match cluster_id {
+                Some(id) => LineageLabel::of_cluster(id),
+                None => LineageLabel::of_file(&store.id, &file.key),
+            },
             ..RestorePlan::default()
         };
         let is_relative = |node: &&Node<'a>| {
@@ -524,10 +523,7 @@ impl<'a> Resolver<'a> {
             plan.lineage = self.graph.label(relative);
         } else {
             // A file has no identity but its address. Any cluster that was restored from a file may have had this one, or a copy of it.
-            let is_from_file = |node: &&Node<'a>| {
-                node.parent
-                    .is_some_and(|parent| parent.lineage.starts_with(FILE_LINEAGE))
-            };
+            let is_from_file = |node: &&Node<'a>| node.parent.is_some_and(|parent| parent.lineage.is_of_file());
             relatives.extend(self.graph.nodes().filter(is_from_file));
             relatives.sort_by_key(|node| node.rank());
         }

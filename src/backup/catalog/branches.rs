@@ -89,7 +89,7 @@ impl Contents {
             let base = base(manifest);
             // A large snapshot may be complete only after the cluster was restored.
             let time = if base.started > 0 { base.started } else { base.taken };
-            let branch = extend(&mut found, ClusterId(base.cluster_id), &base.name, (time, time));
+            let branch = extend(&mut found, base.cluster_id, &base.name, (time, time));
             branch.cluster.clone_from(&manifest.cluster);
             branch.last_revision = branch.last_revision.max(base.revision);
             branch.has_snapshots = true;
@@ -120,12 +120,7 @@ impl Contents {
                 .iter()
                 .map(|segment| segment.from)
                 .fold(tip.from, u64::min);
-            let branch = extend(
-                &mut found,
-                ClusterId(timeline.id.cluster_id),
-                &timeline.key(tip),
-                (from, tip.to),
-            );
+            let branch = extend(&mut found, timeline.id.cluster_id, &timeline.key(tip), (from, tip.to));
             branch.last_revision = branch.last_revision.max(tip.last);
             branch.parent = branch.parent.take().or_else(|| self.parent(&timeline));
         }

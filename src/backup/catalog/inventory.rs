@@ -88,7 +88,7 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
                     .extend(cuts.filter_map(|revision| objects.closest(*revision)));
                 branch.routes.dedup();
             }
-            Request::State(target) => add_exact(
+            Request::State(target) => add_route_to_target(
                 &mut draft,
                 branch,
                 &objects,
@@ -101,16 +101,15 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
                 },
             ),
             Request::Backup { backup, replay } => {
-                let named = contents.bases(|manifest| {
-                    is_named(manifest, backup, place) && super::base(manifest).cluster_id == branch.id.0
-                });
+                let named =
+                    contents.bases(|manifest| is_named(manifest, backup, place) && manifest.cluster_id == branch.id);
                 match replay {
                     _ if named.is_empty() => {}
                     None => branch
                         .routes
                         .extend(named.iter().map(|base| Route::to_snapshot(contents.snapshot(base)))),
                     Some(Target::Latest) => branch.routes.extend(objects.end(&named)),
-                    Some(target) => add_exact(
+                    Some(target) => add_route_to_target(
                         &mut draft,
                         branch,
                         &objects,
@@ -146,7 +145,13 @@ struct Wanted<'a> {
     now: Timestamp,
 }
 
-fn add_exact(draft: &mut Draft, branch: &mut Branch, objects: &BranchObjects<'_>, bases: &[Base], wanted: Wanted<'_>) {
+fn add_route_to_target(
+    draft: &mut Draft,
+    branch: &mut Branch,
+    objects: &BranchObjects<'_>,
+    bases: &[Base],
+    wanted: Wanted<'_>,
+) {
     let Wanted {
         target,
         question,

@@ -2,7 +2,6 @@
 
 use super::Contents;
 use crate::backup::Manifest;
-use crate::planner::ClusterId;
 use crate::planner::resolver::REVISION_MARGIN;
 use crate::planner::resolver::graph::{Graph, Node};
 
@@ -11,7 +10,7 @@ pub fn predecessor(contents: &Contents, backup: &Manifest) -> Option<String> {
     let mut branches = contents.branches();
     branches.retain(|branch| branch.cluster == backup.cluster);
     let graph = Graph::new(branches.iter().map(|branch| (0, branch)), None);
-    let own = graph.node(ClusterId::parse(&backup.cluster_id)?)?;
+    let own = graph.node(backup.cluster_id)?;
     let first = *graph.lineage(own).first()?;
     // The origin of restored data is unknown if it came from a plain file, or if an earlier release has restored it.
     if first.parent.is_none_or(|parent| parent.cluster_id.is_none()) && first.rank() > REVISION_MARGIN {

@@ -4,10 +4,19 @@
 //! - A window rests only on snapshots of its own policy. Others can expire at any time.
 //! - The timelines of an earlier cluster with the same name are never deleted.
 
-use super::{Contents, base, parent_key};
+use super::{Contents, parent_key};
 use crate::backup::Manifest;
+use crate::planner::ClusterId;
 use crate::planner::backup::is_created_by;
 use archive::{Base, Timeline};
+
+/// The cluster that a recorder watches.
+#[derive(Clone, Debug)]
+pub struct RecordedCluster {
+    pub id: ClusterId,
+    /// The UID of its EtcdCluster, if it has one.
+    pub uid: Option<String>,
+}
 
 impl Contents {
     /// The snapshots that the retention of a policy keeps for its archive, except for the `unusable` ones.
@@ -41,20 +50,14 @@ impl Contents {
         (timeline.auth_changed(revision) > Some(newest.started)).then_some("users or roles have changed")
     }
 
-    /// Keys of a timeline that no restore of a time after `horizon` needs. `cluster` is the id and the UID of the recorded cluster.
-    pub fn expired(
-        &self,
-        timeline: &Timeline,
-        bases: &[Base],
-        cluster: (u64, Option<&str>),
-        horizon: u64,
-    ) -> Vec<String> {
+    /// Keys of a timeline that no restore of a time after `horizon` needs.
+    pub fn expired(&self, timeline: &Timeline, bases: &[Base], cluster: &RecordedCluster, horizon: u64) -> Vec<String> {
         let is_foreign = |manifest: &Manifest| {
-            let is_own = match cluster {
-                (_, Some(uid)) => manifest.cluster_uid.as_deref() == Some(uid),
-                (id, None) => id == timeline.id.cluster_id,
+            let is_own = match &cluster.uid {
+                Some(uid) => manifest.cluster_uid.as_ref() == Some(uid),
+                None => cluster.id == timeline.id.cluster_id,
             };
-            base(manifest).cluster_id == timeline.id.cluster_id && !is_own
+            manifest.cluster_id == timeline.id.cluster_id && !is_own
         };
         if self.manifests.values().any(is_foreign) {
             return Vec::new();

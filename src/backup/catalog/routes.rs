@@ -89,9 +89,9 @@ impl<'a> BranchObjects<'a> {
         fn of<'m, 'a>(
             all: &'m mut BTreeMap<ClusterId, BranchObjects<'a>>,
             contents: &'a Contents,
-            id: u64,
+            id: ClusterId,
         ) -> &'m mut BranchObjects<'a> {
-            all.entry(ClusterId(id)).or_insert_with(|| BranchObjects {
+            all.entry(id).or_insert_with(|| BranchObjects {
                 contents,
                 bases: Vec::new(),
                 timelines: Vec::new(),
@@ -302,7 +302,7 @@ impl<'a> BranchObjects<'a> {
         windows.extend(
             bases
                 .iter()
-                .map(|base| Window::instant(ClusterId(base.cluster_id), base.revision, Timestamp(base.taken))),
+                .map(|base| Window::instant(base.cluster_id, base.revision, Timestamp(base.taken))),
         );
         let nearest = crate::planner::continuous::neighbours(&windows, target);
         let describe = |window: &Window| Window {
@@ -376,7 +376,7 @@ mod tests {
             let keys = Vec::from_iter(segments.iter().zip((0..).step_by(20)).map(key));
             let timeline = Timeline::parse(keys.iter().map(String::as_str)).remove(0);
             let bases = [Base {
-                cluster_id: 1,
+                cluster_id: ClusterId(1),
                 revision: 5,
                 started: 5,
                 taken: 6,
@@ -406,7 +406,7 @@ mod tests {
         let keys = [(0, 1), (20, 2), (40, 3)].map(key);
         let timeline = Timeline::parse(keys.iter().map(String::as_str)).remove(0);
         let base = |started: &u64| Base {
-            cluster_id: 1,
+            cluster_id: ClusterId(1),
             revision: 5,
             started: *started,
             taken: started + 1,

@@ -3,8 +3,9 @@
 //! Invariant: an object counts for the directory that it is in, and for no directory above that. Another environment may use a prefix
 //! below this one.
 
-use super::{Contents, base, home};
+use super::{Contents, home};
 use crate::backup::Manifest;
+use crate::planner::ClusterId;
 use crate::planner::resolver::{BackupRef, Question, Request, Scope};
 use archive::{Segment, Timeline};
 use std::collections::BTreeSet;
@@ -93,14 +94,14 @@ impl Contents {
             }
             Scope::Children | Scope::Everything => true,
         };
-        let mut others: BTreeSet<u64> = BTreeSet::new();
+        let mut others: BTreeSet<ClusterId> = BTreeSet::new();
         others.extend(
             self.manifests
                 .extract_if(.., |_, manifest| !is_named(manifest))
-                .map(|(_, other)| base(&other).cluster_id),
+                .map(|(_, other)| other.cluster_id),
         );
         for manifest in self.manifests.values() {
-            others.remove(&base(manifest).cluster_id);
+            others.remove(&manifest.cluster_id);
         }
         if others.is_empty() {
             return;
@@ -114,7 +115,7 @@ impl Contents {
             .collect();
         keys.extend(
             self.markers()
-                .filter(|(_, marker)| others.contains(&marker.cluster_id.0))
+                .filter(|(_, marker)| others.contains(&marker.cluster_id))
                 .map(|(key, _)| key.clone()),
         );
         for key in keys {

@@ -5,6 +5,7 @@
 //! Invariant: a file with the name of a segment was written completely. It is not synced, so its checksum is compared when it is read.
 
 use crate::backup::Error;
+use crate::planner::ClusterId;
 use archive::{Segment, TimelineId};
 use std::collections::VecDeque;
 use std::io::Write;
@@ -111,7 +112,7 @@ impl Backlog {
         self.waiting.front()
     }
 
-    pub fn newest_of(&self, cluster_id: u64) -> Option<&Waiting> {
+    pub fn newest_of(&self, cluster_id: ClusterId) -> Option<&Waiting> {
         let mut all = self.waiting.iter();
         all.rfind(|waiting| waiting.timeline.cluster_id == cluster_id)
     }
@@ -144,7 +145,10 @@ mod tests {
             last,
             ..Segment::default()
         };
-        let timeline = TimelineId { start, cluster_id };
+        let timeline = TimelineId {
+            start,
+            cluster_id: ClusterId(cluster_id),
+        };
         backlog.push(timeline, segment, &last.to_be_bytes()).unwrap();
     }
 
@@ -163,7 +167,7 @@ mod tests {
         assert_eq!((&after.waiting, after.size), (&before.waiting, before.size));
         assert_eq!(std::fs::read_dir(spool.path()).unwrap().count(), 3);
         assert_eq!(after.read(after.oldest().unwrap()).unwrap(), 9_i64.to_be_bytes());
-        assert_eq!(after.newest_of(0xf).unwrap().segment.last, 10);
+        assert_eq!(after.newest_of(ClusterId(0xf)).unwrap().segment.last, 10);
     }
 
     #[test]

@@ -203,15 +203,11 @@ async fn delete_garbage(recording: &Recording) -> Result<(), Error> {
         // While nothing is recorded, the archive may be all that is left of the cluster.
         let is_recording = recording.state().stored.is_some_and(|(_, (_, time))| time > horizon);
         // A manifest that was not read may show that the timeline belongs to another cluster.
-        if let Some((id, uid)) = &cluster
+        if let Some(cluster) = &cluster
             && is_recording
             && listing.incomplete.is_none()
         {
-            garbage.extend(
-                listing
-                    .contents
-                    .expired(timeline, &bases, (*id, uid.as_deref()), horizon),
-            );
+            garbage.extend(listing.contents.expired(timeline, &bases, cluster, horizon));
         }
         for key in garbage {
             match listing.location.store.delete(&key).await {

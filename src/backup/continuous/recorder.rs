@@ -8,6 +8,7 @@ use super::backlog::{Backlog, Waiting};
 use super::report::{Known, State};
 use super::{maintenance, now, read_segment, spool_segment, upload};
 use crate::api::{EtcdBackup, convert};
+use crate::backup::catalog::RecordedCluster;
 use crate::backup::listing::Listing;
 use crate::backup::location::StoreLocation;
 use crate::backup::run::SourceCluster;
@@ -277,7 +278,7 @@ impl Watcher<'_> {
     }
 
     /// Continues the newest timeline of this cluster in the backlog or in the store, or starts one.
-    async fn open_timeline(&self, cluster_id: u64, probe: Probe) -> Result<Recorder, Error> {
+    async fn open_timeline(&self, cluster_id: ClusterId, probe: Probe) -> Result<Recorder, Error> {
         let newest_waiting = || self.recording.state().backlog.newest_of(cluster_id).cloned();
         while let Some(tip) = newest_waiting() {
             if !self.can_continue(tip.timeline, &tip.segment) {
@@ -326,13 +327,16 @@ impl Watcher<'_> {
         self.must_have_room()?;
         let job = &self.recording.job;
         let source = (job.source)().map_err(Interruption::Source)?;
-        let (ClusterId(cluster_id), members) = source.members(job.policy.spec.source).await?;
+        let (cluster_id, members) = source.members(job.policy.spec.source).await?;
         let keys = KeySpace::new(&members[attempt % members.len()].member)?;
         let mut probes = pin!(probes(keys.clone(), cluster_id));
         let Some(first) = probes.try_next().await? else {
             return Err(Interruption::Other("the member was not probed".to_owned()));
         };
-        self.recording.state().cluster = Some((cluster_id, source.cluster_uid.clone()));
+        self.recording.state().cluster = Some(RecordedCluster {
+            id: cluster_id,
+            uid: source.cluster_uid.clone(),
+        });
         let recorder = match self
             .recorder
             .take()
@@ -343,7 +347,7 @@ impl Watcher<'_> {
         };
         let start = self.recorder.insert(recorder).connect(first)?;
         let mut watch = keys.watch(&ALL_KEYS, start).await?;
-        tracing::debug!("recording cluster {cluster_id:x} from revision {start}");
+        tracing::debug!("recording cluster {cluster_id} from revision {start}");
         let (mut ticks, mut received, mut known) = (tokio::time::interval(TICK), Instant::now(), Known::default());
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let interval = u64::try_from((self.recording.interval() - TICK).as_millis()).unwrap_or(u64::MAX);
@@ -417,7 +421,7 @@ async fn query_leases(
     Ok(())
 }
 
-fn probes(keys: KeySpace, cluster_id: u64) -> impl Stream<Item = Result<Probe, Interruption>> {
+fn probes(keys: KeySpace, cluster_id: ClusterId) -> impl Stream<Item = Result<Probe, Interruption>> {
     futures_util::stream::try_unfold(
         (keys, 0_u32, Probe::default()),
         move |(keys, number, before)| async move {
@@ -433,12 +437,12 @@ fn probes(keys: KeySpace, cluster_id: u64) -> impl Stream<Item = Result<Probe, I
 }
 
 /// Completes a probe whose `auth` has been read. `compacted` is that of the previous probe.
-async fn probe(keys: &KeySpace, cluster_id: u64, auth: u64, compacted: i64) -> Result<Probe, Interruption> {
+async fn probe(keys: &KeySpace, cluster_id: ClusterId, auth: u64, compacted: i64) -> Result<Probe, Interruption> {
     let time = now();
     let (found, revision) = keys.head(&ALL_KEYS).await?;
     if found != cluster_id {
         return Err(Interruption::Other(format!(
-            "the endpoint now belongs to cluster {found:x}"
+            "the endpoint now belongs to cluster {found}"
         )));
     }
     Ok(Probe {
@@ -451,7 +455,7 @@ async fn probe(keys: &KeySpace, cluster_id: u64, auth: u64, compacted: i64) -> R
 
 /// A probe, if users or roles have changed since the `previous` one. Without it, writes would be archived before an earlier change of
 /// users is noticed. A cluster that does not respond must not delay them.
-async fn probe_changed_users(keys: &KeySpace, cluster_id: u64, previous: Probe) -> Option<Probe> {
+async fn probe_changed_users(keys: &KeySpace, cluster_id: ClusterId, previous: Probe) -> Option<Probe> {
     let changed = async {
         let auth = keys.auth_state().await.ok()?;
         if auth == previous.auth {

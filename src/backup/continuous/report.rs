@@ -7,6 +7,7 @@ use super::now;
 use super::recorder::Recording;
 use crate::api::continuous::{ArchiveActivity, ArchiveDeletion, ArchiveGap, ArchiveStatus};
 use crate::api::status::ConditionReason;
+use crate::backup::catalog::RecordedCluster;
 use crate::backup::listing::Listing;
 use crate::backup::pod::REPORT_PORT;
 use crate::backup::{Error, Manifest};
@@ -82,8 +83,7 @@ pub(super) struct State {
     /// The latest from the operator, and what it was before the last listing.
     pub known: Known,
     listed_for: Option<Known>,
-    /// Id and UID of the cluster.
-    pub cluster: Option<(u64, Option<String>)>,
+    pub cluster: Option<RecordedCluster>,
     /// What the recorder has received, and what it has stored.
     pub position: Option<Position>,
     pub stored: Option<Position>,
@@ -283,8 +283,8 @@ impl State {
         if self.backlog.count() <= usual {
             return None;
         }
-        let (cluster_id, _) = self.cluster.as_ref()?;
-        Some(self.backlog.newest_of(*cluster_id)?.segment.last)
+        let cluster = self.cluster.as_ref()?;
+        Some(self.backlog.newest_of(cluster.id)?.segment.last)
     }
 
     fn status(&self, listing: &Listing, timelines: &[Timeline], bases: &[Base]) -> ArchiveStatus {

@@ -22,6 +22,7 @@ use crate::etcd_client::Connections;
 use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
 use crate::planner::resolver::Defect;
+use crate::planner::{ClusterId, MemberId};
 use crate::system::files;
 use crate::system::process::{self, Program, Programs};
 use serde::Deserialize;
@@ -93,10 +94,8 @@ pub struct PrivatePorts {
 /// Whose data a directory holds, as `etcdutl inspect --identity` prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Identity {
-    /// In hexadecimal.
-    pub member_id: String,
-    /// In hexadecimal.
-    pub cluster_id: String,
+    pub member_id: MemberId,
+    pub cluster_id: ClusterId,
 }
 
 #[derive(Deserialize)]

@@ -10,13 +10,12 @@ use super::etcd::{self, error_contains};
 use super::runtime::{Error, MemberRuntime, MemberVolume, Observer, Runtime};
 use super::volume::OriginRecord;
 use crate::etcd_client::{self, Listed, Member, Status};
-use crate::planner::ClusterId;
 use crate::planner::backup::Provenance;
 use crate::planner::resources::template;
 use crate::planner::spec::MinorVersion;
 use crate::planner::state::AlarmKind;
 use crate::planner::step::StartMode;
-use crate::planner::{MemberId, MemberRef, Step};
+use crate::planner::{ClusterId, MemberId, MemberRef, Step};
 use crate::system::clock;
 use mutant::Bug;
 use std::time::Duration;
@@ -94,7 +93,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
             hash,
         } => {
             let volume = stopped_volume(runtime, survivor).await?;
-            if let (Some(expected), Some(found)) = (cluster_id, volume.state.cluster_id())
+            if let (Some(expected), Some(found)) = (cluster_id, volume.state.cluster_id)
                 && *expected != found
             {
                 return Err(Error::refused(format!(
@@ -181,7 +180,7 @@ fn volume<R: Runtime>(runtime: &R, member: &MemberRef) -> Result<MemberVolume, E
             volume.uid, member.volume
         )));
     }
-    match (volume.state.member_id(), member.id) {
+    match (volume.state.member_id, member.id) {
         (Some(found), Some(planned)) if found != planned => {
             Err(Error::refused(format!("it is member {found}, not {planned}")))
         }
@@ -268,8 +267,8 @@ async fn add_learner<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, peer
         Some(listed) => listed,
         None => add_when_connected(&leader, &url).await?,
     };
-    state.member_id = Some(MemberId(listed.id).to_string());
-    state.cluster_id = Some(status.cluster_id.to_string());
+    state.member_id = Some(MemberId(listed.id));
+    state.cluster_id = Some(status.cluster_id);
     runtime.save_volume(&member.name, state).await
 }
 

@@ -20,12 +20,10 @@ use serde::{Deserialize, Serialize};
 pub struct VolumeState {
     /// Why the volume was created.
     pub origin: OriginRecord,
-    /// Member id in hexadecimal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub member_id: Option<String>,
-    /// Cluster id in hexadecimal.
+    pub member_id: Option<MemberId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster_id: Option<String>,
+    pub cluster_id: Option<ClusterId>,
     /// A process was started on it.
     #[serde(default)]
     pub started: bool,
@@ -108,17 +106,9 @@ impl VolumeState {
     /// Stores the identity of the member that answered on this volume, unless it is known.
     pub fn identify(&mut self, member: MemberId, cluster: ClusterId) {
         if self.member_id.is_none() {
-            self.member_id = Some(member.to_string());
-            self.cluster_id = Some(cluster.to_string());
+            self.member_id = Some(member);
+            self.cluster_id = Some(cluster);
         }
-    }
-
-    pub fn member_id(&self) -> Option<MemberId> {
-        parse_id(self.member_id.as_deref()).map(MemberId)
-    }
-
-    pub fn cluster_id(&self) -> Option<ClusterId> {
-        parse_id(self.cluster_id.as_deref()).map(ClusterId)
     }
 
     /// The volume as the planner sees it. The caller adds what it observed of the storage itself.
@@ -126,8 +116,8 @@ impl VolumeState {
         Volume {
             uid: uid.to_owned(),
             created,
-            member_id: self.member_id(),
-            cluster_id: self.cluster_id(),
+            member_id: self.member_id,
+            cluster_id: self.cluster_id,
             origin: (&self.origin).into(),
             started: self.started,
             recovered: self.recovered.clone(),
@@ -145,10 +135,6 @@ impl VolumeState {
     pub fn is_partial_restore(&self) -> bool {
         matches!(self.origin, OriginRecord::Restored { .. }) && !self.wrote
     }
-}
-
-fn parse_id(text: Option<&str>) -> Option<u64> {
-    u64::from_str_radix(text?, 16).ok()
 }
 
 /// Data that must not be served.
@@ -295,8 +281,8 @@ mod tests {
             "log":{"term":3,"index":90,"commit":89,"revision":41},"recovered":"a1","recovering":"b2",
             "refused":{"kind":"corrupt","what":"crc mismatch"},"retired":1764523000000}"#;
         let state: VolumeState = serde_json::from_str(stored).unwrap();
-        assert_eq!(state.member_id(), Some(MemberId(0x8e9e_05c5_2164_694d)));
-        assert_eq!(state.cluster_id(), Some(ClusterId(0xcdf8_1819_4e3a_8c32)));
+        assert_eq!(state.member_id, Some(MemberId(0x8e9e_05c5_2164_694d)));
+        assert_eq!(state.cluster_id, Some(ClusterId(0xcdf8_1819_4e3a_8c32)));
         assert_eq!(state.refused, Some(Refusal::Corrupt("crc mismatch".into())));
         assert_eq!(
             (state.copied, state.retired),
@@ -311,9 +297,9 @@ mod tests {
         let mut state = VolumeState::new(OriginRecord::Joiner);
         state.refused = Some(Refusal::Corrupt("crc".into()));
         state.copied = Some(Timestamp(1));
-        state.member_id = Some("a".into());
+        state.member_id = Some(MemberId(10));
         state.invalidate_content();
         assert_eq!((state.refused.as_ref(), state.copied), (None, None));
-        assert_eq!(state.member_id(), Some(MemberId(10)));
+        assert_eq!(state.member_id, Some(MemberId(10)));
     }
 }

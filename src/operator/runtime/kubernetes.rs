@@ -22,7 +22,7 @@
 //! watched   the caches that all clusters share     source         cached or live reads, and their confirmation
 //! jobs      builds and supervises every job pod    cluster_jobs   the job pods of a cluster (pure)
 //! digest    detects changed values (pure)          fleet          the turns of all clusters for updates
-//! image_trial  tries an image before a member runs it   labels   restores the labels of members' pods
+//! trial_pod tries an image and pod settings first   labels   restores the labels of members' pods
 //! successor evidence that a member can start again   quota          what ResourceQuotas admit (pure)
 //! references what a kubelet would wait for         cordoned_nodes  keeps a moving member off them
 //! scheduling  which nodes can run a member (pure)   excluded_node  starts a member outside its node selection
@@ -59,7 +59,6 @@ mod excluded_node;
 mod external;
 mod external_addresses;
 pub mod fleet;
-mod image_trial;
 pub mod jobs;
 mod labels;
 mod members;
@@ -88,6 +87,7 @@ mod started_pod;
 mod status;
 mod successor;
 pub mod surveys;
+mod trial_pod;
 mod volumes;
 pub mod watched;
 
@@ -99,13 +99,12 @@ use crate::operator::reconciler::data_dir::Recovered;
 use crate::operator::reconciler::passwords::ClientPasswords;
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::operator::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
-use crate::planner::ClusterSpec;
 use crate::planner::backup::Request;
 use crate::planner::fleet::Turn;
 use crate::planner::step::{CreateMode, StartMode};
 use crate::planner::survey::SurveyJob;
 use crate::planner::update::{Operator, Trial};
-use crate::planner::{ClusterState, Ensure, Journal, Next, Plan};
+use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan};
 use crate::system::clock::Instant;
 use crate::system::environment::Environment;
 use events::Recorder;

@@ -10,7 +10,7 @@ use super::REVISION_MARGIN;
 use super::inventory::{Branch, Identity};
 use crate::backup::Parent;
 use crate::prelude::*;
-use crate::{ClusterId, Timestamp};
+use crate::{ClusterId, LineageLabel, Timestamp};
 use alloc::collections::{BTreeMap, BTreeSet};
 
 /// One branch, as all stores and the cluster's record describe it.
@@ -63,16 +63,21 @@ impl Node<'_> {
         self.uid.is_none() && self.parent.is_none() && !self.has_snapshots()
     }
 
+    /// The labels that a lineage may have if it starts with this branch.
+    fn own_labels(&self) -> impl Iterator<Item = LineageLabel> {
+        let of_object = self.uid.map(LineageLabel::of_object);
+        of_object.into_iter().chain([LineageLabel::of_cluster(self.id)])
+    }
+
     /// Branches that share a label belong to one lineage.
-    fn labels(&self) -> Vec<String> {
-        let mut labels = Vec::from_iter(self.uid.map(str::to_owned));
-        labels.push(self.id.to_string());
+    fn labels(&self) -> Vec<LineageLabel> {
+        let mut labels = Vec::from_iter(self.own_labels());
         if let Some(parent) = self.parent {
             labels.push(parent.lineage.clone());
-            labels.extend(parent.cluster_id.map(|id| id.to_string()));
+            labels.extend(parent.cluster_id.map(LineageLabel::of_cluster));
         }
-        // 0 stands for an unknown id.
-        labels.retain(|label| label != "0");
+        let unknown = LineageLabel::of_cluster(ClusterId::UNKNOWN);
+        labels.retain(|label| *label != unknown);
         labels
     }
 }
@@ -206,7 +211,7 @@ impl<'a> Graph<'a> {
             index
         }
         let mut links: Vec<usize> = (0..self.incarnations.len()).collect();
-        let mut owners: BTreeMap<String, usize> = BTreeMap::new();
+        let mut owners: BTreeMap<LineageLabel, usize> = BTreeMap::new();
         for node in self.nodes.values() {
             for label in node.labels() {
                 let owner = *owners.entry(label).or_insert(node.incarnation);
@@ -283,11 +288,14 @@ impl<'a> Graph<'a> {
     }
 
     /// The label that the descendants of a branch record.
-    pub fn label(&self, node: &Node<'a>) -> String {
+    pub fn label(&self, node: &Node<'a>) -> LineageLabel {
         let lineage = self.lineage(node);
-        match lineage.iter().find_map(|node| node.parent) {
-            Some(parent) => parent.lineage.clone(),
-            None => lineage[0].uid.map_or_else(|| lineage[0].id.to_string(), str::to_owned),
+        if let Some(parent) = lineage.iter().find_map(|node| node.parent) {
+            return parent.lineage.clone();
+        }
+        match lineage[0].uid {
+            Some(uid) => LineageLabel::of_object(uid),
+            None => LineageLabel::of_cluster(lineage[0].id),
         }
     }
 
@@ -337,7 +345,7 @@ impl<'a> Graph<'a> {
         if let Some(known) = parent.cluster_id.and_then(|id| self.nodes.get(&id)) {
             return Some(known.incarnation);
         }
-        let is_root = |other: &Node<'a>| other.uid == Some(&parent.lineage) || other.id.to_string() == parent.lineage;
+        let is_root = |other: &Node<'a>| other.own_labels().any(|label| label == parent.lineage);
         let mut relatives = self.relatives(node.incarnation).iter().copied();
         relatives.find(|index| self.branches(*index).any(is_root))
     }

@@ -4,7 +4,7 @@ use super::inventory::Route;
 use crate::cause::abridge;
 use crate::continuous::Target;
 use crate::prelude::*;
-use crate::{ClusterId, Timestamp};
+use crate::{ClusterId, LineageLabel, Timestamp};
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub struct RestorePlan {
     /// The branch that is restored. `None` for a file that another tool has written.
     pub cluster_id: Option<ClusterId>,
     /// The label of the lineage, which the restored cluster records.
-    pub lineage: String,
+    pub lineage: LineageLabel,
     /// The highest revision that any source has of the lineage. The restored cluster continues above it.
     pub highest_revision: i64,
     /// What the stores hold beyond the plan, and which of them were not read.
@@ -34,7 +34,7 @@ impl RestorePlan {
     pub fn state(&self) -> String {
         match self.cluster_id {
             Some(id) => format!("{id}@{}", self.route.revision),
-            None => self.lineage.clone(),
+            None => self.lineage.to_string(),
         }
     }
 }

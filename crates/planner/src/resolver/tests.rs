@@ -22,7 +22,7 @@ fn branch(id: u64, uid: &str, parent: Option<(u64, i64, i64)>, last: i64, span: 
         cluster: "db".into(),
         uid: Some(uid.to_owned()).filter(|uid| !uid.is_empty()),
         parent: parent.map(|(cluster_id, revision, start)| Parent {
-            lineage: "x".into(),
+            lineage: LineageLabel::of_object("x"),
             cluster_id: Some(ClusterId(cluster_id)).filter(|id| id.0 != 0),
             revision,
             start,
@@ -479,7 +479,7 @@ fn time_after_a_rollback_does_not_get_what_it_discarded() {
 fn a_file_at_another_address_does_not_silently_go_back() {
     let mut restored = branch(0xa, "x", Some((0, 2, M + 2)), M + 12, (1, 9));
     restored.routes.clear();
-    restored.parent.as_mut().unwrap().lineage = "file-elsewhere".into();
+    restored.parent.as_mut().unwrap().lineage = LineageLabel::stored("file-elsewhere");
     let store = KnownStore {
         is_origin: true,
         is_own: true,

@@ -10,6 +10,7 @@ use crate::world::State;
 use archive::{Segment, TimelineId};
 use quorate::api::schedule::parse_rfc3339;
 use quorate::etcd_client::api::Stream;
+use quorate::planner::ClusterId;
 use quorate::planner::resolver::Defect;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -93,7 +94,7 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value, address: &str) {
         let known = etcd.archives.get(&data.cluster_id);
         let (hole, unnoticed_hole) = known.map_or((None, None), |known| (known.hole, known.unnoticed_hole));
         let timeline = TimelineId {
-            cluster_id: data.cluster_id,
+            cluster_id: ClusterId(data.cluster_id),
             start: 1,
         };
         let directory = format!(

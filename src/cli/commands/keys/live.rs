@@ -4,6 +4,7 @@ use super::retry::throttled;
 use crate::cli::backend::MemberConnections;
 use crate::cli::commands::top::select_member;
 use crate::etcd_client::key_space::KeySpace;
+use crate::planner::ClusterId;
 use anyhow::{bail, ensure};
 use archive::{Change, Sink};
 use history::excerpt::Writer;
@@ -19,7 +20,7 @@ const STALL: Duration = Duration::from_secs(60);
 
 pub(super) struct Live {
     pub keys: KeySpace,
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// The revisions that could be read when the connection was made.
     pub oldest: i64,
     pub head: i64,
@@ -73,7 +74,7 @@ impl Live {
         let source = "the live history".to_owned();
         writer.start_part(&Part {
             source,
-            cluster_id: self.cluster_id,
+            cluster_id: self.cluster_id.0,
             first,
             last,
         })?;

@@ -233,7 +233,7 @@ impl Sources {
                 let end = stored
                     .parts
                     .last()
-                    .filter(|part| part.cluster_id == live.cluster_id)
+                    .filter(|part| part.cluster_id == live.cluster_id.0)
                     .map_or(1, |part| part.last);
                 if end < live.head {
                     self.append_live(&file, Some(end), None).await?;

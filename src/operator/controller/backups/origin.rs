@@ -78,7 +78,7 @@ impl KubernetesBackups<'_> {
         let status = cluster.status.clone().unwrap_or_default();
         let serving = status.members.iter();
         let is_recorder = object.spec.continuous.is_some();
-        let (cluster_id, cluster_uid) = (inputs.cluster_id.map(|id| id.to_string()), inputs.cluster_uid.clone());
+        let (cluster_id, cluster_uid) = (inputs.cluster_id, inputs.cluster_uid.clone());
         // A recorder takes no snapshot, and must not be restarted for a dispute.
         let undecided = if is_recorder {
             Vec::new()

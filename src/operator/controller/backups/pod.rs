@@ -12,6 +12,7 @@ use crate::backup::mounts;
 use crate::backup::pod::TLS;
 use crate::operator::reconciler::backups::{Attempt, Purpose};
 use crate::operator::runtime::kubernetes::jobs::{self, JobPod, StoreAccess};
+use crate::planner::ClusterId;
 use crate::planner::resources::short_hash;
 use k8s_openapi::api::core::v1::VolumeMount;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -34,7 +35,7 @@ pub struct Origin {
     pub cluster: String,
     pub endpoints: Vec<String>,
     /// Expected cluster id.
-    pub cluster_id: Option<String>,
+    pub cluster_id: Option<ClusterId>,
     pub cluster_uid: Option<String>,
     /// See [`crate::backup::Manifest::parent`].
     pub parent: Option<String>,
@@ -215,7 +216,7 @@ mod tests {
             undecided: Vec::new(),
             cluster: "db".into(),
             endpoints: vec!["https://a:2379".into(), "https://b:2379".into()],
-            cluster_id: Some("cafe".into()),
+            cluster_id: Some(ClusterId(0xcafe)),
             tls_secret: Some("db-client".into()),
             login: None,
             db_bytes: Some(500),

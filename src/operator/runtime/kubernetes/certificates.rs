@@ -35,12 +35,36 @@ use kube::ResourceExt;
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// Clients of the members, with the common name that etcd uses as their user name.
-const USERS: [(&str, &str); 3] = [
-    ("operator", "root"),
-    ("client", "client"),
-    ("apiserver", "kube-apiserver-etcd-client"),
-];
+/// The clients that every cluster has a certificate for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum User {
+    Operator,
+    Client,
+    ApiServer,
+}
+
+impl User {
+    const ALL: [User; 3] = [User::Operator, User::Client, User::ApiServer];
+
+    /// The key of its material in a [`CertificateOrigin`], and a part of the name of its cert-manager Certificate.
+    fn key(self) -> &'static str {
+        match self {
+            User::Operator => "operator",
+            User::Client => "client",
+            User::ApiServer => "apiserver",
+        }
+    }
+
+    /// With authentication, etcd takes this as the user name (`AuthInfoFromTLS` in server/auth/store.go). The operator is root, so
+    /// that it can maintain such a cluster.
+    fn common_name(self) -> &'static str {
+        match self {
+            User::Operator => "root",
+            User::Client => "client",
+            User::ApiServer => "kube-apiserver-etcd-client",
+        }
+    }
+}
 
 /// The Secrets that were read or written, and when.
 #[derive(Debug, Default)]
@@ -123,23 +147,21 @@ impl KubernetesRuntime {
 
     /// The Secrets of the operator and of users.
     async fn client_secrets(&mut self, source: &CertificateOrigin) -> Result<(), Failure> {
-        // With etcd's auth the common name is the user (etcd server/auth/store.go, AuthInfoFromTLS): the operator is
-        // root, so that it can maintain a cluster that has auth enabled.
-        for (what, subject) in USERS {
-            let secret = match what {
-                "operator" => self.observer.render.names.operator_secret(),
-                "client" => self.observer.render.names.client_secret(),
-                _ => self.observer.render.names.apiserver_secret(),
+        for user in User::ALL {
+            let secret = match user {
+                User::Operator => self.observer.render.names.operator_secret(),
+                User::Client => self.observer.render.names.client_secret(),
+                User::ApiServer => self.observer.render.names.apiserver_secret(),
             };
             // Users must not get the members' key.
-            if what != "operator"
-                && matches!(source, CertificateOrigin::Provided(provided) if !provided.contains_key(what))
+            if user != User::Operator
+                && matches!(source, CertificateOrigin::Provided(provided) if !provided.contains_key(user.key()))
             {
                 self.remove::<Secret>(&secret).await?;
                 continue;
             }
             let old = self.pair(&secret, "tls.crt", "tls.key").await?;
-            let material = source.leaf(what, subject, &[], Usage::Client, old)?;
+            let material = source.leaf(user.key(), user.common_name(), &[], Usage::Client, old)?;
             let credentials = Credentials {
                 identity: material.identity,
                 ca_bundle: material.ca_bundle,
@@ -151,9 +173,9 @@ impl KubernetesRuntime {
                 ],
                 external_endpoints: self.observer.external_addresses().endpoints,
             };
-            let format = match what {
-                "apiserver" => SecretFormat::KubeApiServer,
-                _ => SecretFormat::Plain,
+            let format = match user {
+                User::ApiServer => SecretFormat::KubeApiServer,
+                User::Operator | User::Client => SecretFormat::Plain,
             };
             for content in client_secret::secrets(format, &secret, &credentials) {
                 let data = content.data.iter().map(|(key, text)| (key.clone(), bytes(text)));
@@ -178,7 +200,7 @@ impl KubernetesRuntime {
                 if let Some(name) = clients {
                     let field = "spec.tls.client.clientSecretRef";
                     let material = self.observer.user_material(name, field, None).await?;
-                    provided.extend(USERS.map(|(what, _)| (what.to_owned(), material.clone())));
+                    provided.extend(User::ALL.map(|user| (user.key().to_owned(), material.clone())));
                 }
                 trust_all(&mut provided);
                 Ok(CertificateOrigin::Provided(provided))

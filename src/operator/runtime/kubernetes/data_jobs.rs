@@ -7,7 +7,7 @@ use super::cluster_jobs::{self, location_argument};
 use super::data_command::Restored;
 use super::jobs::{self, JobPod, Progress};
 use super::names::MEMBER;
-use super::{Failure, KubernetesObserver, KubernetesRuntime, image_trial, pods, stale_pods};
+use super::{Failure, KubernetesObserver, KubernetesRuntime, pods, stale_pods, trial_pod};
 use crate::backup::mounts;
 use crate::operator::reconciler::data_dir::Recovered;
 use crate::operator::reconciler::runtime::{Error, Observer};
@@ -44,7 +44,7 @@ impl KubernetesObserver {
             if !self.is_ours(pod) || !pods::is_data_job(pod) {
                 continue;
             }
-            if image_trial::image_of(pod).is_some() {
+            if trial_pod::image_of(pod).is_some() {
                 self.trial_pod = Some(Box::new(pod.clone()));
                 continue;
             }

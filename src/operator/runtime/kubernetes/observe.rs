@@ -6,7 +6,7 @@
 //! 3. A recorded volume that does not exist any more is reported as deleted, whatever is running.
 
 use super::chores::Chore;
-use super::names::{CLUSTER_UID, INITIAL_STATE, INSTANCE, RESIZED, SHAPE, TEMPLATE};
+use super::names::{CLUSTER_UID, INSTANCE, RESIZED, SHAPE, TEMPLATE};
 use super::record::{Record, VolumeRecord, state_of};
 use super::volumes::{self, is_unbound};
 use super::{Failure, KubernetesObserver, pods};
@@ -14,13 +14,12 @@ use crate::api::convert;
 use crate::api::schedule::parse_rfc3339;
 use crate::operator::reconciler::runtime::Observer;
 use crate::operator::reconciler::{etcd, exit_log};
-use crate::planner::ClusterId;
 use crate::planner::migration::restrained;
 use crate::planner::resources::template;
 use crate::planner::spec::DeletionPolicy;
 use crate::planner::state::{ClusterState, Data, Health, Member, Process, RetiredVolume, Volume};
 use crate::planner::step::StartMode;
-use crate::planner::{ClusterSpec, Timestamp};
+use crate::planner::{ClusterId, ClusterSpec, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use mutant::Bug;
@@ -161,8 +160,8 @@ impl KubernetesObserver {
             Some(RetiredVolume {
                 name: name.clone(),
                 volume: volume.uid.clone(),
-                member_id: volume.state.member_id(),
-                cluster_id: volume.state.cluster_id(),
+                member_id: volume.state.member_id,
+                cluster_id: volume.state.cluster_id,
                 data: match (volume.state.lost, volume.state.wrote) {
                     (true, _) => Data::Lost,
                     (false, true) => Data::Present,
@@ -331,15 +330,14 @@ impl KubernetesObserver {
         } else if let Some(pod) = pod
             && let Process::Exited { message, .. } = &member.process
         {
-            let resumed = state.wrote || pod.annotations().get(INITIAL_STATE).is_some_and(|state| state != "new");
             match pods::refusal(pod) {
                 Some(refusal) => state.refused = Some(refusal),
-                None if resumed && state.wrote && exit_log::found_no_data(message) => state.lost = true,
+                None if state.wrote && exit_log::found_no_data(message) => state.lost = true,
                 None => {}
             }
         }
-        member.volume.member_id = state.member_id();
-        member.volume.cluster_id = state.cluster_id();
+        member.volume.member_id = state.member_id;
+        member.volume.cluster_id = state.cluster_id;
         if state != volume.state {
             if state.wrote && member.data == Data::Unknown {
                 member.data = Data::Present;

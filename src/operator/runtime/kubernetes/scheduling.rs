@@ -1,5 +1,6 @@
 //! Which nodes could run a new pod of a member, as far as nodes and resource requests decide that. Pure.
 
+use super::containers;
 use super::quota::usage;
 use super::resources::amount;
 use crate::api::parts::PodSpec;
@@ -77,14 +78,10 @@ pub(super) fn needs_more(pod: &core::PodSpec, other: &core::PodSpec) -> bool {
 /// Whether a node has room for a pod without preempting the `others`, which are assigned to it.
 pub(super) fn fits_beside(node: &Node, pod: &core::PodSpec, others: &[Pod]) -> bool {
     let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
-    let has_ended = |pod: &Pod| {
-        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-        matches!(phase, Some("Succeeded" | "Failed"))
-    };
     SHARED_RESOURCES.iter().all(|name| {
         let running = others
             .iter()
-            .filter(|other| !has_ended(other))
+            .filter(|other| !containers::have_all_ended(other))
             .flat_map(|other| &other.spec);
         let used: u128 = running.map(|other| usage(other, name)).sum();
         let (needed, size) = (usage(pod, name), allocatable.and_then(|sizes| sizes.get(*name)));

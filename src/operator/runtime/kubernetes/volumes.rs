@@ -61,8 +61,11 @@ impl KubernetesRuntime {
     pub(super) async fn write_state(&mut self, member: &str, uid: &str, state: VolumeState) -> Result<(), Failure> {
         let mut annotations = BTreeMap::from([(VOLUME, serde_json::to_string(&state).unwrap_or_default())]);
         // For people.
-        annotations.insert(MEMBER_ID, state.member_id.clone().unwrap_or_default());
-        annotations.insert(CLUSTER_ID, state.cluster_id.clone().unwrap_or_default());
+        annotations.insert(MEMBER_ID, state.member_id.map(|id| id.to_string()).unwrap_or_default());
+        annotations.insert(
+            CLUSTER_ID,
+            state.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
+        );
         let mut metadata = json!({ "uid": uid, "annotations": annotations });
         if state.retired.is_some() {
             metadata["labels"] = json!({ RETIRED: "true" });

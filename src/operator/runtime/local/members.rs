@@ -219,7 +219,7 @@ impl LocalRuntime {
     /// member's address.
     async fn check_identity(&mut self, member: &str) -> Result<(), Error> {
         let mut volume = self.observer.record.volumes[member].clone();
-        let (Some(id), Some(cluster)) = (volume.state.member_id.clone(), volume.state.cluster_id.clone()) else {
+        let (Some(id), Some(cluster)) = (volume.state.member_id, volume.state.cluster_id) else {
             return Ok(());
         };
         let dir = self.data_dir(member);
@@ -227,7 +227,7 @@ impl LocalRuntime {
         let Ok(found) = dir.identity().await else {
             return Ok(());
         };
-        if (&found.member_id, &found.cluster_id) == (&id, &cluster) {
+        if found.member_id == id && found.cluster_id == cluster {
             return Ok(());
         }
         let owner = format!("member {} of cluster {}", found.member_id, found.cluster_id);

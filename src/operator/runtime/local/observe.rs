@@ -7,10 +7,10 @@ use crate::api::convert;
 use crate::operator::reconciler::member_names::suffix;
 use crate::operator::reconciler::runtime::Error;
 use crate::operator::reconciler::{etcd, exit_log};
+use crate::planner::Timestamp;
 use crate::planner::state::{
     ClusterState, Data, Health, HealthStatus, Member, Node, Process as Seen, RetiredVolume, Volume,
 };
-use crate::planner::{MemberId, Timestamp};
 use crate::system::files;
 use crate::system::process::{self, Exit, Process, RunningProcess};
 use std::sync::Arc;
@@ -73,12 +73,8 @@ impl LocalObserver {
             .map(|(name, retired)| RetiredVolume {
                 name: name.clone(),
                 volume: retired.uid.clone(),
-                member_id: retired
-                    .member_id
-                    .as_deref()
-                    .and_then(|id| u64::from_str_radix(id, 16).ok())
-                    .map(MemberId),
-                cluster_id: retired.cluster_id.as_deref().and_then(crate::planner::ClusterId::parse),
+                member_id: retired.member_id,
+                cluster_id: retired.cluster_id,
                 data: Data::Unknown,
                 at: retired.at,
             })
@@ -163,8 +159,8 @@ impl LocalObserver {
         if let Some(report) = &member.report {
             volume.state.identify(report.member_id, report.cluster_id);
             volume.state.recovering = None;
-            member.volume.member_id = volume.state.member_id();
-            member.volume.cluster_id = volume.state.cluster_id();
+            member.volume.member_id = volume.state.member_id;
+            member.volume.cluster_id = volume.state.cluster_id;
         }
         // A member that responds has written, so missing data is a loss from now on.
         volume.state.wrote |= member.data == Data::Present || member.report.is_some();

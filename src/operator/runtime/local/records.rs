@@ -19,7 +19,7 @@
 use super::ports::Ports;
 use crate::api::convert::Accepted;
 use crate::operator::reconciler::volume::VolumeState;
-use crate::planner::Timestamp;
+use crate::planner::{ClusterId, MemberId, Timestamp};
 use crate::system::files;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -122,12 +122,10 @@ pub struct VolumeRecord {
 pub struct RetiredRecord {
     /// The volume's identity.
     pub uid: String,
-    /// Member id in hexadecimal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub member_id: Option<String>,
-    /// Cluster id in hexadecimal.
+    pub member_id: Option<MemberId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster_id: Option<String>,
+    pub cluster_id: Option<ClusterId>,
     /// When it was retired.
     pub at: Timestamp,
 }
@@ -304,7 +302,7 @@ mod tests {
         let volume: VolumeRecord = serde_json::from_str(stored).unwrap();
         assert_eq!((volume.own_disk, volume.refused_print.as_deref()), (true, Some("abc")));
         assert_eq!(volume.state.copied, Some(Timestamp(1_764_522_000_001)));
-        assert_eq!(volume.state.member_id.as_deref(), Some("8e9e05c52164694d"));
+        assert_eq!(volume.state.member_id, Some(MemberId(0x8e9e_05c5_2164_694d)));
         let written = serde_json::to_string(&volume).unwrap();
         assert_eq!(serde_json::from_str::<VolumeRecord>(&written).unwrap(), volume);
     }

@@ -5,7 +5,7 @@
 use super::super::names::FIELD_MANAGER;
 use super::super::watched::RESYNC_INTERVAL;
 use super::super::{Failure, KubernetesRuntime, apply};
-use super::{CertificateOrigin, USERS, identity, pem_blocks, text, trust_all};
+use super::{CertificateOrigin, User, identity, pem_blocks, text, trust_all};
 use crate::certificates::has_issued;
 use crate::etcd_client::Access;
 use crate::operator::reconciler::certificates::{CLIENT, PEER, Side};
@@ -44,9 +44,9 @@ impl KubernetesRuntime {
         };
         let mut requests: Vec<(String, String, String, Vec<String>)> = members.iter().map(of_member).collect();
         if side == CLIENT {
-            requests.extend(USERS.map(|(what, subject)| {
-                let name = format!("{}-issued-{what}", names.own());
-                (what.to_owned(), name, subject.to_owned(), Vec::new())
+            requests.extend(User::ALL.map(|user| {
+                let name = format!("{}-issued-{}", names.own(), user.key());
+                (user.key().to_owned(), name, user.common_name().to_owned(), Vec::new())
             }));
             requests.extend(self.observer.render.desired.clients.iter().map(|client| {
                 let (what, name) = (
@@ -193,7 +193,7 @@ impl KubernetesRuntime {
             self.delete_certificates(&member).await?;
         }
         let names = &self.observer.render.names;
-        let users = USERS.map(|(what, _)| format!("{}-issued-{what}", names.own()));
+        let users = User::ALL.map(|user| format!("{}-issued-{}", names.own(), user.key()));
         let clients = self.observer.render.desired.clients.iter();
         let clients: Vec<String> = clients.map(|client| names.client_certificate(&client.name)).collect();
         for name in users.iter().chain(&clients) {
