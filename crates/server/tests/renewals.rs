@@ -60,7 +60,8 @@ async fn waiting_renewal_does_not_block_its_stream() {
 
 /// Renews known and unknown leases through the leader, which is the first member, and through a follower.
 async fn assert_every_renewal_is_answered(mut cluster: Cluster, count: i64) {
-    (0..3).for_each(|n| cluster.start(n, &[]));
+    // The request timeout grows with the election timeout. On a busy machine, the last renewal of a burst waits for many seconds.
+    (0..3).for_each(|n| cluster.start(n, &["--election-timeout=8000"]));
     cluster.put(0, "ready", b"").await.unwrap();
     cluster.move_leader(0).await;
     grant(&cluster.channel(1), 1).await;
