@@ -6,7 +6,7 @@ PROGRAMS ?= target/release
 # `test-all` gives every suite the build of the simulators, and runs tests with the build of .ci/run.
 SHARED = $(filter target/explore,$(PROGRAMS))
 STATIC = RUSTC_WRAPPER=$(abspath images/rustc-static)
-TEST = $(if $(SHARED),$(STATIC) RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings) cargo test --workspace --test integration
+TEST = RUST_TEST_THREADS=$(shell nproc) $(if $(SHARED),$(STATIC) RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings) cargo test --workspace --test integration
 E2E = QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) $(PROGRAMS)/e2e
 KUBE = QUORATE_KUBE_BIN_DIR=$(abspath $(TOOLS)/bin) $(E2E)
 PACKAGES = --workspace --exclude simulator-operator --exclude tonic-prost-build --bins

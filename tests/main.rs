@@ -21,6 +21,7 @@ mod etcd_chart;
 mod etcd_chart_releases;
 mod kubernetes_api;
 mod kubernetes_clients;
+mod life;
 #[cfg(feature = "local")]
 mod local_backend;
 #[cfg(feature = "local")]

@@ -159,12 +159,31 @@ fn test_files_are_declared() {
         for entry in std::fs::read_dir(main.parent().unwrap()).unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_stem().unwrap().to_string_lossy();
-            if !["main", "life"].contains(&&*name) && !modules.contains(&format!("mod {name};")) {
+            if name != "main" && !modules.contains(&format!("mod {name};")) {
                 missing.push(format!("{}: mod {name};", main.display()));
             }
         }
     }
     assert!(missing.is_empty(), "add these lines:\n{}", missing.join("\n"));
+}
+
+/// With `test = false`, cargo does not compile a library a second time, and would silently skip a unit test in it.
+#[test]
+fn libraries_without_a_test_binary_have_no_unit_tests() {
+    let mut skipped = Vec::new();
+    for entry in std::fs::read_dir(root().join("crates")).unwrap() {
+        let directory = entry.unwrap().path();
+        let manifest = std::fs::read_to_string(directory.join("Cargo.toml")).unwrap();
+        let library = manifest.split("\n\n").find(|table| table.starts_with("[lib]"));
+        if library.is_some_and(|table| table.lines().any(|line| line == "test = false")) {
+            collect_sources(&directory.join("src"), &mut skipped);
+        }
+    }
+    skipped.retain(|path| std::fs::read_to_string(path).unwrap().contains("cfg(test)"));
+    assert!(
+        skipped.is_empty(),
+        "move the tests of these files to the directory `tests`: {skipped:?}"
+    );
 }
 
 /// The name by which code uses a package.

@@ -1,7 +1,7 @@
 //! Stands in for a recorder's pod: it feeds the real recorder, and carries out the merges and deletions that the real code decides.
 
-use crate::model::Model;
-use crate::store::{Access, Body, Cloud};
+use super::model::Model;
+use super::store::{Access, Body, Cloud};
 use archive::recorder::{Cut, Recorder};
 use archive::{Base, Segment, Timeline, TimelineId, replay, segment};
 use proto::etcdserverpb::WatchResponse;

@@ -3,10 +3,10 @@
 //! A restore cannot know of a rollback or a recovery that has left no readable object in any store. So "latest" and the revision floor
 //! are compared with the cluster ids of which the stores have evidence.
 
-use crate::model::{Model, Position};
-use crate::restore::{self, Restored};
-use crate::store::{Access, Body};
-use crate::world::World;
+use super::model::{Model, Position};
+use super::restore::{self, Restored};
+use super::store::{Access, Body};
+use super::world::World;
 use archive::Segment;
 use quorate::backup::catalog::Contents;
 use quorate::backup::manifest::SUFFIX;
@@ -145,7 +145,7 @@ pub fn latest(world: &World, restored: &Restored, is_settled: bool) -> Result<()
         newest_stored(world).unwrap()
     };
     // Anyone can forge unencrypted data, so it does not count beside encrypted data.
-    let has_plaintext = |object: &&crate::store::Object| object.position == newest && object.key_id.is_none();
+    let has_plaintext = |object: &&super::store::Object| object.position == newest && object.key_id.is_none();
     let is_ignored = !is_settled
         && !world.cloud.keys.is_empty()
         && world
@@ -251,7 +251,7 @@ pub fn conditions(world: &World, conditions: &[Condition]) -> Result<(), Violati
     };
     let id = world.cluster.model.head().position.0;
     if world.cluster.provenance.is_some() {
-        let knows = |policy: &crate::policy::Policy| {
+        let knows = |policy: &super::policy::Policy| {
             let bucket = &world.cloud.buckets[&policy.object.spec.destination.s3.as_ref().unwrap().bucket];
             bucket.objects.values().any(|object| object.position.0 == id)
         };

@@ -1,9 +1,9 @@
 //! Runs the real planner against simulated members and jobs. It decides on every bootstrap, rollback and recovery.
 
-use crate::check::{Rule, Violation};
-use crate::model::Position;
-use crate::restore::{self, Restored};
-use crate::world::{Bug, World};
+use super::check::{Rule, Violation};
+use super::model::Position;
+use super::restore::{self, Restored};
+use super::world::{Bug, World};
 use quorate::api::convert;
 use quorate::backup::restore::provenance;
 use quorate::operator::reconciler::data_dir::RevisionFloor;

@@ -1,8 +1,8 @@
 //! A policy and its backups as real API objects. The real planner decides which backups are taken and pruned.
 
-use crate::archiver::Archiver;
-use crate::model::Commit;
-use crate::store::{Body, Cloud};
+use super::archiver::Archiver;
+use super::model::Commit;
+use super::store::{Body, Cloud};
 use quorate::api::etcd_backup::{Artifact, BackupPhase, EtcdBackupStatus, VerificationResult};
 use quorate::api::parts::Store;
 use quorate::api::schedule::rfc3339;

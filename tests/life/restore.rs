@@ -1,7 +1,7 @@
 //! Stands in for the jobs that survey a store and restore from it. The real catalog describes the store.
 
-use crate::model::{Data, Position};
-use crate::store::{Access, Body, Cloud};
+use super::model::{Data, Position};
+use super::store::{Access, Body, Cloud};
 use archive::replay::{Cursor, RevisionAt};
 use archive::{Change, segment};
 use quorate::backup::catalog::{self, Contents, Lookups, Place};

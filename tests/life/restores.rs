@@ -1,12 +1,12 @@
 //! The steps that give a cluster other data, and the rules for what the planner may choose in each.
 
-use crate::check::{self, Rule, Violation};
-use crate::model::{Model, Position};
-use crate::operator::{Choice, REPAIR_AFTER, User};
-use crate::policy::{self, CLUSTER, HOUR};
-use crate::steps::Background;
-use crate::store::Body;
-use crate::world::{Cluster, PAUSE, World, choose};
+use super::check::{self, Rule, Violation};
+use super::model::{Model, Position};
+use super::operator::{Choice, REPAIR_AFTER, User};
+use super::policy::{self, CLUSTER, HOUR};
+use super::steps::Background;
+use super::store::Body;
+use super::world::{Cluster, PAUSE, World, choose};
 use proto::mvccpb::event::EventType;
 use quorate::api::continuous::RestoreTarget;
 use quorate::api::etcd_cluster::FromBackup;

@@ -1,6 +1,6 @@
 //! The cost of a large store: the real listing reads a bucket that counts requests, and the catalog answers the usual questions.
 
-use crate::policy::{CLUSTER, manifest};
+use super::policy::{CLUSTER, manifest};
 use archive::{Segment, TimelineId};
 use bytes::Bytes;
 use http_body_util::Full;

@@ -1,7 +1,7 @@
 //! The steps of a life. They do not depend on the state, so any subset of them is a life too.
 
-use crate::operator::User;
-use crate::restores::Manifests;
+use super::operator::User;
+use super::restores::Manifests;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

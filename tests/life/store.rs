@@ -1,6 +1,6 @@
 //! Buckets and Secrets in memory. A destination works only with the credentials that its bucket has now.
 
-use crate::model::{Data, Position};
+use super::model::{Data, Position};
 use quorate::api::parts::Store;
 use quorate::backup::Manifest;
 use quorate::backup::catalog::{Contents, Unreadable};

@@ -1,13 +1,13 @@
 //! A cluster with its policies, perhaps a drill beside it, a clock and their stores. A step that cannot be taken, such as a restore
 //! during an outage, is skipped.
 
-use crate::check::{self, Promise, Violation};
-use crate::model::{Data, Model, Position};
-use crate::operator::REPAIR_AFTER;
-use crate::policy::{CLUSTER, HOUR, Policy};
-use crate::restore;
-use crate::steps::{Action, Background, Step};
-use crate::store::{Access, Body, Bucket, Cloud, Object};
+use super::check::{self, Promise, Violation};
+use super::model::{Data, Model, Position};
+use super::operator::REPAIR_AFTER;
+use super::policy::{CLUSTER, HOUR, Policy};
+use super::restore;
+use super::steps::{Action, Background, Step};
+use super::store::{Access, Body, Bucket, Cloud, Object};
 use archive::{Base, Timeline};
 use proto::mvccpb::event::EventType;
 use quorate::api::parts::{NameRef, Store};

@@ -2,12 +2,12 @@
 
 use crate::checks::Violation;
 use crate::faults::Fault;
+use crate::parallel;
 use crate::random::Random;
 use crate::run::{IdleCheck, Outcome, run};
 use crate::script::Script;
 use mutant::Bug;
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -185,7 +185,7 @@ struct Scenario<'a> {
 }
 
 /// Runs a scenario without a fault, to find out which faults are possible.
-fn prepare<'a>(script: &'a Script, config: &CampaignConfig, failures: &mut Vec<Failure>) -> Scenario<'a> {
+fn prepare<'a>(script: &'a Script, config: &CampaignConfig, failures: &Mutex<Vec<Failure>>) -> Scenario<'a> {
     let start = Instant::now();
     let idle_check = match config.every {
         1 => IdleCheck::Long,
@@ -206,7 +206,7 @@ fn prepare<'a>(script: &'a Script, config: &CampaignConfig, failures: &mut Vec<F
         ..ScenarioStats::default()
     };
     if !baseline.violations.is_empty() {
-        failures.push(Failure {
+        failures.lock().unwrap_or_else(PoisonError::into_inner).push(Failure {
             script: script.clone(),
             violations: baseline.violations,
         });
@@ -221,13 +221,14 @@ pub fn explore(
     mut progress: impl FnMut(&ScenarioStats, &[Failure]),
 ) -> CampaignReport {
     let start = Instant::now();
-    let mut report = CampaignReport::default();
     let is_selected = |script: &&Script| config.filter.as_ref().is_none_or(|filter| script.name.contains(filter));
-    let mut pending: Vec<Scenario<'_>> = scripts
-        .iter()
-        .filter(is_selected)
-        .map(|script| prepare(script, config, &mut report.failures))
-        .collect();
+    let selected = Vec::from_iter(scripts.iter().filter(is_selected));
+    let failures = Mutex::default();
+    let mut pending = parallel::map(&selected, config.threads, |script| prepare(script, config, &failures));
+    let mut report = CampaignReport {
+        scenarios: Vec::new(),
+        failures: failures.into_inner().unwrap_or_else(PoisonError::into_inner),
+    };
     pending.sort_by_key(|scenario| {
         let runs = u32::try_from(scenario.faults.len()).unwrap_or(u32::MAX);
         Duration::from_nanos(1).max(scenario.stats.elapsed) * runs
@@ -273,37 +274,30 @@ fn run_faults(
 ) -> ScenarioStats {
     let start = Instant::now();
     let Scenario { script, stats, faults } = scenario;
-    let next = AtomicUsize::new(0);
     let shared = Mutex::new((stats, failures));
     let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
-    std::thread::scope(|scope| {
-        for _ in 0..config.threads.max(1) {
-            scope.spawn(|| {
-                #[cfg(feature = "mutants")]
-                mutant::plant(config.mutant);
-                while let Some(fault) = faults.get(next.fetch_add(1, Ordering::SeqCst)) {
-                    let expired = deadline.is_some_and(|deadline| Instant::now() > deadline);
-                    if expired || lock().1.len() >= config.max_failures {
-                        lock().0.skipped += 1;
-                        continue;
-                    }
-                    let outcome = run(script, script.seed, *fault, IdleCheck::Short);
-                    let (stats, failures) = &mut *lock();
-                    stats.runs += 1;
-                    stats.triggered += usize::from(outcome.fault_triggered);
-                    stats.simulated += outcome.simulated;
-                    stats.crashes += usize::from(matches!(fault, Fault::CrashBefore(_) | Fault::CrashAfter(_)));
-                    stats.stale += usize::from(matches!(fault, Fault::Stale(..)));
-                    if !outcome.violations.is_empty() {
-                        stats.failed += 1;
-                        let mut script = script.clone();
-                        script.fault = fault.to_string();
-                        failures.push(Failure {
-                            script,
-                            violations: outcome.violations,
-                        });
-                    }
-                }
+    parallel::map(&faults, config.threads, |fault| {
+        #[cfg(feature = "mutants")]
+        mutant::plant(config.mutant);
+        let expired = deadline.is_some_and(|deadline| Instant::now() > deadline);
+        if expired || lock().1.len() >= config.max_failures {
+            lock().0.skipped += 1;
+            return;
+        }
+        let outcome = run(script, script.seed, *fault, IdleCheck::Short);
+        let (stats, failures) = &mut *lock();
+        stats.runs += 1;
+        stats.triggered += usize::from(outcome.fault_triggered);
+        stats.simulated += outcome.simulated;
+        stats.crashes += usize::from(matches!(fault, Fault::CrashBefore(_) | Fault::CrashAfter(_)));
+        stats.stale += usize::from(matches!(fault, Fault::Stale(..)));
+        if !outcome.violations.is_empty() {
+            stats.failed += 1;
+            let mut script = script.clone();
+            script.fault = fault.to_string();
+            failures.push(Failure {
+                script,
+                violations: outcome.violations,
             });
         }
     });

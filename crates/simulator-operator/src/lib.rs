@@ -10,7 +10,7 @@
 //! previews     plans without an operator         fleet        scenarios with many clusters
 //! faults       fault injection                   operators    processes of the operator
 //! checks       invariants                        logs         secrets in the operator's log
-//! world        the shared state, behind one lock
+//! world        the shared state, with one lock   parallel     spreads runs over threads
 //! ```
 
 pub mod accidents;
@@ -25,6 +25,7 @@ pub mod kubernetes;
 pub mod logs;
 pub mod network;
 pub mod operators;
+pub mod parallel;
 mod previews;
 pub mod random;
 pub mod report;

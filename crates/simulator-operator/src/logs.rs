@@ -101,19 +101,3 @@ impl Subscriber for Scanner {
 
     fn exit(&self, _: &Id) {}
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn detects_logged_private_keys() {
-        let (_guard, leaks) = scan();
-        tracing::info!(target: "quorate::a", "all is well");
-        assert_eq!(leaks.targets(), Vec::<String>::new());
-        let pem = "-----BEGIN PRIVATE KEY-----";
-        tracing::debug!(target: "quorate::b", secret = ?pem, "read");
-        tracing::info!(target: "quorate::c", "the key is {pem}");
-        assert_eq!(leaks.targets(), ["quorate::b", "quorate::c"]);
-    }
-}

@@ -3,4 +3,5 @@
 mod conformance;
 mod fleet;
 mod mutants;
+mod parts;
 mod scenarios;

@@ -8,6 +8,7 @@
 
 use mutant::Bug;
 use simulator_operator::campaign::{CampaignConfig, explore, scenarios};
+use simulator_operator::parallel;
 use std::time::Instant;
 
 /// Each bug, and the scenario and kinds of faults in which it is searched for.
@@ -45,7 +46,6 @@ fn detects_planted_bugs() {
     let selected = std::env::var("QUORATE_SIM_ONLY").unwrap_or_default();
     let other_scenario = std::env::var("QUORATE_SIM_IN").ok();
     let orders = env_number("QUORATE_SIM_ORDERS").unwrap_or(1);
-    let threads = || std::thread::available_parallelism().map_or(1, |n| n.get());
     let mut missed = Vec::new();
     println!("# bug                             runs  seconds  searches     scenario, fault, violation");
     for &(bug, scenario, kinds) in MUTANTS {
@@ -60,7 +60,7 @@ fn detects_planted_bugs() {
             // No time limit: the search ends with the last fault.
             let config = CampaignConfig {
                 every: 1,
-                threads: env_number("QUORATE_SIM_JOBS").unwrap_or_else(threads),
+                threads: env_number("QUORATE_SIM_JOBS").unwrap_or_else(parallel::default_threads),
                 limit: None,
                 filter: other_scenario.clone().or(Some(scenario.to_owned())),
                 mutant: Some(bug),

@@ -5,6 +5,7 @@
 
 use simulator_operator::campaign::{CampaignConfig, explore, load_scripts, scenarios};
 use simulator_operator::faults::Fault;
+use simulator_operator::parallel;
 use simulator_operator::report::table;
 use simulator_operator::run::{IdleCheck, Outcome, run};
 use simulator_operator::script::Script;
@@ -59,7 +60,7 @@ fn creates_cluster_despite_faults() {
 fn scenarios_pass() {
     let config = CampaignConfig {
         every: env_number("QUORATE_SIM_EVERY").unwrap_or(0),
-        threads: std::thread::available_parallelism().map_or(1, |n| n.get()),
+        threads: parallel::default_threads(),
         limit: env_number("QUORATE_SIM_SECONDS").map(Duration::from_secs),
         filter: std::env::var("QUORATE_SIM_ONLY").ok(),
         mutant: None,
@@ -89,8 +90,9 @@ fn aimed_fault(script: &Script) -> Fault {
 
 #[test]
 fn regression_scripts_pass() {
-    for script in load_scripts(&Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/regressions")) {
-        let fault = aimed_fault(&script);
-        assert_passed(&script.name, &run(&script, script.seed, fault, IdleCheck::Short));
-    }
+    let scripts = load_scripts(&Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/regressions"));
+    parallel::map(&scripts, parallel::default_threads(), |script| {
+        let fault = aimed_fault(script);
+        assert_passed(&script.name, &run(script, script.seed, fault, IdleCheck::Short));
+    });
 }

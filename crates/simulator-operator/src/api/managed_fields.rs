@@ -248,35 +248,3 @@ pub fn merge_patch(target: &mut Value, patch: &Value) {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn apply_removes_abandoned_fields_except_those_of_others() {
-        let first = json!({"metadata": {"finalizers": ["a"], "labels": {"x": "1"}}, "spec": {"n": 1}});
-        let (live, managers) = apply(&json!({}), &Managers::new(), "m", &first, false, false).unwrap();
-        assert_eq!(live, first);
-        let mut edited = live.clone();
-        edited["metadata"]["finalizers"] = json!(["a", "b"]);
-        let mut owners = managers.clone();
-        update(&mut owners, "user", &live, &edited, false);
-        let second = json!({"metadata": {"finalizers": []}, "spec": {"n": 1}});
-        let (live, _) = apply(&edited, &owners, "m", &second, false, true).unwrap();
-        assert_eq!(live, json!({"metadata": {"finalizers": ["b"]}, "spec": {"n": 1}}));
-    }
-
-    #[test]
-    fn foreign_fields_conflict_unless_forced() {
-        let mut owners = Managers::new();
-        let live = json!({"spec": {"n": 1}});
-        update(&mut owners, "user", &json!({}), &live, false);
-        let config = json!({"spec": {"n": 2}});
-        assert!(apply(&live, &owners, "m", &config, false, false).is_err());
-        let (now, owners) = apply(&live, &owners, "m", &config, false, true).unwrap();
-        assert_eq!(now, config);
-        assert!(!owners.contains_key("user"));
-    }
-}

@@ -51,25 +51,3 @@ pub fn is_allowed(verb: &str, path: &ResourcePath) -> bool {
         contains(&rule.api_groups, group) && contains(&rule.resources, &resource) && contains(&rule.verbs, verb)
     })
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rules_match_group_subresource_verb_and_namespace() {
-        let allowed = |verb: &str, path: &str| is_allowed(verb, &ResourcePath::parse(path).unwrap());
-        assert!(allowed(
-            "patch",
-            "/apis/quorate.dev/v1alpha1/namespaces/n/etcdclusters/db/status"
-        ));
-        assert!(!allowed(
-            "update",
-            "/apis/quorate.dev/v1alpha1/namespaces/n/etcdclusters/db"
-        ));
-        assert!(allowed("get", "/api/v1/nodes/one") && !allowed("delete", "/api/v1/nodes/one"));
-        assert!(!allowed("get", "/apis/metrics.k8s.io/v1/nodes/one"));
-        let leases = |namespace: &str| format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/l");
-        assert!(allowed("update", &leases("quorate-system")) && !allowed("update", &leases("n")));
-    }
-}

@@ -88,7 +88,7 @@ enum Command {
 fn main() {
     let arguments = Arguments::parse();
     let threads = arguments.jobs;
-    let threads = threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, |n| n.get()));
+    let threads = threads.unwrap_or_else(simulator_operator::parallel::default_threads);
     let passed = match &arguments.command {
         Some(Command::Run { name, fault }) => match fault.join(" ").parse::<Fault>() {
             Ok(fault) => run_named(name, fault),

@@ -1,0 +1,32 @@
+//! Spreads independent runs over threads.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// One for each core.
+pub fn default_threads() -> usize {
+    std::thread::available_parallelism().map_or(1, |cores| cores.get())
+}
+
+/// Calls `work` for each item, and returns the results in the order of the items. A panic is passed on.
+pub fn map<'a, T: Sync, R: Send>(items: &'a [T], threads: usize, work: impl Fn(&'a T) -> R + Sync) -> Vec<R> {
+    let next = AtomicUsize::new(0);
+    let take_items = || {
+        let mut results = Vec::new();
+        loop {
+            let index = next.fetch_add(1, Ordering::SeqCst);
+            let Some(item) = items.get(index) else {
+                return results;
+            };
+            results.push((index, work(item)));
+        }
+    };
+    let mut results = Vec::new();
+    std::thread::scope(|scope| {
+        let workers = Vec::from_iter((0..threads.max(1)).map(|_| scope.spawn(take_items)));
+        for worker in workers {
+            results.extend(worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        }
+    });
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}
