@@ -33,6 +33,7 @@ pub mod restore;
 pub mod run;
 pub mod s3;
 pub mod seal;
+mod source;
 pub mod store;
 pub mod stores;
 pub mod survey;

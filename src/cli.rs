@@ -112,6 +112,13 @@ pub enum Command {
 
 /// Runs a command and returns the exit code. `exe` is this program, which also runs the members by default.
 pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
+    // These run in pods that the operator, the plugin or a chart has just created.
+    if matches!(
+        cli.command,
+        Command::BackupJob(_) | Command::ReadHistory(_) | Command::Uninstall(_) | Command::Volume { .. }
+    ) {
+        crate::system::pod_network::expect_delay();
+    }
     let done: anyhow::Result<()> = match cli.command {
         Command::Cluster(command) => return commands::run(command, cli.shared).await,
         #[cfg(feature = "local")]

@@ -8,6 +8,7 @@ pub mod files;
 pub mod http_client;
 pub mod http_server;
 pub mod kube_client;
+pub mod pod_network;
 pub mod process;
 pub mod proxy;
 pub mod stdout;

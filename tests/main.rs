@@ -36,6 +36,8 @@ mod passwords;
 #[cfg(feature = "local")]
 mod plugin;
 #[cfg(feature = "local")]
+mod pod_network;
+#[cfg(feature = "local")]
 mod proxy;
 #[cfg(feature = "local")]
 mod report;

@@ -23,6 +23,7 @@ use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 use super::s3;
 use super::store::root_cause;
 use super::transport::Transport;
+use crate::system::pod_network;
 use crate::system::proxy::Proxies;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -108,9 +109,10 @@ impl CloudIdentity {
                 Endpoint::Agent { uri, token } => self.query_agent(uri, token.as_deref()).await,
             }
         };
-        tokio::time::timeout(TIMEOUT, call)
+        let timeout = TIMEOUT + pod_network::remaining();
+        tokio::time::timeout(timeout, call)
             .await
-            .map_err(|_| self.unavailable(format!("no response within {TIMEOUT:?}")))?
+            .map_err(|_| self.unavailable(format!("no response within {timeout:.0?}")))?
     }
 
     async fn assume_role(&self, identity: &WebIdentity) -> provider::Result {

@@ -10,18 +10,17 @@ use crate::api::etcd_backup::BackupPhase;
 use crate::api::status::ConditionReason;
 use crate::api::status::ConditionStatus;
 use crate::api::status::ConditionType;
-use crate::etcd_client::Connections;
 use crate::system::clock::scaled_to_size;
 use crate::system::environment::{Environment, SystemEnvironment};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
 
 use super::location::{KEY_FIELD, StoreLocation};
 use super::manifest::SUFFIX;
+pub use super::source::SourceCluster;
 use super::take::BackupJob;
 use super::witnesses::Voter;
 use super::{Compression, Error, Etcdutl, Manifest, Verification, trial};
@@ -29,69 +28,7 @@ use crate::api::EtcdBackup;
 use crate::api::convert;
 use crate::api::etcd_backup::{self as spec, Artifact, EtcdBackupStatus, VerificationResult};
 use crate::api::status::Condition;
-use crate::planner::ClusterId;
 use crate::planner::resources::short_hash;
-
-/// The cluster to back up.
-#[derive(Clone)]
-pub struct SourceCluster {
-    pub cluster: String,
-    /// Members of other clusters are not used. `None`: the first member that responds decides.
-    pub cluster_id: Option<ClusterId>,
-    pub cluster_uid: Option<String>,
-    /// See [`Manifest::parent`].
-    pub parent: Option<String>,
-    /// The ids of members that the operator has found to disagree. A backup is verified only if all of them confirm it.
-    pub undecided: Vec<u64>,
-    pub endpoints: Vec<String>,
-    pub connections: Arc<Connections>,
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("no member can provide a snapshot: {}", .problems.join("; "))]
-pub(super) struct NoSourceMember {
-    problems: Vec<String>,
-}
-
-impl SourceCluster {
-    /// The cluster's id, and the members that respond in the order of preference.
-    pub(super) async fn members(&self, preference: spec::Source) -> Result<(ClusterId, Vec<Voter>), NoSourceMember> {
-        let (mut cluster_id, mut problems) = (self.cluster_id, Vec::new());
-        let mut members: Vec<(Voter, bool)> = Vec::new();
-        for url in &self.endpoints {
-            let call = async {
-                let member = self.connections.member(url).await?;
-                let status = member.status().await?;
-                Ok::<_, crate::etcd_client::Error>((member, status))
-            };
-            match call.await {
-                Ok((_, status)) if cluster_id.is_some_and(|id| id != status.cluster_id) => {
-                    problems.push(format!("{url} belongs to another cluster, {}", status.cluster_id));
-                }
-                // A learner may hold any part of the data.
-                Ok((_, status)) if status.is_learner => {}
-                // Several endpoints may lead to one member, which cannot be its own witness.
-                Ok((_, status)) if members.iter().any(|(known, _)| known.id == status.member_id) => {}
-                Ok((member, status)) => {
-                    cluster_id = Some(status.cluster_id);
-                    let id = status.member_id;
-                    members.push((Voter { id, member }, status.leader == id));
-                }
-                Err(error) => problems.push(error.to_string()),
-            }
-        }
-        // The sort is stable: members of equal preference keep their order.
-        members.sort_by_key(|(_, leads)| match preference {
-            spec::Source::Follower => *leads,
-            spec::Source::Leader => !*leads,
-            spec::Source::Any => false,
-        });
-        match cluster_id {
-            Some(id) if !members.is_empty() => Ok((id, members.into_iter().map(|(member, _)| member).collect())),
-            _ => Err(NoSourceMember { problems }),
-        }
-    }
-}
 
 /// The local tools and spool directory.
 #[derive(Debug, Clone)]

@@ -6,6 +6,7 @@
 //! Invariants:
 //! - Certificates are verified as Go verifies them.
 //! - A transfer has no time limit here. It fails once no byte has moved in either direction for [`STALL_TIMEOUT`].
+//! - In a new pod, connections wait for its network. No request has been sent at that point, so none is duplicated.
 //! - A stalled request is not retried, so that a job reports it within two minutes.
 
 mod connect;

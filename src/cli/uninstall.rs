@@ -4,8 +4,7 @@
 
 use crate::api::decode::Decoded;
 use crate::api::{EtcdBackup, EtcdCluster};
-use crate::system::clock;
-use crate::system::kube_client;
+use crate::system::{clock, kube_client, pod_network};
 use anyhow::Context;
 use clap::Args;
 use kube::api::DeleteParams;
@@ -43,7 +42,9 @@ where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {
     let object = format!("{} {name}", K::kind(&()));
-    match api.delete(name, &DeleteParams::background()).await {
+    let params = DeleteParams::background();
+    let is_unreachable = |error: &kube::Error| matches!(error, kube::Error::Service(_) | kube::Error::HyperError(_));
+    match pod_network::retry(|| api.delete(name, &params), is_unreachable).await {
         Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
         deleted => deleted.with_context(|| format!("deleting {object}"))?,
     };

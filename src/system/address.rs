@@ -13,6 +13,12 @@ pub enum RefusedHost {
     Address { address: IpAddr, kind: &'static str },
     #[error("{0:?} is not a server name: use the server's name or its full address")]
     Name(String),
+    #[error("{name} resolves to {address}, a {kind} address, which is refused")]
+    Resolved {
+        name: String,
+        address: IpAddr,
+        kind: &'static str,
+    },
 }
 
 /// The kind of a refused address; `None` if the address is allowed.
@@ -89,10 +95,11 @@ pub async fn resolve(name: &str, drops_refused: bool) -> io::Result<Vec<SocketAd
     let first = addresses.first().map(SocketAddr::ip);
     addresses.retain(|address| !drops_refused || refused(address.ip()).is_none());
     match first {
-        Some(address) if addresses.is_empty() => Err(io::Error::other(format!(
-            "{name} resolves to {address}, a {} address, which is refused",
-            refused(address).unwrap_or_default()
-        ))),
+        Some(address) if addresses.is_empty() => Err(io::Error::other(RefusedHost::Resolved {
+            name: name.to_owned(),
+            address,
+            kind: refused(address).unwrap_or_default(),
+        })),
         _ => Ok(addresses),
     }
 }

@@ -78,7 +78,7 @@ enum Interruption {
     #[error(transparent)]
     Source(anyhow::Error),
     #[error(transparent)]
-    NoMember(#[from] crate::backup::run::NoSourceMember),
+    NoMember(#[from] crate::backup::source::NoSourceMember),
     #[error("{0}")]
     Other(String),
 }

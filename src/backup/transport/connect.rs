@@ -5,8 +5,10 @@
 
 use super::trust::Trust;
 use crate::backup::progress::Watched;
-use crate::system::address;
+use crate::backup::store::causes;
 use crate::system::proxy::{self, Proxies};
+use crate::system::{address, pod_network};
+use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Uri};
 use hyper::rt::ReadBufCursor;
@@ -44,6 +46,12 @@ pub(super) struct Connector {
 }
 
 impl Connector {
+    async fn connect_in_time(self, target: Uri) -> Result<Stream, SetupError> {
+        let late = |_| Err(io::Error::other(format!("no connection within {SETUP_TIMEOUT:?}")).into());
+        let connected = tokio::time::timeout(SETUP_TIMEOUT, self.connect(target)).await;
+        connected.unwrap_or_else(late).map_err(SetupError)
+    }
+
     async fn connect(self, target: Uri) -> Result<Stream, BoxError> {
         let (io, is_forwarded) = match self.proxies.select(&target) {
             None => (self.open(&target, self.refuse_node_addresses).await?, false),
@@ -140,11 +148,23 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, target: Uri) -> Self::Future {
-        let connecting = tokio::time::timeout(SETUP_TIMEOUT, self.clone().connect(target));
-        Box::pin(async {
-            let late = |_| Err(format!("no connection within {SETUP_TIMEOUT:?}").into());
-            connecting.await.unwrap_or_else(late)
-        })
+        let connector = self.clone();
+        let attempt = move || connector.clone().connect_in_time(target.clone());
+        let connecting = pod_network::retry(attempt, SetupError::is_unreachable);
+        Box::pin(connecting.map_err(|error| error.0))
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{}", tls::describe(&**.0))]
+struct SetupError(BoxError);
+
+impl SetupError {
+    /// Whether the network has failed. That includes a reset during the handshake, which is how a mesh denies access.
+    fn is_unreachable(&self) -> bool {
+        let causes = || causes(&*self.0);
+        causes().any(|cause| cause.is::<io::Error>())
+            && !causes().any(|cause| cause.is::<rustls::Error>() || cause.is::<address::RefusedHost>())
     }
 }
 
@@ -206,8 +226,12 @@ async fn unusable_proxies_are_rejected_without_showing_their_password() {
             proxies: Arc::new(Proxies::new(|name| (name == "HTTPS_PROXY").then(|| url.to_owned()))),
             stall_timeout: Duration::from_secs(60),
         };
-        let error = connector.connect(Uri::from_static("https://store.invalid")).await;
-        let why = tls::describe(&*error.err().unwrap());
+        let result = connector
+            .connect_in_time(Uri::from_static("https://store.invalid"))
+            .await;
+        let error = result.err().unwrap();
+        let why = error.to_string();
+        assert!(!error.is_unreachable(), "{why}");
         assert!(why.contains(expected) && !why.contains("secret"), "{why}");
     }
 }
