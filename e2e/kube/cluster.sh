@@ -8,17 +8,25 @@
 #   cluster.sh load TAR...       import image archives into all nodes
 #   cluster.sh cut N | join N    disconnect and reconnect the network of node N
 #   cluster.sh kill N | start N  kill all processes of node N, and start it again
+#   cluster.sh denied drop|refuse  what happens to the packets that a NetworkPolicy denies; at first they are refused
+#   cluster.sh volumes COUNT     add COUNT volumes of the StorageClass `zonal` to each zone; all its nodes can use them
 #   cluster.sh apiserver N HOSTS FLAGS...  run the Nth API server in the foreground, in the caller's network, with FLAGS for its
 #                                etcd and the file HOSTS as /etc/hosts
 # Environment:
 #   STATE            directory of all state (/tmp/quorate-kube)
 #   BIN              directory of the programs, built by e2e/tools/build.sh DIR etcd kube in DIR/bin
+#   POLICIES         on (default): kube-router enforces NetworkPolicies, except for the processes of node 1; or off
+#   ZONES            the zone of each node, such as "1 1 2 3" (default: each node has its own)
+#   FAMILY           4 (default), or 6 for only IPv6, without policies. `up` saves these three for later commands
+#   PREFIX, PODS     the start of network namespace names and of pod addresses. A second cluster needs its own
+#   NET, SERVICES    the start of node and Service addresses
 #   ETCD_SERVER      binary of the etcd that is started (default: BIN/etcd). Secrets are encrypted in it
 #   ETCD_SERVERS     URLs of an etcd to use instead of starting one; ETCD_TLS: directory of its ca.pem, cert.pem and key.pem
 #   APISERVER        binary of the API server (default: BIN/kube-apiserver)
 #   APISERVERS       number of API servers (1), on ports 6443, 6444, ...; controllers and nodes use the first one
 #   APISERVER_FLAGS  further flags for them
-# Needs root and Debian's containerd runc containernetworking-plugins buildah nftables busybox-static iproute2 gcc openssl.
+# Needs root and Debian's containerd runc containernetworking-plugins buildah nftables iptables ipset busybox-static
+# iproute2 gcc openssl.
 #
 # Required in a container on a kernel with cgroup v1: failCgroupV1=false; restrict_oom_score_adj, without CAP_SYS_RESOURCE;
 # nsenter, because `ip netns exec` hides /sys/fs/cgroup; a bridge, because there are no dummy devices; and a Node object before
@@ -28,8 +36,29 @@ from=$PWD
 here=$(cd "$(dirname "$0")" && pwd)
 STATE=$(mkdir -p "${STATE:-/tmp/quorate-kube}" && cd "${STATE:-/tmp/quorate-kube}" && pwd)
 : "${BIN:?set BIN to the directory of kube-apiserver, built by e2e/tools/build.sh DIR etcd kube in DIR/bin}"
-PREFIX=${PREFIX:-qe} NET=${NET:-10.91.0} PODS=${PODS:-10.245} SERVICES=${SERVICES:-10.97}
-API=$NET.1 DNS=$SERVICES.0.10
+# shellcheck disable=SC1091 # written by `up`
+[ ! -f "$STATE/settings" ] || . "$STATE/settings"
+PREFIX=${PREFIX:-qe} FAMILY=${FAMILY:-4} ZONES=${ZONES:-}
+case $FAMILY in
+  4)
+    NET=${NET:-10.91.0} PODS=${PODS:-10.245} SERVICES=${SERVICES:-10.97}
+    HOSTS=$NET. BITS=24 ANY=0.0.0.0 API_HOST=$NET.1 POLICIES=${POLICIES:-on}
+    POD_RANGE=$PODS.0.0/16 NODE_PODS=$PODS.N.0/24 SERVICE_RANGE=$SERVICES.0.0/16 SERVICE_HOSTS=$SERVICES.0.
+    ROUTING=(net.ipv4.ip_forward=1)
+    ;;
+  6)
+    NET=${NET:-fd00:91} PODS=${PODS:-fd00:245} SERVICES=${SERVICES:-fd00:97}
+    HOSTS=$NET:: BITS=64 ANY=:: API_HOST=[$NET::1] POLICIES=${POLICIES:-off}
+    POD_RANGE=$PODS::/32 NODE_PODS=$PODS:N::/64 SERVICE_RANGE=$SERVICES::/112 SERVICE_HOSTS=$SERVICES::
+    # Addresses must be usable at once, and survive `cut`.
+    ROUTING=(net.ipv6.conf.{all,default}.{disable_ipv6=0,forwarding=1,accept_dad=0,keep_addr_on_down=1})
+    ;;
+  *) echo "cluster.sh: FAMILY is $FAMILY: use 4 or 6" >&2; exit 2 ;;
+esac
+# With IPv6, this version of kube-router refers to ipsets that it has not created, and then enforces nothing.
+[[ $POLICIES = off || $POLICIES$FAMILY = on4 ]] ||
+  { echo "cluster.sh: POLICIES is $POLICIES: use off, or on with FAMILY=4" >&2; exit 2; }
+API=${HOSTS}1 DNS=${SERVICE_HOSTS}10
 BIN=$(cd "$BIN" && pwd)
 APISERVER=${APISERVER:-$BIN/kube-apiserver}
 cd "$STATE"
@@ -49,6 +78,7 @@ stop() { # name: with SIGTERM, and after 5 s with SIGKILL
 }
 minor_version() { "$1" --version | cut -d. -f2; } # binary
 nodes() { for dir in "$STATE"/n[0-9]*; do [ -d "$dir" ] && basename "$dir" | tr -d n; done; }
+zone() { local zones; read -ra zones <<< "$ZONES"; echo "zone-${zones[$1 - 1]:-$1}"; } # N
 
 # --- certificates -----------------------------------------------------------------------------------------------------
 
@@ -64,7 +94,7 @@ apiVersion: v1
 kind: Config
 current-context: k
 contexts: [{name: k, context: {cluster: k, user: u}}]
-clusters: [{name: k, cluster: {server: "https://$API:6443", certificate-authority-data: $(base64 -w0 pki/ca.crt)}}]
+clusters: [{name: k, cluster: {server: "https://$API_HOST:6443", certificate-authority-data: $(base64 -w0 pki/ca.crt)}}]
 users: [{name: u, user: {client-certificate-data: $(base64 -w0 "pki/$2.crt"), client-key-data: $(base64 -w0 "pki/$2.key")}}]
 Y
 }
@@ -73,7 +103,7 @@ authority() {
     -subj /CN=kube-ca 2> /dev/null
   openssl ecparam -name prime256v1 -genkey -noout -out pki/sa.key
   openssl ec -in pki/sa.key -pubout -out pki/sa.pub 2> /dev/null
-  certificate apiserver /CN=kube-apiserver "subjectAltName=DNS:kubernetes,DNS:kubernetes.default,DNS:kubernetes.default.svc,DNS:localhost,IP:127.0.0.1,IP:$SERVICES.0.1,IP:$API"
+  certificate apiserver /CN=kube-apiserver "subjectAltName=DNS:kubernetes,DNS:kubernetes.default,DNS:kubernetes.default.svc,DNS:localhost,IP:127.0.0.1,IP:${SERVICE_HOSTS}1,IP:$API"
   certificate admin /O=system:masters/CN=admin extendedKeyUsage=clientAuth
   kubeconfig admin.kubeconfig admin
   local name
@@ -138,14 +168,14 @@ make_node() { # N: network, cgroups and configuration of a node
   local n=$1 dir=$STATE/n$1 name=n$1 group
   mkdir -p "$dir"/{cni,containerd,state,kubelet,ipam,logs}
   ip netns add "$PREFIX-$name"
+  netns "$name" sysctl -qw "${ROUTING[@]}"
   ip link add "ve$name" netns "$PREFIX-cp" type veth peer name eth0 netns "$PREFIX-$name"
   cp_ ip link set "ve$name" master br0 up
   netns "$name" ip link set lo up
-  netns "$name" ip addr add "$NET.1$n/24" dev eth0
+  netns "$name" ip addr add "${HOSTS}1$n/$BITS" dev eth0
   netns "$name" ip link set eth0 up
   netns "$name" ip route add default via "$API"
-  netns "$name" sysctl -qw net.ipv4.ip_forward=1
-  cp_ ip route add "$PODS.$n.0/24" via "$NET.1$n"
+  cp_ ip route add "${NODE_PODS/N/$n}" via "${HOSTS}1$n"
   if [ ! -f /sys/fs/cgroup/cgroup.controllers ]; then
     for group in /sys/fs/cgroup/*/; do
       group=$(basename "$group")
@@ -157,12 +187,12 @@ make_node() { # N: network, cgroups and configuration of a node
   else
     mkdir -p "/sys/fs/cgroup/$PREFIX-$name"
   fi
-  certificate "kubelet-$name" "/O=system:nodes/CN=system:node:$name" "subjectAltName=DNS:$name,IP:$NET.1$n"
+  certificate "kubelet-$name" "/O=system:nodes/CN=system:node:$name" "subjectAltName=DNS:$name,IP:${HOSTS}1$n"
   kubeconfig "$dir/kubelet.kubeconfig" "kubelet-$name"
   cat > "$dir/cni/10.conflist" <<J
 {"cniVersion": "0.4.0", "name": "pods", "plugins": [
   {"type": "bridge", "bridge": "cni0", "isGateway": true, "ipMasq": false, "hairpinMode": true,
-   "ipam": {"type": "host-local", "dataDir": "$dir/ipam", "ranges": [[{"subnet": "$PODS.$n.0/24"}]], "routes": [{"dst": "0.0.0.0/0"}]}},
+   "ipam": {"type": "host-local", "dataDir": "$dir/ipam", "ranges": [[{"subnet": "${NODE_PODS/N/$n}"}]], "routes": [{"dst": "$ANY/0"}]}},
   {"type": "portmap", "capabilities": {"portMappings": true}}]}
 J
   cat > "$dir/containerd.toml" <<T
@@ -208,7 +238,7 @@ apiVersion: kubeproxy.config.k8s.io/v1alpha1
 kind: KubeProxyConfiguration
 mode: nftables
 clientConnection: {kubeconfig: $STATE/proxy.kubeconfig}
-clusterCIDR: $PODS.0.0/16
+clusterCIDR: "$POD_RANGE"
 hostnameOverride: $name
 conntrack: {maxPerCore: 0, min: 0}
 Y
@@ -224,18 +254,19 @@ start_node() {
   kubectl apply -f - > /dev/null <<Y
 apiVersion: v1
 kind: Node
-metadata: {name: $name, labels: {kubernetes.io/hostname: $name, topology.kubernetes.io/zone: zone-$n}}
+metadata: {name: $name, labels: {kubernetes.io/hostname: $name, topology.kubernetes.io/zone: $(zone "$n")}}
 Y
   start "containerd-$name" nsenter --net="/var/run/netns/$PREFIX-$name" containerd -c "$dir/containerd.toml"
   for _ in $(seq 80); do ctr -a "$dir/containerd.sock" version > /dev/null 2>&1 && break; sleep 0.25; done
   for tar in img/*.tar; do ctr -a "$dir/containerd.sock" -n k8s.io images import "$tar" > /dev/null; done
   start "kubelet-$name" nsenter --net="/var/run/netns/$PREFIX-$name" "$BIN/kubelet" --config="$dir/kubelet.yaml" \
-    --kubeconfig="$dir/kubelet.kubeconfig" --hostname-override="$name" --node-ip="$NET.1$n" --root-dir="$dir/kubelet"
+    --kubeconfig="$dir/kubelet.kubeconfig" --hostname-override="$name" --node-ip="${HOSTS}1$n" --root-dir="$dir/kubelet"
   start "proxy-$name" nsenter --net="/var/run/netns/$PREFIX-$name" "$BIN/kube-proxy" --config="$dir/proxy.yaml"
+  [ "$POLICIES" = off ] || start_policies "$name"
 }
 kill_node() { # N: like a power failure
   local dir=$STATE/n$1 name=n$1 task file
-  for file in pid/kubelet-$name pid/proxy-$name; do
+  for file in pid/kubelet-$name pid/proxy-$name pid/policies-$name; do
     [ -f "$file" ] && kill -9 "$(cat "$file")" 2> /dev/null || true
     rm -f "$file"
   done
@@ -246,25 +277,85 @@ kill_node() { # N: like a power failure
   stop "containerd-$name"
 }
 
+# --- NetworkPolicies and zonal volumes --------------------------------------------------------------------------------
+
+start_policies() { # node
+  # Without br_netfilter, the traffic between the pods of one node would bypass the rules.
+  [ -d /proc/sys/net/bridge ] || modprobe br_netfilter
+  netns "$1" sysctl -qw net.bridge.bridge-nf-call-iptables=1
+  # The suites run on node 1, and inspect the pods of all nodes. kube-router admits packets that have this mark.
+  netns "$1" nft -f - <<N
+table inet suite
+flush table inet suite
+table inet suite {
+  chain admit { type filter hook forward priority mangle; ip saddr ${HOSTS}11 meta mark set meta mark | 0x10000; }
+  chain refusals { type filter hook output priority filter; }
+}
+N
+  start "policies-$1" nsenter --net="/var/run/netns/$PREFIX-$1" "$BIN/policy-controller" \
+    --kubeconfig=admin.kubeconfig --node="$1" --services="$SERVICE_RANGE"
+}
+wait_for_policies() { # node: until the controller has written its last rule, which accepts the admitted packets
+  for _ in $(seq 240); do
+    [[ $(netns "$1" iptables -S) != *0x20000/0x20000*ACCEPT* ]] || return 0
+    sleep 0.5
+  done
+  tail "log/policies-$1.log" >&2
+  echo "cluster.sh: $1 does not enforce NetworkPolicies: use a kernel with ipset, or set POLICIES=off" >&2
+  exit 1
+}
+denied() { # drop|refuse: kube-router refuses with an ICMP error. Without that, it drops packets as Calico and Cilium do
+  local n
+  [[ $1 =~ ^(drop|refuse)$ ]] || { echo "cluster.sh: denied $1: use drop or refuse" >&2; exit 2; }
+  for n in $(nodes); do
+    netns "n$n" nft flush chain inet suite refusals
+    [ "$1" = refuse ] || netns "n$n" nft add rule inet suite refusals icmp type destination-unreachable drop
+  done
+}
+volumes() { # count
+  local n zone path
+  mkdir -p volumes
+  for zone in $(for n in $(nodes); do zone "$n"; done | sort -u); do
+    for _ in $(seq "$1"); do
+      path=$(mktemp -d "$STATE/volumes/$zone-XXXXXX")
+      chmod 777 "$path"
+      cat <<Y
+---
+apiVersion: v1
+kind: PersistentVolume
+metadata: {generateName: $zone-}
+spec:
+  storageClassName: zonal
+  capacity: {storage: 16Gi}
+  accessModes: [ReadWriteOnce]
+  hostPath: {path: $path}
+  nodeAffinity:
+    required:
+      nodeSelectorTerms: [{matchExpressions: [{key: topology.kubernetes.io/zone, operator: In, values: [$zone]}]}]
+Y
+    done
+  done | kubectl create -f - > /dev/null
+}
+
 # --- control plane and commands --------------------------------------------------------------------------------------------------------------
 
 net() {
   [ ! -e "/var/run/netns/$PREFIX-cp" ] || return 0
   ip netns add "$PREFIX-cp"
+  cp_ sysctl -qw "${ROUTING[@]}"
   cp_ ip link set lo up
   cp_ ip link add br0 type bridge
-  cp_ ip addr add "$API/24" dev br0
+  cp_ ip addr add "$API/$BITS" dev br0
   cp_ ip link set br0 up
-  cp_ sysctl -qw net.ipv4.ip_forward=1
 }
 apiserver() { # N: sets $server to its command line, without flags for etcd
   local log=audit
   [ "$1" = 1 ] || log=audit-$1
   server=("$APISERVER" --secure-port=$((6442 + $1))
-    --service-cluster-ip-range="$SERVICES.0.0/16" --service-account-issuer=https://kubernetes.default.svc
+    --service-cluster-ip-range="$SERVICE_RANGE" --service-account-issuer=https://kubernetes.default.svc
     --service-account-key-file=pki/sa.pub --service-account-signing-key-file=pki/sa.key --client-ca-file=pki/ca.crt
     --tls-cert-file=pki/apiserver.crt --tls-private-key-file=pki/apiserver.key --authorization-mode=Node,RBAC
-    --enable-admission-plugins=NodeRestriction --allow-privileged=true --advertise-address="$API" --bind-address=0.0.0.0
+    --enable-admission-plugins=NodeRestriction --allow-privileged=true --advertise-address="$API" --bind-address="$ANY"
     --audit-policy-file=audit.yaml --audit-log-path="log/$log.log"
     --kubelet-client-certificate=pki/admin.crt --kubelet-client-key=pki/admin.key --kubelet-preferred-address-types=InternalIP)
   [ "$(minor_version "$APISERVER")" -lt 34 ] ||
@@ -280,12 +371,14 @@ start_apiserver() { # N flags-for-etcd
 up() {
   local count=${1:-3} n program programs="ip openssl nsenter" etcd
   [ "$count" = 0 ] || programs="$programs containerd ctr runc buildah nft busybox gcc"
+  [ "$count" = 0 ] || [ "$POLICIES" = off ] || programs="$programs iptables ipset $BIN/policy-controller"
   for program in $programs; do
-    command -v $program > /dev/null || { echo "cluster.sh: $program is missing; the header of this file lists the packages" >&2; exit 1; }
+    command -v $program > /dev/null || { echo "cluster.sh: $program is missing; the header of this file lists its source" >&2; exit 1; }
   done
   [ "$(id -u)" = 0 ] || { echo "cluster.sh: network namespaces, mounts and containers need root" >&2; exit 1; }
   [ ! -d n1 ] || { echo "cluster.sh: $STATE already has a cluster: run down first" >&2; exit 1; }
   mkdir -p log pid pki
+  declare -p FAMILY POLICIES ZONES > settings
   [ "$count" = 0 ] || images
   [ -f pki/ca.crt ] || authority
   net
@@ -305,7 +398,7 @@ Y
   else
     # Pods reach it too, so that the operator can back it up.
     start etcd nsenter --net="/var/run/netns/$PREFIX-cp" "${ETCD_SERVER:-$BIN/etcd}" --data-dir "$STATE/etcd" --unsafe-no-fsync \
-      --listen-client-urls "http://127.0.0.1:2379,http://$API:2379" --advertise-client-urls "http://$API:2379"
+      --listen-client-urls "http://127.0.0.1:2379,http://$API_HOST:2379" --advertise-client-urls "http://$API_HOST:2379"
     cat > pki/encryption.yaml <<Y
 apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
@@ -316,12 +409,12 @@ Y
   fi
   for n in $(seq "${APISERVERS:-1}"); do start_apiserver "$n" "$etcd"; done
   for n in $(seq "${APISERVERS:-1}"); do
-    for _ in $(seq 240); do kubectl --server="https://$API:$((6442 + n))" get --raw /readyz > /dev/null 2>&1 && break; sleep 0.5; done
-    kubectl --server="https://$API:$((6442 + n))" get --raw /readyz > /dev/null
+    for _ in $(seq 240); do kubectl --server="https://$API_HOST:$((6442 + n))" get --raw /readyz > /dev/null 2>&1 && break; sleep 0.5; done
+    kubectl --server="https://$API_HOST:$((6442 + n))" get --raw /readyz > /dev/null
   done
   start controller-manager nsenter --net="/var/run/netns/$PREFIX-cp" "$BIN/kube-controller-manager" \
     --kubeconfig=controller-manager.kubeconfig --service-account-private-key-file=pki/sa.key --root-ca-file=pki/ca.crt \
-    --cluster-signing-cert-file=pki/ca.crt --cluster-signing-key-file=pki/ca.key --cluster-cidr="$PODS.0.0/16" \
+    --cluster-signing-cert-file=pki/ca.crt --cluster-signing-key-file=pki/ca.key --cluster-cidr="$POD_RANGE" \
     --use-service-account-credentials --leader-elect=false --node-monitor-grace-period="${NODE_GRACE:-16s}"
   start scheduler nsenter --net="/var/run/netns/$PREFIX-cp" "$BIN/kube-scheduler" --kubeconfig=scheduler.kubeconfig --leader-elect=false
   kubectl create clusterrolebinding proxy --clusterrole=system:node-proxier --user=system:kube-proxy > /dev/null
@@ -330,6 +423,7 @@ Y
   sed -e "s#@VOLUMES@#$STATE/volumes#; s#@DNS@#$DNS#" "$here/services.yaml" | kubectl apply -f - > /dev/null
   kubectl wait --for=condition=Ready node --all --timeout=120s > /dev/null
   kubectl -n kube-system rollout status deploy/coredns --timeout=120s > /dev/null
+  [ "$POLICIES" = off ] || for n in $(nodes); do wait_for_policies "n$n"; done
   kubectl get nodes
 }
 down() {
@@ -342,10 +436,10 @@ down() {
   for pid in $(pgrep -f "containerd-shim-runc-v2 .*-address $STATE/" || true); do kill -9 "$pid" 2> /dev/null || true; done
   # All clusters share the directory of the pods' network namespaces. Ours have addresses of our pods.
   for name in $(ip netns list | awk '/^cni-/{print $1}'); do
-    ip -n "$name" -4 addr 2> /dev/null | grep -q "inet $PODS\." && ip netns del "$name" || true
+    ip -n "$name" addr 2> /dev/null | grep -qE "inet6? ${PODS}[.:]" && ip netns del "$name" || true
   done
   for name in $(ip netns list | awk -v p="^$PREFIX-" '$1 ~ p {print $1}'); do ip netns del "$name"; done
-  rm -rf "$STATE"/{etcd,pid,pki,volumes,admin.kubeconfig} "$STATE"/n[0-9]*
+  rm -rf "$STATE"/{etcd,pid,pki,volumes,settings,admin.kubeconfig} "$STATE"/n[0-9]*
 }
 
 command=${1:-}
@@ -368,10 +462,12 @@ case $command in
   join) netns "n${1:?a node}" ip link set eth0 up; netns "n$1" ip route replace default via "$API" ;;
   kill) kill_node "${1:?a node}" ;;
   start) start_node "${1:?a node}" ;;
+  denied) denied "${1:?drop or refuse}" ;;
+  volumes) volumes "${1:?a number}" ;;
   apiserver)
     apiserver "${1:?a number}"
     # shellcheck disable=SC2016 # for the inner shell
     exec unshare --mount sh -c 'mount --bind "$0" /etc/hosts && exec "$@"' "${2:?a file}" "${server[@]}" "${@:3}"
     ;;
-  *) sed -n '2,20p' "$here/$(basename "$0")"; exit 2 ;;
+  *) sed -n '2,/^#$/p' "$here/$(basename "$0")"; exit 2 ;;
 esac

@@ -5,6 +5,13 @@ metadata: {name: standard, annotations: {storageclass.kubernetes.io/is-default-c
 provisioner: rancher.io/local-path
 volumeBindingMode: WaitForFirstConsumer
 ---
+# Like the disks of a cloud. `cluster.sh volumes` creates them.
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: zonal}
+provisioner: kubernetes.io/no-provisioner
+volumeBindingMode: WaitForFirstConsumer
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: local-path, namespace: kube-system}
@@ -120,6 +127,6 @@ apiVersion: v1
 kind: Service
 metadata: {name: kube-dns, namespace: kube-system}
 spec:
-  clusterIP: @DNS@
+  clusterIP: "@DNS@"
   selector: {app: coredns}
   ports: [{name: dns, port: 53, protocol: UDP}, {name: dns-tcp, port: 53, protocol: TCP}]

@@ -33,12 +33,14 @@ mod maintenance;
 mod many_clusters;
 mod monitoring;
 mod names;
+mod network_policies;
 mod node_loss;
 mod node_upgrade;
 mod noisy_tenant;
 mod operator;
 mod platforms;
 mod plugin;
+mod production;
 mod quorum_loss;
 mod rebuild;
 mod repair;
@@ -53,6 +55,7 @@ mod tenants;
 mod tutorial;
 mod undelete;
 mod upgrade;
+mod zones;
 
 use crate::harness::load::{Load, Target};
 use crate::harness::report::{Report, summarize};
@@ -118,6 +121,8 @@ enum Case {
     Install,
     /// The quick start in a restricted namespace, and the output of kubectl get
     QuickStart,
+    /// The members admit their clients, and refuse other pods
+    NetworkPolicies,
     /// A pod is deleted
     PodDeleted,
     /// A member's process is killed
@@ -239,6 +244,10 @@ enum Case {
     Continuous,
     /// The production guide's manifests bring the data back three times, with a rollback and renamed credentials in between
     Rebuild,
+    /// The production guide's manifests: a member is lost, twenty backups are taken, and everything is lost
+    Production,
+    /// On six nodes, each of three zones fails in turn and returns. Runs only if it is named
+    Zones,
     /// The random lives of the suite `life`
     Life,
     /// Three clusters serve checked clients during random accidents, and are restored. Runs only if it is named
@@ -380,6 +389,8 @@ impl Suite {
             Case::Monitoring => monitoring::labels(k8s).await,
             Case::Continuous => continuous::restores(k8s).await,
             Case::Rebuild => rebuild::same_manifests(k8s).await,
+            Case::Production => production::main_job(k8s).await,
+            Case::Zones => zones::outages(k8s).await,
             Case::Life => crate::life::run(k8s, &self.lives).await,
             Case::Soak => soak::run(k8s, self.lives.seed, self.soak_duration).await,
             Case::RetainedVolumes => rebuild::retained_volumes(k8s).await,
@@ -432,6 +443,7 @@ impl Suite {
 async fn run_on_main(case: Case, cluster: &Cluster, load: &Load) -> anyhow::Result<String> {
     match case {
         Case::QuickStart => cluster.check_user_view().await,
+        Case::NetworkPolicies => network_policies::members(cluster).await,
         Case::AllPodsDeleted => repair::all_pods_deleted(cluster, load).await,
         Case::Resources => rollout::resources(cluster, load).await,
         Case::BadImage => rollout::bad_image(cluster, load).await,
@@ -463,12 +475,14 @@ pub async fn suite(options: &Options) -> anyhow::Result<bool> {
     if !options.running {
         let start = Instant::now();
         k8s.script(&["down"], Duration::from_secs(120)).await?;
-        let nodes = if options.cases.contains(&Case::NodeUpgrade) {
-            "4"
-        } else {
-            "3"
+        let zones = match &options.cases {
+            cases if cases.contains(&Case::Zones) => zones::LAYOUT,
+            cases if cases.contains(&Case::NodeUpgrade) => "1 2 3 4",
+            _ => "1 2 3",
         };
-        k8s.script(&["up", nodes], Duration::from_secs(400)).await?;
+        let nodes = zones.split(' ').count().to_string();
+        let with_zones = k8s.clone().with_environment(&[("ZONES", zones)]);
+        with_zones.script(&["up", &nodes], Duration::from_secs(400)).await?;
         println!("    Kubernetes: {:.0} s", start.elapsed().as_secs_f64());
         for image in ["quorate.tar", "quorate-server.tar"] {
             let archive = options.images.join(image);
@@ -511,7 +525,10 @@ impl Options {
         let cases = Case::value_variants().iter().copied();
         cases.filter(move |case| {
             let is_default = self.cases.is_empty()
-                && !matches!(case, Case::Gitops | Case::NodeUpgrade | Case::Soak | Case::ManyAtRest);
+                && !matches!(
+                    case,
+                    Case::Gitops | Case::NodeUpgrade | Case::Zones | Case::Soak | Case::ManyAtRest
+                );
             (is_default || self.cases.contains(case) || is_required(case)) && !self.without.contains(case)
         })
     }

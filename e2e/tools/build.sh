@@ -7,8 +7,9 @@
 #   suite       etcd's own tests as bin/common.test and bin/e2e.test; DIR/etcd-fixtures names the directory of their certificates
 #   benchmark   etcd's benchmark tool, and paced, the client that measures disruptions
 #   previous    the servers of etcd's previous minor versions, as bin/etcd-3.6 and bin/etcd-3.5
-#   kube        Kubernetes with kubeadm, CoreDNS and local-path-provisioner. KUBERNETES selects the version: oldest (the default) or
-#               newest of those that Quorate supports, or one such as 1.34.3
+#   kube        Kubernetes with kubeadm, CoreDNS, local-path-provisioner and kube-router's NetworkPolicy controller.
+#               KUBERNETES selects the version: oldest (the default) or newest of those that Quorate supports, or one
+#               such as 1.34.3
 #   newest      the newest supported API server, as bin/kube-apiserver-newest
 #   clouds      fake-gcs-server and Azurite (needs Node.js 20, so it is not part of all)
 #   stores      MinIO and SeaweedFS (needs micromamba, so it is not part of all)
@@ -40,6 +41,10 @@ case ${KUBERNETES:-oldest} in
 esac
 COREDNS=v1.14.7
 LOCAL_PATH=v0.0.30
+KUBE_ROUTER=v2.1.0
+# Both binaries require both modules, so that their Kubernetes client has the same dependencies and is compiled once.
+ADD_ON_MODULES="github.com/rancher/local-path-provisioner@$LOCAL_PATH"
+ADD_ON_MODULES+=" github.com/cloudnativelabs/kube-router/v2@$KUBE_ROUTER"
 HELM=3.19.0
 VERSITYGW=v1.8.0
 MINIO=2025.01.20.14.49.07
@@ -58,9 +63,11 @@ up_to_date() { # target versions
 finished() { echo "$2" > "$dir/stamp-$1"; } # target versions
 
 # Builds in a scratch module, because `go install` refuses modules with replace directives.
-program() { # name import-path module@version flag...
+program() { # name import-path 'module@version...' flag...
   mkdir -p "$dir/$1" && cd "$dir/$1"
-  printf 'module tools\n\ngo 1.26\n\nrequire %s\n' "${3/@/ }" > go.mod
+  printf 'module tools\n\ngo 1.26\n\n' > go.mod
+  # shellcheck disable=SC2086 # several modules
+  printf 'require %s %s\n' ${3//@/ } >> go.mod
   go build -mod=mod -trimpath -buildvcs=false -ldflags '-s -w' "${@:4}" -o "$bin/$1" "$2"
 }
 
@@ -155,11 +162,20 @@ build_kube() {
     from_conda "kubernetes-server=$KUBE kubernetes-client=$KUBE" "${names[@]}" || kubernetes_from_source "$KUBE" "$bin/" "${names[@]}"
     finished kube "$KUBE"
   fi
+  build_policy_controller
   up_to_date add-ons "$COREDNS $LOCAL_PATH" && return
   build_coredns
-  program local-path-provisioner github.com/rancher/local-path-provisioner \
-    "github.com/rancher/local-path-provisioner@$LOCAL_PATH" "$QUICK"
+  program local-path-provisioner github.com/rancher/local-path-provisioner "$ADD_ON_MODULES" "$QUICK"
   finished add-ons "$COREDNS $LOCAL_PATH"
+}
+
+build_policy_controller() {
+  local versions
+  versions="$KUBE_ROUTER $LOCAL_PATH $(sha256sum < "$here/policies/main.go")"
+  up_to_date policies "$versions" && return
+  install -D -m 644 "$here/policies/main.go" "$dir/policy-controller/main.go"
+  program policy-controller . "$ADD_ON_MODULES" "$QUICK"
+  finished policies "$versions"
 }
 
 build_newest() {

@@ -41,10 +41,7 @@ impl S3Server {
     /// `program` is versitygw.
     pub async fn on(program: PathBuf, address: IpAddr) -> anyhow::Result<S3Server> {
         let (port, directory) = (ReservedPort::on(address)?, tempfile::tempdir()?);
-        let (endpoint, root) = (
-            format!("http://{address}:{}", port.number()),
-            directory.path().join("objects"),
-        );
+        let (endpoint, root) = (port.url(), directory.path().join("objects"));
         std::fs::create_dir_all(root.join(BUCKET))?;
         Ok(S3Server {
             process: launch(&program, &endpoint, &root).await?,

@@ -6,6 +6,7 @@ use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -233,14 +234,17 @@ impl Cluster {
             Some(addresses) => addresses,
             None => vec![text(&of_kind("Service")?["spec"]["clusterIP"])],
         };
+        let with_port = |address: &String| Ok(SocketAddr::new(address.parse()?, 2379));
+        let addresses = addresses
+            .iter()
+            .map(with_port)
+            .collect::<anyhow::Result<Vec<_>>>()
+            .context("a pod or the Service has no address")?;
         if of_kind("EtcdCluster")?["spec"]["tls"]["insecure"] == true {
-            let urls = addresses.iter().map(|address| format!("http://{address}:2379"));
+            let urls = addresses.iter().map(|address| format!("http://{address}"));
             return Ok(Access::plain(urls.collect()));
         }
-        let endpoints = addresses
-            .iter()
-            .map(|address| format!("https://{address}:2379"))
-            .collect();
+        let endpoints = addresses.iter().map(|address| format!("https://{address}")).collect();
         let secret = of_kind("Secret")?;
         let file = |key: &str| -> anyhow::Result<String> {
             let data = secret["data"][key].as_str();

@@ -4,6 +4,7 @@ use crate::harness::process::{CommandOutput, run};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use std::io::Write;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -135,11 +136,19 @@ impl Kubernetes {
         self.state.join("admin.kubeconfig")
     }
 
-    pub fn api_server_address(&self) -> anyhow::Result<String> {
+    pub fn api_server_address(&self) -> anyhow::Result<IpAddr> {
         let path = self.kubeconfig();
         let text = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
-        let server = text.split("https://").nth(1).and_then(|rest| rest.split(':').next());
-        Ok(server.context("the kubeconfig has no server")?.to_owned())
+        let server = text.split("https://").nth(1).and_then(|rest| rest.split('"').next());
+        Ok(server
+            .context("the kubeconfig has no server")?
+            .parse::<SocketAddr>()?
+            .ip())
+    }
+
+    /// The URL of the etcd that cluster.sh has started for the API server.
+    pub fn store_url(&self) -> anyhow::Result<String> {
+        Ok(format!("http://{}", SocketAddr::new(self.api_server_address()?, 2379)))
     }
 
     /// Runs kubectl or helm.

@@ -61,7 +61,7 @@ pub async fn spread_members(cluster: &Cluster) -> anyhow::Result<Vec<Pod>> {
 }
 
 /// Waits until there are three healthy voters without the victim. Returns how long that took.
-async fn wait_replaced(cluster: &Cluster, load: &Load, victim: &str) -> anyhow::Result<Duration> {
+pub async fn wait_replaced(cluster: &Cluster, load: &Load, victim: &str) -> anyhow::Result<Duration> {
     let start = Instant::now();
     load.wait_for_write(TIMEOUT).await?;
     cluster

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(300);
 const NAMESPACE: &str = "e2e-rebuild";
 
-/// The cluster and the policy of the production guide, with this suite's store and without the guide's sizes.
-fn guide_manifests(s3: &S3Server, secret: &str) -> anyhow::Result<[Value; 2]> {
+/// The cluster and the policy of the production guide, with this suite's store and smaller requests.
+pub(super) fn guide_manifests(s3: &S3Server, secret: &str) -> anyhow::Result<[Value; 2]> {
     let guide = include_str!("../../../docs/production.md").replace("db-continuous", "log");
     let block = guide
         .split("```yaml\n")
@@ -25,13 +25,12 @@ fn guide_manifests(s3: &S3Server, secret: &str) -> anyhow::Result<[Value; 2]> {
         .and_then(|text| text.split_once("---\n"))
         .context("no manifests")?;
     let (mut cluster, mut policy): (Value, Value) = (serde_yaml::from_str(cluster)?, serde_yaml::from_str(policy)?);
-    let spec = cluster["spec"].as_object_mut().context("no spec")?;
-    spec.retain(|name, _| !["storage", "options", "resources"].contains(&name.as_str()));
+    cluster["spec"]["resources"]["requests"] = json!({"cpu": "50m", "memory": "64Mi"});
     policy["spec"]["destination"] = serde_yaml::from_str(&s3.destination(BUCKET, secret, ""))?;
     Ok([cluster, policy])
 }
 
-fn stream(objects: &[Value]) -> String {
+pub(super) fn stream(objects: &[Value]) -> String {
     objects.iter().map(|object| format!("---\n{object}\n")).collect()
 }
 

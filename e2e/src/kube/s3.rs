@@ -11,8 +11,9 @@ use std::time::Duration;
 impl S3Server {
     pub async fn start(k8s: &Kubernetes) -> anyhow::Result<S3Server> {
         // Connecting a UDP socket sends nothing, but selects the node's address that the API server can reach.
-        let socket = UdpSocket::bind("0.0.0.0:0")?;
-        socket.connect((k8s.api_server_address()?.as_str(), 6443))?;
+        let server = k8s.api_server_address()?;
+        let socket = UdpSocket::bind(if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+        socket.connect((server, 6443))?;
         S3Server::on(k8s.program("versitygw")?, socket.local_addr()?.ip()).await
     }
 }

@@ -97,7 +97,7 @@ async fn uids(k8s: &Kubernetes) -> anyhow::Result<Vec<Value>> {
 
 pub async fn namespace(k8s: &Kubernetes) -> anyhow::Result<String> {
     let (s3, cluster) = (S3Server::start(k8s).await?, Cluster::new(k8s, "e2e-plane", "plane"));
-    let endpoint = format!("http://{}:2379", k8s.api_server_address()?);
+    let endpoint = k8s.store_url()?;
     let (etcd, plugin) = (Access::plain(vec![endpoint.clone()]), Plugin::new(&cluster)?);
     k8s.create_restricted_namespace(&cluster.namespace).await?;
     let external = format!(
