@@ -144,7 +144,7 @@ e2e-kube-short: test-images ## run the main job on the oldest supported Kubernet
 e2e-zones: kube-tools test-images ## let each of three zones fail in turn, on six nodes with zonal volumes (needs root)
 	$(KUBE) kube --images target/test-images zones
 
-e2e-ipv6: kube-tools test-images ## run the main job on a Kubernetes with only IPv6, and no enforced policies (needs root)
+e2e-ipv6: kube-tools test-images ## run the main job on a Kubernetes with only IPv6 (needs root)
 	FAMILY=6 $(KUBE) kube --images target/test-images --without network-policies $(KUBE_SHORT)
 
 e2e-dockerfile: ## build both images from a fresh clone with the Dockerfile's builder stage (needs root and buildah)

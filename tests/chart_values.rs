@@ -209,7 +209,7 @@ fn operator_chart() -> Chart {
     let enabled = json!({"enabled": true});
     let base = json!({
         "statusPage": enabled, "podMonitor": enabled, "memberPodMonitor": enabled, "prometheusRule": enabled, "dashboard": enabled,
-        "watchNamespaces": ["team"],
+        "watchNamespaces": ["team"], "networkPolicy": enabled,
     });
     Chart::load("quorate", base)
 }

@@ -1,5 +1,7 @@
 //! Renders charts/etcd, alone and as a subchart.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::core::{Selector, SelectorExt};
 use quorate::api::manifest;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -360,5 +362,34 @@ fn ambiguous_values_and_unknown_switches_are_rejected() {
     ] {
         let error = render(values).err().expect(values);
         assert!(error.contains(problem), "{values}: {error}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn egress_rules_allow_every_pod_to_reach_the_api_server() {
+    assert!(
+        render("{}")
+            .unwrap()
+            .0
+            .iter()
+            .all(|object| object["kind"] != "NetworkPolicy")
+    );
+    let values = "{cluster: {networkPolicy: {egress: {enabled: true}}}, \
+        quorate: {networkPolicy: {enabled: true, apiServer: [{ports: [{port: 8443}]}]}}}";
+    let objects = render(values).expect("renders");
+    for (kind, name, policy) in [
+        ("Deployment", "app-quorate", "app-quorate"),
+        ("Deployment", "app-etcd-readiness", "app-etcd-chart"),
+        ("Job", "app-etcd-uninstall", "app-etcd-chart"),
+    ] {
+        let policy = &objects.get("NetworkPolicy", policy)["spec"];
+        let selector = Selector::try_from(LabelSelector::deserialize(&policy["podSelector"]).unwrap()).unwrap();
+        let labels = &objects.get(kind, name)["spec"]["template"]["metadata"]["labels"];
+        assert!(selector.matches(&Deserialize::deserialize(labels).unwrap()), "{name}");
+        assert_eq!(
+            policy["egress"].as_array().unwrap().last(),
+            Some(&json!({"ports": [{"port": 8443}]}))
+        );
     }
 }

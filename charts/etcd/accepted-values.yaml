@@ -273,7 +273,7 @@ limited:
   networkPolicy.allowExternal:
     to: [true]
     hint: set cluster.networkPolicy.clientSelectors instead; [] admits only the pods of this namespace
-  networkPolicy.allowExternalEgress: {to: [true], hint: limit egress with a NetworkPolicy in extraDeploy}
+  networkPolicy.allowExternalEgress: {to: [true], hint: set cluster.networkPolicy.egress.enabled instead}
   pdb.minAvailable: {to: [51%], hint: the operator derives the budget from the quorum}
   persistence.accessMode: {to: [ReadWriteOnce]}
   persistence.accessModes: {to: [[ReadWriteOnce]]}

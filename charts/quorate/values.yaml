@@ -51,6 +51,15 @@ proxy:
   # Hosts, domains and CIDRs that are reached directly, separated by commas. The API server and Service domains are added.
   noProxy: ""
 
+# NetworkPolicy for the operator's pods, for a namespace that denies traffic by default. It admits everyone to the
+# metrics, and allows connections to DNS, the API server, members and recorders.
+networkPolicy:
+  enabled: false
+  # Egress rules for the API server. Empty: ports 443 and 6443 at any address.
+  apiServer: []
+  # Further egress rules, for external or adopted clusters and for sidecars, e.g. [{ports: [{port: 2379}]}].
+  extraEgress: []
+
 # Resync interval for healthy clusters, in seconds. Changes are reconciled at once.
 resyncSeconds: 15
 

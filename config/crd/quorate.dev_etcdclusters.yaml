@@ -1067,6 +1067,95 @@ spec:
                       type: object
                     maxItems: 64
                     type: array
+                  egress:
+                    description: Egress rules for members and job pods, for a namespace that denies egress by default.
+                    properties:
+                      enabled:
+                        description: Creates the rules. Other connections of these pods, such as those of sidecars, then need a policy of your own.
+                        type: boolean
+                      stores:
+                        description: The stores, proxies and identity services of job pods. Defaults to port 443 at any address.
+                        items:
+                          description: A TCP port at an address range or at pods. Without `cidr` and selectors, it is that port at any address.
+                          properties:
+                            cidr:
+                              description: Addresses outside the pod network, e.g. `192.0.2.0/24`. Without it and the selectors, any address is allowed.
+                              maxLength: 49
+                              type: string
+                            namespaceSelector:
+                              description: Labels of the namespaces. With `podSelector`, it defaults to the cluster's namespace.
+                              properties:
+                                matchExpressions:
+                                  description: matchExpressions is a list of label selector requirements. The requirements are ANDed.
+                                  items:
+                                    description: A label selector requirement is a selector that contains values, a key, and an operator that relates the key and values.
+                                    properties:
+                                      key:
+                                        description: key is the label key that the selector applies to.
+                                        type: string
+                                      operator:
+                                        description: operator represents a key's relationship to a set of values. Valid operators are In, NotIn, Exists and DoesNotExist.
+                                        type: string
+                                      values:
+                                        description: values is an array of string values. If the operator is In or NotIn, the values array must be non-empty. If the operator is Exists or DoesNotExist, the values array must be empty. This array is replaced during a strategic merge patch.
+                                        items:
+                                          type: string
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  type: array
+                                matchLabels:
+                                  additionalProperties:
+                                    type: string
+                                  description: matchLabels is a map of {key,value} pairs. A single {key,value} in the matchLabels map is equivalent to an element of matchExpressions, whose key field is "key", the operator is "In", and the values array contains only "value". The requirements are ANDed.
+                                  type: object
+                              type: object
+                            podSelector:
+                              description: Labels of the pods. With `namespaceSelector`, it defaults to all pods.
+                              properties:
+                                matchExpressions:
+                                  description: matchExpressions is a list of label selector requirements. The requirements are ANDed.
+                                  items:
+                                    description: A label selector requirement is a selector that contains values, a key, and an operator that relates the key and values.
+                                    properties:
+                                      key:
+                                        description: key is the label key that the selector applies to.
+                                        type: string
+                                      operator:
+                                        description: operator represents a key's relationship to a set of values. Valid operators are In, NotIn, Exists and DoesNotExist.
+                                        type: string
+                                      values:
+                                        description: values is an array of string values. If the operator is In or NotIn, the values array must be non-empty. If the operator is Exists or DoesNotExist, the values array must be empty. This array is replaced during a strategic merge patch.
+                                        items:
+                                          type: string
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  type: array
+                                matchLabels:
+                                  additionalProperties:
+                                    type: string
+                                  description: matchLabels is a map of {key,value} pairs. A single {key,value} in the matchLabels map is equivalent to an element of matchExpressions, whose key field is "key", the operator is "In", and the values array contains only "value". The requirements are ANDed.
+                                  type: object
+                              type: object
+                            port:
+                              description: The TCP port. For a Service, use its `targetPort`.
+                              format: int32
+                              maximum: 65535.0
+                              minimum: 1.0
+                              type: integer
+                          required:
+                          - port
+                          type: object
+                        maxItems: 64
+                        type: array
+                    required:
+                    - enabled
+                    type: object
                   enabled:
                     default: true
                     description: 'Set to false to disable it. Default: true.'

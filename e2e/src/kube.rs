@@ -246,6 +246,8 @@ enum Case {
     Rebuild,
     /// The production guide's manifests: a member is lost, twenty backups are taken, and everything is lost
     Production,
+    /// The same while the namespaces of the cluster and the operator deny ingress and egress by default
+    DefaultDeny,
     /// On six nodes, each of three zones fails in turn and returns. Runs only if it is named
     Zones,
     /// The random lives of the suite `life`
@@ -390,6 +392,7 @@ impl Suite {
             Case::Continuous => continuous::restores(k8s).await,
             Case::Rebuild => rebuild::same_manifests(k8s).await,
             Case::Production => production::main_job(k8s).await,
+            Case::DefaultDeny => production::default_deny(k8s).await,
             Case::Zones => zones::outages(k8s).await,
             Case::Life => crate::life::run(k8s, &self.lives).await,
             Case::Soak => soak::run(k8s, self.lives.seed, self.soak_duration).await,

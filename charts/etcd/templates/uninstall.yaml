@@ -12,6 +12,7 @@ metadata: {{- include "quorate.etcd.metadata" (dict "root" . "name" $name "annot
 spec:
   backoffLimit: 2
   {{- $pod := dict "root" . "name" $name "container" (dict "name" "uninstall" "args" $args) "spec" (dict "restartPolicy" "Never") }}
+  {{- $_ := set $pod "labels" (dict "app.kubernetes.io/name" "etcd-uninstall" "app.kubernetes.io/instance" $cluster) }}
   template: {{- include "quorate.etcd.commandPod" $pod | nindent 4 }}
 ---
 {{ include "quorate.etcd.commandAccount" (dict "root" . "name" $name "verbs" (list "get" "delete")) }}

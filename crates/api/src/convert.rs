@@ -10,6 +10,7 @@ mod clients;
 mod cluster;
 mod continuous;
 mod external;
+mod network_policy;
 mod options;
 mod store;
 mod tls;

@@ -563,6 +563,39 @@ pub struct NetworkPolicy {
     /// member, including the peer port, unless an AuthorizationPolicy prevents that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub istio_ambient: bool,
+    /// Egress rules for members and job pods, for a namespace that denies egress by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub egress: Option<Egress>,
+}
+
+/// Allows members and job pods to connect to DNS, members and stores.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Egress {
+    /// Creates the rules. Other connections of these pods, such as those of sidecars, then need a policy of your own.
+    pub enabled: bool,
+    /// The stores, proxies and identity services of job pods. Defaults to port 443 at any address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64))]
+    pub stores: Option<Vec<EgressTarget>>,
+}
+
+/// A TCP port at an address range or at pods. Without `cidr` and selectors, it is that port at any address.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct EgressTarget {
+    /// The TCP port. For a Service, use its `targetPort`.
+    #[schemars(range(min = 1, max = 65535))]
+    pub port: i32,
+    /// Addresses outside the pod network, e.g. `192.0.2.0/24`. Without it and the selectors, any address is allowed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 49))]
+    pub cidr: Option<String>,
+    /// Labels of the namespaces. With `podSelector`, it defaults to the cluster's namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace_selector: Option<LabelSelector>,
+    /// Labels of the pods. With `namespaceSelector`, it defaults to all pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_selector: Option<LabelSelector>,
 }
 
 /// Selects pods in other namespaces.

@@ -89,6 +89,8 @@ keys! {
     SCHEDULED_AT_ANNOTATION = "quorate.dev/scheduled-at", Published Annotation on "EtcdBackup";
     /// The name of the EtcdBackup that it works for.
     BACKUP_LABEL = "quorate.dev/backup", Published Label on "Pod";
+    /// The name of the cluster that a job works for. The cluster's egress rules select it.
+    JOB_OF = "quorate.dev/job-of", Published Label on "Pod";
     /// The UID of the cluster that the Secret was published for.
     CLIENT_OF = "quorate.dev/client-of", Published Label on "Secret";
     /// The name of the client.

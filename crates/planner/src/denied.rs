@@ -37,7 +37,8 @@ pub(super) fn reason(view: &ClusterView<'_>) -> Option<Reason> {
     let is_external = first.external_url.is_some();
     let remedy = match (rejected, view.spec.is_external()) {
         (Rejected::Connection, _) => {
-            "check the NetworkPolicies, the service mesh and the firewall between the operator and port 2379"
+            "check the NetworkPolicies, the service mesh and the firewall between the operator and port 2379: \
+             see docs/network.md"
         }
         (Rejected::Login, true) => "set external.passwordSecretRef to the password of a user with the role root",
         (Rejected::Certificate, true) => {

@@ -386,6 +386,7 @@ fn check_external(state: &mut State, key: &Key, cluster: &Value) {
     }
     let is_created = |(object, value): &(Key, Arc<Value>)| match object.plural {
         "pods" => value["metadata"]["labels"]["quorate.dev/role"] == "member",
+        _ if value["metadata"]["ownerReferences"][0]["kind"] == "EtcdBackup" => false,
         _ => object.name == key.name || object.name.starts_with(&format!("{}-", key.name)),
     };
     let objects = KINDS

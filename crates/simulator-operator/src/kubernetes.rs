@@ -50,6 +50,8 @@ pub struct Kubernetes {
     pub clients_stopped: bool,
     /// Jobs start but do not finish, and no kubelet enforces their deadline.
     pub jobs_hang: bool,
+    /// A firewall refuses the connections to recorders.
+    pub recorders_blocked: bool,
     /// The store accepts only pods with this ServiceAccount.
     pub store_account: Option<String>,
     /// etcd version by image, where it is not the default.

@@ -65,6 +65,9 @@ impl Dialer for SimNetwork {
             let (tls, partitioned) = {
                 let state = self.world.lock();
                 if port == i32::from(quorate::backup::pod::REPORT_PORT) {
+                    if state.kubernetes.recorders_blocked {
+                        return Err(refused());
+                    }
                     return crate::kubernetes::recorder::connect(&state, address).ok_or_else(refused);
                 }
                 let process = state.etcd.process_at(address).ok_or_else(refused)?;

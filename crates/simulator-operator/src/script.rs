@@ -37,6 +37,7 @@
 //! reject-pods [TEXT]           a quota rejects the pods with the text in their names; without a text, none
 //! fail-lists [PLURAL]          lists of the resource time out; without a resource, none
 //! jobs hang|resume|partition   jobs do not finish; they do again; their nodes become unreachable
+//! recorders block|admit       a firewall refuses the connections to recorders; it admits them again
 //! store-account NAME           the only ServiceAccount that the store accepts
 //! edit-object PLURAL NAME {...}  a merge patch               until-count PLURAL COUNT
 //! abandon-reader BACKUP        creates the pod of `kubectl quorate history`, which gets no query
@@ -405,6 +406,7 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
         ["fail-lists", plural @ ..] => state.store.unlistable = plural.first().map(|plural| (*plural).to_owned()),
         ["store-account", name] => state.kubernetes.store_account = Some((*name).to_owned()),
         ["jobs", how @ ("hang" | "resume")] => state.kubernetes.jobs_hang = *how == "hang",
+        ["recorders", how @ ("block" | "admit")] => state.kubernetes.recorders_blocked = *how == "block",
         ["jobs", "partition"] => {
             let pods = state.store.list("pods", Some(NAMESPACE));
             let jobs = pods

@@ -110,6 +110,24 @@ pub async fn upgrade(k8s: &Kubernetes, server_tag: &str) -> anyhow::Result<()> {
         .map(drop)
 }
 
+/// Creates or deletes the chart's NetworkPolicy.
+pub async fn set_network_policy(k8s: &Kubernetes, enabled: bool) -> anyhow::Result<()> {
+    let value = format!("--set=networkPolicy.enabled={enabled}");
+    let upgrade = [
+        "upgrade",
+        "quorate",
+        "charts/quorate",
+        "-n",
+        NAMESPACE,
+        "--reuse-values",
+        &value,
+    ];
+    k8s.run_tool("helm", &upgrade, Duration::from_secs(120))
+        .await?
+        .success()
+        .map(drop)
+}
+
 /// Installs a second release of the chart, with another server image.
 pub async fn other_release(k8s: &Kubernetes, namespace: &str) -> anyhow::Result<()> {
     let mut install = vec![

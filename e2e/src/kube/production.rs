@@ -3,12 +3,14 @@
 use super::cluster::Cluster;
 use super::continuous::wait_for_archive;
 use super::kubernetes::Kubernetes;
+use super::network_policies::{self, Prober};
 use super::rebuild::{guide_manifests, stream};
 use super::s3::{BUCKET, S3Server, backup, create_secrets};
-use super::{network_policies, repair};
+use super::{install, operator, repair};
 use crate::harness::load::{Load, Target};
 use anyhow::{Context, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -20,7 +22,94 @@ pub async fn main_job(k8s: &Kubernetes) -> anyhow::Result<String> {
     let s3 = S3Server::start(k8s).await?;
     let objects = guide_manifests(&s3, "s3")?;
     let cluster = create(k8s, &objects).await?;
+    check_refusals(&cluster, true).await?;
     lose_and_restore(&cluster, &s3, &objects).await
+}
+
+fn deny_all() -> Value {
+    json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"},
+        "spec": {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]},
+    })
+}
+
+pub async fn default_deny(k8s: &Kubernetes) -> anyhow::Result<String> {
+    install::set_network_policy(k8s, true).await?;
+    k8s.apply(install::NAMESPACE, &stream(&[deny_all()])).await?;
+    let result = with_egress_rules(k8s).await;
+    k8s.kubectl(&["-n", install::NAMESPACE, "delete", "networkpolicy", "deny"])
+        .await?;
+    install::set_network_policy(k8s, false).await?;
+    result
+}
+
+async fn with_egress_rules(k8s: &Kubernetes) -> anyhow::Result<String> {
+    // A new policy does not affect open connections.
+    operator::delete_pod(k8s).await?;
+    let s3 = S3Server::start(k8s).await?;
+    let [mut manifest, policy] = guide_manifests(&s3, "s3")?;
+    let store: SocketAddr = s3.endpoint.trim_start_matches("http://").parse()?;
+    let cidr = format!("{}/{}", store.ip(), if store.is_ipv4() { 32 } else { 128 });
+    let egress = json!({"egress": {"enabled": true, "stores": [{"cidr": cidr, "port": store.port()}]}});
+    follow_remedy(k8s, &manifest).await?;
+    manifest["spec"]["networkPolicy"] = egress;
+    let objects = [deny_all(), manifest, policy];
+    let cluster = create(k8s, &objects).await?;
+    check_refusals(&cluster, false).await?;
+    lose_and_restore(&cluster, &s3, &objects).await
+}
+
+/// A cluster without egress rules points to the manual, and starts once it has them.
+async fn follow_remedy(k8s: &Kubernetes, template: &Value) -> anyhow::Result<()> {
+    let (cluster, mut manifest) = (Cluster::new(k8s, "e2e-isolated", "db"), template.clone());
+    manifest["spec"] = json!({"replicas": 3});
+    k8s.create_restricted_namespace(&cluster.namespace).await?;
+    k8s.apply(&cluster.namespace, &stream(&[deny_all(), manifest])).await?;
+    let has_remedy = || async {
+        let status = cluster.object().await?["status"].take();
+        ensure!(status["problem"].to_string().contains("docs/network.md"), "{status}");
+        Ok(())
+    };
+    k8s.wait_until(TIMEOUT, "the status names the remedy", has_remedy)
+        .await?;
+    cluster
+        .patch(r#"{"spec":{"networkPolicy":{"egress":{"enabled":true}}}}"#)
+        .await?;
+    cluster.wait_settled(3, TIMEOUT).await?;
+    k8s.delete_namespace(&cluster.namespace).await
+}
+
+/// Only the operator's namespace reaches the recorder. With egress rules, the cluster's pods reach no other etcd.
+async fn check_refusals(cluster: &Cluster, is_egress_open: bool) -> anyhow::Result<()> {
+    let k8s = &cluster.k8s;
+    network_policies::members(cluster).await?;
+    let recorder = k8s.get(&["-n", NAMESPACE, "pod", "log-recorder"]).await?;
+    let address = recorder["status"]["podIP"]
+        .as_str()
+        .context("the recorder has no address")?;
+    let (neighbor, admitted) = (
+        Prober::start(k8s, NAMESPACE).await?,
+        Prober::start(k8s, install::NAMESPACE).await?,
+    );
+    admitted.expect(&[address], &[8080], &[]).await?;
+    neighbor.expect(&[address], &[], &[8080]).await?;
+    admitted.stop().await?;
+    neighbor.stop().await?;
+
+    let (member, other) = (cluster.wait_settled(3, TIMEOUT).await?.remove(0).name, k8s.store_url()?);
+    for (pod, etcdctl) in [(&*member, &["etcdctl"][..]), ("log-recorder", &["quorate", "etcdctl"])] {
+        let exec = [
+            &["-n", NAMESPACE, "exec", pod, "--"],
+            etcdctl,
+            &["--endpoints", &other, "endpoint", "status"],
+        ];
+        let output = k8s.run_tool("kubectl", &exec.concat(), TIMEOUT).await?;
+        ensure!(
+            (output.code == Some(0)) == is_egress_open,
+            "{pod} calls {other}: {output:?}"
+        );
+    }
+    Ok(())
 }
 
 /// Waits until an earlier namespace is gone, and applies the objects in a new one.
@@ -40,7 +129,6 @@ async fn lose_and_restore(cluster: &Cluster, s3: &S3Server, objects: &[Value]) -
         Duration::from_millis(100),
         Duration::from_secs(3),
     )?;
-    network_policies::members(cluster).await?;
     repair::volume_deleted(cluster, &load, 0).await?;
     back_up_repeatedly(cluster, s3, "refused").await?;
     k8s.script(&["denied", "drop"], TIMEOUT).await?;

@@ -66,7 +66,8 @@ pub enum NoReport {
     #[error(transparent)]
     Lookup(anyhow::Error),
     #[error(
-        "pod {pod} does not respond ({error}): read its log, and allow the operator to reach its port {REPORT_PORT}"
+        "pod {pod} does not respond ({error}): read its log, and allow the operator to reach its port {REPORT_PORT}: \
+         see docs/network.md"
     )]
     NoResponse { pod: String, error: anyhow::Error },
 }

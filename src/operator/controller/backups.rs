@@ -6,11 +6,13 @@
 //! report queries the pod of a recorder           queue  spreads out and limits scheduled backups
 //! origin the members that a job reads from        login  how a pod logs in to them (pure)
 //! trial  whether the pod of a policy's next backup can start
+//! ingress the NetworkPolicy of a recorder
 //! ```
 //! Invariants:
 //! 1. A status is written with the resource version that it is based on.
 //! 2. Between reconciliations, only a pod that is starting or running holds a slot in the queue or a permit for checks.
 
+mod ingress;
 mod job;
 mod last;
 pub mod login;
@@ -733,13 +735,16 @@ impl BackupRuntime for KubernetesBackups<'_> {
             .await
             .map_err(|error| NoReport::Lookup(error.into()))?;
         let dialer = self.context.runtime.environment.dialer();
-        report::query(
-            dialer.as_ref(),
-            &pod.ok_or(NoReport::NoPod)?,
-            &policy.uid().unwrap_or_default(),
-            &known,
-        )
-        .await
+        let pod = pod.ok_or(NoReport::NoPod)?;
+        let mut report = report::query(dialer.as_ref(), &pod, &policy.uid().unwrap_or_default(), &known).await;
+        // Most namespaces work without the NetworkPolicy, so its rejection must not stop the recorder.
+        if let Err(failure) = self.ensure_ingress(policy, &pod, report.is_ok()).await {
+            tracing::warn!(backup = self.name, %failure, "cannot write the recorder's NetworkPolicy");
+            if let Err(NoReport::NoResponse { error, .. }) = &mut report {
+                *error = anyhow::anyhow!("{error}; its NetworkPolicy cannot be written: {failure}");
+            }
+        }
+        report
     }
 
     async fn delete_job(&self, object: &EtcdBackup, job: &Job) -> Result<(), Error> {

@@ -38,7 +38,7 @@
 
 mod account;
 mod adopted_services;
-mod apply;
+pub(crate) mod apply;
 pub mod backups;
 mod blocked;
 pub mod cache;
@@ -63,7 +63,7 @@ pub mod jobs;
 mod labels;
 mod members;
 pub mod names;
-mod network_policy;
+pub mod network_policy;
 mod nodes;
 mod observe;
 mod observer;
@@ -355,8 +355,17 @@ impl KubernetesRuntime {
                     .map(drop)
             }
             Ensure::NoDisruptionBudget => self.remove::<PodDisruptionBudget>(render.names.own()).await,
-            Ensure::NetworkPolicy { external_peers } => self.apply(&render.network_policy(*external_peers)).await,
-            Ensure::NoNetworkPolicy => self.remove::<NetworkPolicy>(render.names.own()).await,
+            Ensure::NetworkPolicy { external_peers } => {
+                self.apply(&render.network_policy(*external_peers)).await?;
+                match render.jobs_policy(*external_peers) {
+                    Some(policy) => self.apply(&policy).await,
+                    None => self.remove::<NetworkPolicy>(&render.names.jobs_policy()).await,
+                }
+            }
+            Ensure::NoNetworkPolicy => {
+                self.remove::<NetworkPolicy>(render.names.own()).await?;
+                self.remove::<NetworkPolicy>(&render.names.jobs_policy()).await
+            }
         }
     }
 }

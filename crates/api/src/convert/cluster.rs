@@ -12,6 +12,7 @@ use planner::continuous::Target;
 use super::backup::policy;
 use super::clients::{audit_log, clients, external_addresses, passwords};
 use super::external::{adopt, external, handover};
+use super::network_policy::egress;
 use super::options::{extra_args, options};
 use super::store::store;
 use super::tls::tls;
@@ -140,6 +141,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
     extra_args(check, &spec.extra_args);
     pod_template(check, spec.pod_template.as_ref());
     limits(check, spec);
+    egress(check, &spec.network_policy);
     if let Some(domain) = &spec.cluster_domain {
         check.require(
             is_domain(domain),

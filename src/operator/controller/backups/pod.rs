@@ -12,6 +12,7 @@ use crate::backup::mounts;
 use crate::backup::pod::TLS;
 use crate::operator::reconciler::backups::{Attempt, Purpose};
 use crate::operator::runtime::kubernetes::jobs::{self, JobPod, StoreAccess};
+use crate::operator::runtime::kubernetes::reader::is_object_name;
 use crate::planner::ClusterId;
 use crate::planner::resources::short_hash;
 use k8s_openapi::api::core::v1::VolumeMount;
@@ -130,6 +131,10 @@ fn on_store(object: &EtcdBackup, name: String, origin: &Origin) -> JobPod {
     // A label holds 63 characters. Without it, the end of the pod is noticed at the next poll instead of at once.
     if object.name_any().len() <= 63 {
         labels.insert(BACKUP_LABEL.into(), object.name_any());
+    }
+    // A reference that is not a valid label value matches no cluster.
+    if let Some(cluster) = super::cluster_name(object).filter(|name| name.len() <= 63 && is_object_name(name)) {
+        labels.insert(crate::api::keys::JOB_OF.into(), cluster.clone());
     }
     JobPod {
         metadata: ObjectMeta {

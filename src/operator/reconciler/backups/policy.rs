@@ -75,11 +75,16 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     } else {
         recorder::reconcile(runtime, object, &policy, &runs, &mut status).await?
     };
-    // A recorder asks for a snapshot itself.
+    let overdue_report = recorder::overdue_report(&status, now);
     let catch_up = || {
-        let is_due =
-            !policy.suspended && policy.continuous.is_none() && lacks_current_backup(object, &children, &inputs);
-        if is_due {
+        let is_outdated = || lacks_current_backup(object, &children, &inputs);
+        let has_none = runs.iter().all(|run| run.phase != Phase::Completed);
+        let is_due = match policy.continuous {
+            None => is_outdated(),
+            // A recorder requests its snapshots in its reports. Without a snapshot, its archive cannot be restored.
+            Some(_) => overdue_report.is_some() && obstacle.is_none() && (has_none || is_outdated()),
+        };
+        if is_due && !policy.suspended {
             extra_snapshot(&policy, &runs, inputs.cluster_id, now)
         } else {
             None
@@ -144,6 +149,7 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     };
     let mut problem = backup_problem(&children)
         .or(recorder.map(|blocked| (ConditionReason::PodBlocked.name(), blocked.message.clone())))
+        .or(overdue_report.map(|why| (ConditionReason::NoReport.name(), why)))
         .or(missed.map(|why| (ConditionReason::Missed.name(), why)));
     let next = convert::child(object, &policy.name, now);
     let is_untried = children.iter().all(|child| child.spec != next.spec);

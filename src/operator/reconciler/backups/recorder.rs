@@ -17,6 +17,7 @@ use crate::api::status::ConditionType;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, Report};
 use crate::operator::reconciler::runtime::{Error, Event};
+use crate::planner::Timestamp;
 use crate::planner::backup::{Phase, Policy, Run};
 use crate::planner::continuous::extra_snapshot;
 use crate::planner::resources::short_hash;
@@ -139,6 +140,16 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     let event = new_gap(object.archive(), archive).or(failure);
     set_condition(status, ConditionType::Archiving, value, &reason, &message, now);
     Ok((Some(interval), event))
+}
+
+/// Why the recorder has not reported, if that has lasted longer than a restart takes.
+pub(super) fn overdue_report(status: &EtcdBackupStatus, now: Timestamp) -> Option<String> {
+    let archiving = status
+        .conditions
+        .iter()
+        .find(|known| known.kind == ConditionType::Archiving)?;
+    let is_overdue = now.since(parse_rfc3339(&archiving.last_transition_time)?) >= URGENT_FOR;
+    (archiving.reason == ConditionReason::NoReport && is_overdue).then(|| archiving.message.clone())
 }
 
 /// All gaps but short times in which the recorder was behind. Their revisions can be restored.

@@ -1,4 +1,4 @@
-//! Tells members that the operator cannot reach from members that are down. Pure.
+//! Distinguishes members whose connections are blocked from members that are down. Pure.
 //!
 //! A member's readiness probe makes a linearizable read, so a pod that stays ready belongs to a cluster with quorum.
 
@@ -26,6 +26,33 @@ pub(super) fn mark_blocked_connections(members: &mut [Member], now: Timestamp) {
     }
 }
 
+/// Running members that reach each other have a leader well before this.
+const ELECTION_TIME: Duration = Duration::from_secs(60);
+
+/// The problem to report if enough members for a quorum have been running, and none of them has a leader.
+pub(super) fn isolated_members(members: &[Member], now: Timestamp) -> Option<String> {
+    let has_leader = |member: &Member| member.report.as_ref().is_some_and(|report| report.leader.is_some());
+    if members
+        .iter()
+        .any(|member| has_leader(member) || member.access_denied.is_some())
+    {
+        return None;
+    }
+    let waits = |member: &&Member| {
+        matches!(member.process, Process::Running { since } if now.since(since) >= ELECTION_TIME)
+            && member.external_url.is_none()
+            && member.node.state == NodeState::Ready
+            && member.health_for(now) >= ELECTION_TIME
+    };
+    let count = members.iter().filter(waits).count();
+    (count > 1 && count > members.len() / 2).then(|| {
+        format!(
+            "{count} members are running without a leader, so they may not reach DNS or each other. If the namespace \
+             denies egress, set spec.networkPolicy.egress.enabled: see docs/network.md"
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -41,6 +68,19 @@ mod tests {
         let mut members = [0, 1, 2].map(member);
         mark_blocked_connections(&mut members, Timestamp::from_seconds(seconds));
         members.iter().filter(|member| member.access_denied.is_some()).count()
+    }
+
+    #[test]
+    fn only_a_majority_that_keeps_running_without_a_leader_is_isolated() {
+        let is_isolated = |(running, size, seconds)| {
+            let mut members = vec![Member::new("m", "", "", Origin::Joiner, Timestamp(0)); size];
+            for member in members.iter_mut().take(running) {
+                member.process = Process::Running { since: Timestamp(0) };
+            }
+            isolated_members(&members, Timestamp::from_seconds(seconds)).is_some()
+        };
+        assert_eq!([(3, 3, 60), (2, 3, 60)].map(is_isolated), [true; 2]);
+        assert_eq!([(3, 3, 30), (2, 5, 60), (1, 1, 60)].map(is_isolated), [false; 3]);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 
 use super::data_command::DAMAGED;
 use super::jobs::{JobPod, Mount, StoreAccess};
-use super::names::{MEMBER, Names, ROLE, WORK};
+use super::names::{JOB_OF, MEMBER, Names, ROLE, WORK};
 use super::render::{MOUNT, Render};
 use super::surveys::SURVEY;
 use crate::api::parts::PodTemplate;
@@ -90,7 +90,9 @@ impl Render {
 
     pub(super) fn job_metadata(&self, name: &str) -> ObjectMeta {
         let mut metadata = self.meta(name);
-        metadata.labels.get_or_insert_default().insert(ROLE.into(), WORK.into());
+        let labels = metadata.labels.get_or_insert_default();
+        labels.insert(ROLE.into(), WORK.into());
+        labels.insert(JOB_OF.into(), self.desired.name.clone());
         metadata
     }
 

@@ -8,8 +8,8 @@
 //!    record.
 
 pub use crate::api::keys::{
-    CLUSTER, CLUSTER_UID, DATA_FINALIZER, INITIAL_CLUSTER, INITIAL_STATE, MEMBER, RELEASE, REQUESTED_CLASS, RESIZED,
-    RETIRED, ROLE, SHAPE, TEMPLATE, TRIAL_IMAGE, VOLUME, WORK_GATE,
+    CLUSTER, CLUSTER_UID, DATA_FINALIZER, INITIAL_CLUSTER, INITIAL_STATE, JOB_OF, MEMBER, RELEASE, REQUESTED_CLASS,
+    RESIZED, RETIRED, ROLE, SHAPE, TEMPLATE, TRIAL_IMAGE, VOLUME, WORK_GATE,
 };
 use crate::operator::reconciler::certificates::{PEER, Side};
 use crate::operator::reconciler::member_names::suffix;
@@ -90,6 +90,11 @@ impl Names {
     /// The PodDisruptionBudget and the NetworkPolicy.
     pub fn own(&self) -> &str {
         &self.own
+    }
+
+    /// The NetworkPolicy of the job pods.
+    pub fn jobs_policy(&self) -> String {
+        format!("{}-jobs", self.own)
     }
 
     /// The ConfigMap with the record of the cluster.

@@ -344,6 +344,7 @@ metadata:
     app.kubernetes.io/managed-by: quorate
     app.kubernetes.io/name: etcd
     quorate.dev/cluster: db
+    quorate.dev/job-of: db
     quorate.dev/member: db-6ncmz-bbbbb
     quorate.dev/role: volume-work
   name: db-6ncmz-bbbbb-inspect

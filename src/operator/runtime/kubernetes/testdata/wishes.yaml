@@ -272,6 +272,7 @@ metadata:
     app.kubernetes.io/managed-by: quorate
     app.kubernetes.io/name: etcd
     quorate.dev/cluster: wishes
+    quorate.dev/job-of: wishes
     quorate.dev/member: wishes-6ncmz-bbbbb
     quorate.dev/role: volume-work
     team: storage
