@@ -2288,7 +2288,7 @@ spec:
                     type: string
                   onCordon:
                     default: Replace
-                    description: 'What happens to a member whose volume is bound to a node that is cordoned. `Replace` replaces it with one on another node before it may be evicted, if a node has room. `Keep` is for nodes that only reboot: the member is evicted, and waits for its node. Default: Replace.'
+                    description: 'What happens to a member whose volume is bound to a node that is cordoned. `Replace` replaces it with one on another node before it may be evicted, and never lets the last working copy be evicted. `Keep` is for nodes that keep their disks: the member is evicted, and waits for its node. Default: Replace.'
                     enum:
                     - Replace
                     - Keep

@@ -689,7 +689,8 @@ pub struct Repair {
     #[serde(default = "defaults::zero")]
     pub corrupt: Duration,
     /// What happens to a member whose volume is bound to a node that is cordoned. `Replace` replaces it with one on another node before
-    /// it may be evicted, if a node has room. `Keep` is for nodes that only reboot: the member is evicted, and waits for its node.
+    /// it may be evicted, and never lets the last working copy be evicted. `Keep` is for nodes that keep their disks:
+    /// the member is evicted, and waits for its node.
     #[serde(default)]
     pub on_cordon: OnCordon,
 }

@@ -11,6 +11,7 @@ pub mod verification;
 
 use planner::backup::Fingerprint;
 use planner::journal::{Rejection, Replacement};
+use planner::replacement::Replacements;
 use planner::step::RestoreData;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -106,10 +107,17 @@ pub struct JournalRecord {
     /// Progress of learners.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub headway: Vec<LearnerProgressRecord>,
-    /// Start of the last unfinished move of a member to another node.
+    /// The replacement in progress, and recent moves.
+    #[serde(
+        skip_serializing_if = "Replacements::is_empty",
+        deserialize_with = "resolver::or_default"
+    )]
+    #[schemars(skip)]
+    pub replacements: Replacements,
+    /// Written by earlier releases, and ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_started: Option<i64>,
-    /// Since when a member on a cordoned node has had no other node to move to.
+    /// Written by earlier releases, and ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_without_room: Option<i64>,
     /// Members that are down, and could not start with the settings of a healthy member.
@@ -424,8 +432,9 @@ impl From<&Journal> for JournalRecord {
                     at: millis(r.at),
                 })
                 .collect(),
-            move_started: j.move_started.map(millis),
-            drain_without_room: j.drain_without_room.map(millis),
+            move_started: None,
+            drain_without_room: None,
+            replacements: j.replacements.clone(),
             failed_with_good_settings: j.failed_with_good_settings.clone(),
             headway: j
                 .learner_progress
@@ -535,8 +544,7 @@ impl From<&JournalRecord> for Journal {
                     at: moment(r.at),
                 })
                 .collect(),
-            move_started: t.move_started.map(moment),
-            drain_without_room: t.drain_without_room.map(moment),
+            replacements: t.replacements.clone(),
             failed_with_good_settings: t.failed_with_good_settings.clone(),
             learner_progress: t
                 .headway
@@ -837,8 +845,17 @@ mod tests {
                 why: "damaged".into(),
                 at: Timestamp(3),
             }],
-            move_started: Some(Timestamp(13)),
-            drain_without_room: Some(Timestamp(14)),
+            replacements: Replacements {
+                current: Some(planner::replacement::MemberReplacement {
+                    old: "a".into(),
+                    new: Some("d".into()),
+                    cause: planner::reason::Cause::SharesZone("z".into()),
+                    attempts: 2,
+                    stage: planner::replacement::Stage::Failed("no room".into()),
+                    deadline: Timestamp(13),
+                }),
+                arrivals: Vec::new(),
+            },
             failed_with_good_settings: vec!["a".into()],
             learner_progress: vec![LearnerProgress {
                 member: "a".into(),

@@ -141,6 +141,9 @@ bugs! {
         TreatLostVolumeAsPresent
         TreatSilentMembersAsGone
         KeepDeadPodInTheWay
+        TrustScheduler
+        MoveToFlappingZone
+        EvictLastCopy
         CountRoutineWorkAsProgress
         ReportReadyWithDeletedVolumes
         TakeDryRunErrorAsPermission;

@@ -3,6 +3,7 @@
 //! Invariant: `Available` is `True` only if a quorum confirmed a read in this observation and clients can reach a
 //! member.
 
+use super::placement::{self, Spread};
 use super::reason::{Cause, Reason, UseVolumes};
 use super::resolver::Caveat;
 use super::restorable::{self, Assessment, Latest};
@@ -10,7 +11,7 @@ use super::status::Condition;
 use super::status::values::{ConditionReason, ConditionStatus, ConditionType};
 use super::verification::{self, Summary};
 use super::view::ClusterView;
-use super::{Journal, Next, backup, membership, migration, placement, progress, resources, rollout};
+use super::{Journal, Next, backup, evictions, membership, migration, progress, replacement, resources, rollout};
 use crate::prelude::*;
 use mutant::Bug;
 
@@ -89,7 +90,7 @@ pub(super) fn conditions(
         && (!changes_class || view.spec.paused || view.spec.replicas == 0)
         && (upgrading.on == Some(false) || is_deferred)
         && journal.recovery.is_none();
-    let matches_spec = ready && !membership::needs_replacement(view, journal);
+    let matches_spec = ready && membership::required_replacements(view).is_empty();
     let stuck = progress::is_overdue(view, journal, next, matches_spec);
     let mut drafts = vec![
         readiness(view, ready, planned),
@@ -120,6 +121,8 @@ pub(super) fn conditions(
     drafts.extend(volumes_left(view));
     drafts.extend(backups_left(view));
     drafts.extend(spread(view));
+    let drain = evictions::waiting_drain(view, journal);
+    drafts.extend(drain.map(|(reason, message)| Draft::new(ConditionType::DrainWaiting, true, reason, message)));
     drafts.extend(migration::old_quorum_problem(view).map(|problem| {
         Draft::new(
             ConditionType::OldQuorumKept,
@@ -536,20 +539,32 @@ fn spread(view: &ClusterView<'_>) -> Option<Draft> {
     if view.spec.replicas < 3 || !has_nodes || !view.quorate {
         return None;
     }
-    let critical = placement::critical_nodes(view);
-    Some(if critical.is_empty() {
-        Draft::new(ConditionType::Spread, true, ConditionReason::NodesIndependent, "")
-    } else {
-        Draft::new(
-            ConditionType::Spread,
-            false,
+    let kind = ConditionType::Spread;
+    let (reason, problem) = match placement::judge(view) {
+        Spread::Best => return Some(Draft::new(kind, true, ConditionReason::NodesIndependent, "")),
+        Spread::Unknown(zone) => {
+            let message = format!("zone {zone}, and the operator cannot list the nodes of other zones");
+            return Some(Draft::unknown(kind, ConditionReason::ZoneHoldsQuorum, message));
+        }
+        Spread::NodeHoldsQuorum(node) => (
             ConditionReason::NodeHoldsQuorum,
-            format!(
-                "the loss of one node would break the quorum: {}; a member moves once another node has room for it",
-                critical.join("; ")
-            ),
-        )
-    })
+            format!("the loss of one node would break the quorum: {node}"),
+        ),
+        Spread::ZoneHoldsQuorum(zone) => (
+            ConditionReason::ZoneHoldsQuorum,
+            format!("the loss of one zone would break the quorum: {zone}"),
+        ),
+        Spread::Uneven => (
+            ConditionReason::Uneven,
+            "members share a zone or a node, although another one has fewer".to_owned(),
+        ),
+    };
+    Some(Draft::new(
+        kind,
+        false,
+        reason,
+        format!("{problem}; {}", replacement::outlook(view)),
+    ))
 }
 
 /// Only if volumes of an earlier cluster with the same name exist.

@@ -10,7 +10,20 @@ use crate::prelude::*;
 /// How many clusters restart members at the same time. More would overload nodes and registries.
 const RESTARTING_MAX: usize = 10;
 
-/// What a cluster reports about its update.
+/// How many clusters move a member at the same time. Each copies its database, usually into a zone that has just returned.
+pub const MOVING_MAX: usize = 3;
+
+/// The state of a move that only improves the spread.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum MoveStatus {
+    #[default]
+    Idle,
+    /// It lacks only its turn.
+    Waiting,
+    Moving,
+}
+
+/// What a cluster reports about its update and its move.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RolloutStatus {
     pub stage: u32,
@@ -21,6 +34,7 @@ pub struct RolloutStatus {
     pub is_restarting: bool,
     /// Its phase in a change of the operator, which the text identifies.
     pub change: Option<(String, RolloutPhase)>,
+    pub moves: MoveStatus,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

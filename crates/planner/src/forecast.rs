@@ -404,6 +404,17 @@ impl Expected<'_> {
         }
         let id = self.list.iter().find(|l| l.name == member.name).map(|l| l.id);
 
+        // The new member of a move is expected to land where it should.
+        if let StartMode::Join { placement, .. } = start
+            && !placement.apart_from.is_empty()
+        {
+            let members = || self.state.members.iter().map(|other| (&other.name, &other.node));
+            let mut nodes = self.state.eligible_nodes.iter().flatten();
+            let node = nodes
+                .find(|node| node.is_usable() && placement.allows(node, members()))
+                .cloned();
+            self.change(member, |started| started.node = node.unwrap_or_default());
+        }
         let (now, cluster, template) = (self.now, self.cluster, self.template.clone());
         self.change(member, |started| {
             run(started, now);

@@ -69,10 +69,7 @@ pub struct Journal {
     /// The last `quorate.dev/move-leader` request that was fulfilled.
     pub leader_moved: Option<String>,
     pub learner_progress: Vec<LearnerProgress>,
-    /// Start of the last move of a member to another node, unless it succeeded.
-    pub move_started: Option<Timestamp>,
-    /// Since when a member on a cordoned node has had no other node to move to.
-    pub drain_without_room: Option<Timestamp>,
+    pub replacements: super::replacement::Replacements,
     /// Members that are down, and could not start with the settings of a healthy member.
     pub failed_with_good_settings: Vec<String>,
     /// Failed steps; cleared when a step succeeds.

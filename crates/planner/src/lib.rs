@@ -39,6 +39,7 @@ mod conditions;
 pub mod continuous;
 mod denied;
 pub mod estimate;
+mod evictions;
 mod external;
 pub mod fleet;
 pub mod forecast;
@@ -54,6 +55,7 @@ mod program;
 mod progress;
 pub mod reason;
 mod recovery;
+pub mod replacement;
 pub mod resolver;
 pub mod resources;
 mod restorable;
@@ -217,7 +219,8 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
         effective = Cow::Owned(effective.with_program(&program));
     }
     let spec = &*effective;
-    let view = view.with_spec(spec);
+    let mut view = view.with_spec(spec);
+    view.replacements = replacement::advance(&view);
     let mut journal = view.updated_journal();
     survey::collect(&view, &mut journal);
     restorable::note_recorded(&view, &mut journal);
@@ -246,7 +249,10 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     Plan {
         ensure,
         surveys: surveys(&view, &mut journal),
-        rollout_status: view.update.rollout_status.clone(),
+        rollout_status: fleet::RolloutStatus {
+            moves: replacement::move_status(&view),
+            ..view.update.rollout_status.clone()
+        },
         background: background(&view, &selection, &journal, &next),
         status: status::status(&view, &mut journal, &next),
         next,

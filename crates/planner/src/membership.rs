@@ -25,9 +25,11 @@ use core::time::Duration;
 use mutant::Bug;
 
 use super::journal::Journal;
+use super::placement::Layout;
 use super::reason::{Cause, Reason, rounded};
+use super::replacement::{self, Stage};
 use super::state::{Data, ListedMember, Member, Origin, Process, Scheduling};
-use super::step::{CreateMode, Placement, StartMode, Step};
+use super::step::{CreateMode, StartMode, Step};
 use super::view::ClusterView;
 use super::{Next, bootstrap, migration, placement, processes, resources, rollout, safety, verification};
 use causes::unreachable_for;
@@ -40,14 +42,13 @@ const REQUEUE: Duration = Duration::from_secs(5);
 const SNAPSHOT_BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 
 /// The next membership change, or `None` if there is nothing to change or members are still starting.
-pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+pub(super) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     if !view.quorate || (view.verification.is_undecided() && !migration::is_undone(view)) {
         return None;
     }
-    placement::note_room(view, journal);
     let voter_set = VoterSet::new(view, journal);
     if mutant::planted(Bug::AddMemberBeforeLastJoined) {
-        return unlisted(view, &voter_set).or_else(|| start_next_change(view, journal, &voter_set));
+        return unlisted(view, &voter_set).or_else(|| start_next_change(view, &voter_set));
     }
     None.or_else(|| depose_damaged_leader(view))
         .or_else(|| verification::disarm_wrong_alarm(view))
@@ -62,13 +63,32 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
             }
             verification::reason_to_delay_copy(view).map(wait_for)
         })
-        .or_else(|| start_next_change(view, journal, &voter_set))
+        .or_else(|| start_next_change(view, &voter_set))
 }
 
-/// Whether a voter has to be replaced. A move to another node may be given up, so it does not count.
-pub(super) fn needs_replacement(view: &ClusterView<'_>, journal: &Journal) -> bool {
-    let voter_set = VoterSet::new(view, journal);
-    voter_set.to_replace.iter().any(|(_, cause)| !cause.is_move())
+/// The voters that have to be replaced. A move may be given up, so it does not count. Unhealthy voters come first, because
+/// the quorum may need the others; then damaged ones, then requests. Of equal ones, the leader comes last.
+pub(super) fn required_replacements<'a>(view: &'a ClusterView<'_>) -> Vec<(&'a ListedMember, Cause)> {
+    let mut to_replace: Vec<(&ListedMember, Cause)> = view
+        .voters()
+        .filter_map(|l| cause(view, l).map(|c| (l, c)))
+        .filter(|(_, cause)| view.spec.repair.automatic || *cause == Cause::Requested)
+        .collect();
+    to_replace.sort_by_key(|(listed, cause)| {
+        let is_healthy = view.member_for(listed).is_some_and(Member::healthy);
+        (
+            is_healthy,
+            !view.verification.is_damaged(listed.id),
+            *cause != Cause::Requested,
+            view.leader == Some(listed.id),
+        )
+    });
+    let migrates = migration::active(view).is_some();
+    // Also with one voter too many: a single voter leaves after its successor was promoted.
+    if to_replace.is_empty() && view.voters().count() >= view.spec.replicas as usize && !migrates {
+        to_replace.extend(rollout::voter_with_outdated_volume(view));
+    }
+    to_replace
 }
 
 /// New and lagging members copy the leader's database. While no intact voter can take over, only an intact learner may be promoted.
@@ -88,8 +108,7 @@ fn depose_damaged_leader(view: &ClusterView<'_>) -> Option<Next> {
 
 /// The voters to replace and those that remain.
 struct VoterSet<'a> {
-    /// With the cause. Unhealthy voters come first, because the quorum may need the others; then damaged ones, then requests.
-    /// Of equal ones, the leader comes last.
+    /// With the cause, in the order in which they leave.
     to_replace: Vec<(&'a ListedMember, Cause)>,
     remaining: usize,
     desired: usize,
@@ -101,27 +120,14 @@ struct VoterSet<'a> {
 
 impl<'a> VoterSet<'a> {
     fn new(view: &'a ClusterView<'_>, journal: &Journal) -> VoterSet<'a> {
-        let mut to_replace: Vec<(&ListedMember, Cause)> = view
-            .voters()
-            .filter_map(|l| cause(view, l).map(|c| (l, c)))
-            .filter(|(_, cause)| view.spec.repair.automatic || *cause == Cause::Requested)
-            .collect();
-        to_replace.sort_by_key(|(listed, cause)| {
-            let is_healthy = view.member_for(listed).is_some_and(Member::healthy);
-            (
-                is_healthy,
-                !view.verification.is_damaged(listed.id),
-                *cause != Cause::Requested,
-                view.leader == Some(listed.id),
-            )
-        });
-        let migrates = migration::active(view).is_some();
-        // Also with one voter too many: a single voter leaves after its successor was promoted.
-        if to_replace.is_empty() && view.voters().count() >= view.spec.replicas as usize && !migrates {
-            to_replace.extend(rollout::voter_with_outdated_volume(view));
-        }
-        if to_replace.is_empty() {
-            to_replace.extend(placement::voter_to_move(view));
+        let mut to_replace = required_replacements(view);
+        if let Some(record) = &view.replacements.current
+            && record.cause.is_move()
+            && record.stage == Stage::Joining
+            && to_replace.is_empty()
+        {
+            let old = view.voters().find(|listed| view.name_of(listed.id) == record.old);
+            to_replace.extend(old.map(|listed| (listed, record.cause.clone())));
         }
         let remaining = view.voters().count() - to_replace.len();
         VoterSet {
@@ -166,11 +172,7 @@ fn start_listed(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next
     let member = useful.find(|m| {
         m.data == Data::Fresh && !m.volume.deleted && processes::start_backoff(m, view).is_some_and(|p| p.is_zero())
     })?;
-    let replaced = voter_set.to_replace.first();
-    let placement = Placement {
-        replaces: replaced.map(|(listed, _)| view.name_of(listed.id)),
-        required: replaced.is_some_and(|(_, cause)| cause.is_move()),
-    };
+    let placement = replacement::placement(view);
     let step = Step::StartMember {
         member: view.member_ref(member),
         start: StartMode::Join {
@@ -197,7 +199,7 @@ pub(super) fn initial_cluster(view: &ClusterView<'_>) -> Vec<(String, String)> {
 }
 
 /// Promotes the current learner, makes room for it, waits for it or removes it.
-fn learner(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'_>) -> Option<Next> {
+fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) -> Option<Next> {
     let listed = view.learners().find(|listed| !view.is_external(listed))?;
     let name = view.name_of(listed.id);
     let remove = |detail: &str| {
@@ -215,9 +217,15 @@ fn learner(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'
     let Some(member) = view.member_for(listed) else {
         return remove("it has no volume");
     };
+    if let Some(record) = &view.replacements.current
+        && let Stage::Failed(why) = &record.stage
+        && record.new.as_ref() == Some(&name)
+    {
+        return remove(why);
+    }
     let waits = matches!(member.process, Process::Pending { .. });
     // A new learner would have to wait for a node or an image too, unless only its volume keeps this one from a better node.
-    let is_worth_waiting = waits && !placement::is_bound_to_fuller_node(view, member);
+    let is_worth_waiting = waits && !placement::is_held_back_by_volume(view, member);
     if let Some(cause) =
         cause(view, listed).filter(|cause| !(is_worth_waiting && matches!(cause, Cause::Unreachable(_))))
     {
@@ -234,7 +242,7 @@ fn learner(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'
     {
         return remove("it does not start, and its settings are outdated");
     }
-    if waits && member.volume.bound_to_node && member.node.scheduling == Scheduling::Cordoned {
+    if waits && member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Cordoned {
         return remove(&Cause::NodeCordoned(member.node.name.clone()).to_string());
     }
     if !view.spec.storage.accepts(&member.volume.classes) {
@@ -284,7 +292,6 @@ fn learner(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'
     {
         return remove_voter(view, to_replace, replace(view, to_replace, cause));
     }
-    journal.move_started = None;
     Some(Next::Take {
         step: Step::Promote {
             member: view.member_ref(member),
@@ -300,23 +307,12 @@ fn stays_until_promotion(
     voter: &ListedMember,
     cause: &Cause,
 ) -> bool {
-    let is_relocated = matches!(
-        cause,
-        Cause::NodeCordoned(_)
-            | Cause::NodeExcluded(_)
-            | Cause::NodeNotReady(_)
-            | Cause::SharesNode(_)
-            | Cause::VolumeGone
-            | Cause::VolumeTooSmall
-            | Cause::OtherStorageClass
-            | Cause::Requested
-    );
     let is_intact = view.member_for(voter).is_some_and(Member::healthy) && !view.verification.is_damaged(voter.id);
-    is_relocated && is_intact && view.voters().count() == voter_set.desired
+    !cause.is_repair() && is_intact && view.voters().count() == voter_set.desired
 }
 
-/// How long the learner has made no progress, if that is too long. Its successor may fare no better and each leaves a
-/// volume behind, so every retained volume doubles the timeout.
+/// How long the learner has made no progress, if that is too long. Its successor may fare no better, so every failed
+/// attempt doubles the timeout. A scale-out has no record of attempts, but each leaves a volume behind.
 fn stalled_for(view: &ClusterView<'_>, journal: &Journal, learner: &str) -> Option<Duration> {
     let known = journal
         .learner_progress
@@ -326,7 +322,11 @@ fn stalled_for(view: &ClusterView<'_>, journal: &Journal, learner: &str) -> Opti
     let reports = view.state.members.iter().filter_map(|m| m.report.as_ref());
     let database = reports.map(|a| a.db_bytes).max().unwrap_or(0);
     let once = view.spec.progress_deadline + Duration::from_secs(database / SNAPSHOT_BYTES_PER_SECOND_MIN);
-    (idle >= once * (1u32 << view.state.retired.len().min(8))).then_some(idle)
+    let failed = match &view.replacements.current {
+        Some(record) => record.attempts.saturating_sub(1) as usize,
+        None => view.state.retired.len(),
+    };
+    (idle >= once * (1u32 << failed.min(8))).then_some(idle)
 }
 
 /// Waits until a veto ends. The comparison of a small database takes only a moment.
@@ -373,7 +373,7 @@ fn unlisted(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
 }
 
 /// All listed members have volumes and there is no learner: start the next change.
-fn start_next_change(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &VoterSet<'_>) -> Option<Next> {
+fn start_next_change(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
     if voter_set.is_on_hold || voter_set.is_resting(view) {
         return None;
     }
@@ -398,7 +398,6 @@ fn start_next_change(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &
     }
     if voter_set.needs_member() {
         let reason = voter_set.addition_reason(view);
-        placement::note_start(view, journal, voter_set.to_replace.first().map(|(_, cause)| cause));
         return Some(match view.state.fresh_names.first() {
             Some(name) => Next::Take {
                 step: Step::CreateMember {
@@ -415,15 +414,16 @@ fn start_next_change(view: &ClusterView<'_>, journal: &mut Journal, voter_set: &
     None
 }
 
-/// The voter to remove at scale-in: an unhealthy or damaged one, else the newest on the fullest node. That also completes a move.
+/// The voter to remove at scale-in: an unhealthy or damaged one, else the newest with the most neighbours.
 fn scale_in_candidate<'a>(view: &'a ClusterView<'_>) -> Option<&'a ListedMember> {
+    let layout = Layout::of(view);
     let rank = |l: &&ListedMember| {
         let member = view.member_for(l);
         let healthy = member.is_some_and(Member::healthy);
         (
             !healthy,
             view.verification.is_damaged(l.id),
-            member.map_or(0, |m| placement::voters_on(view, &m.node.name)),
+            member.map(|m| layout.neighbours(m, &m.node)),
             member.map(|m| m.volume.created),
             view.name_of(l.id),
         )
@@ -469,7 +469,7 @@ pub(super) fn move_leader(view: &ClusterView<'_>, from: &ListedMember, goal: Rea
         // Prefer a member that stays and is up to date, so that leadership moves only once; then the one with the highest applied
         // index, then the oldest.
         .max_by_key(|(l, m)| {
-            let stays = cause(view, l).is_none() && !placement::must_leave_node(view, m);
+            let stays = cause(view, l).is_none() && !replacement::must_leave_node(view, m);
             let current = m.template.as_deref() == Some(&template);
             let applied = m.report.as_ref().map(|a| a.applied);
             (

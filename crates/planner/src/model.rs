@@ -159,7 +159,7 @@ struct World {
     preferred_leader: Option<MemberId>,
     predecessor: Predecessor,
     /// Nodes that can run members; empty for a runtime without nodes.
-    nodes: Vec<String>,
+    nodes: Vec<Node>,
     /// The server that members are started with.
     program: Program,
     /// Hash of the settings that members are started with.
@@ -366,12 +366,20 @@ impl World {
 
     /// Schedules a member that has no node yet: where the fewest others run. A volume keeps its node.
     fn schedule(&mut self, name: &str, placement: &Placement) {
-        let others = |node: &&String| {
-            let here = self.members.iter().filter(|m| m.node.name == **node && m.name != name);
+        let others = |node: &&Node| {
+            let here = self
+                .members
+                .iter()
+                .filter(|m| m.node.name == node.name && m.name != name);
             here.filter(|m| Some(&m.name) != placement.replaces.as_ref()).count()
         };
         // Among equals the scheduler prefers any: here the last.
-        let Some(node) = self.nodes.iter().rev().min_by_key(others).cloned() else {
+        let members = || self.members.iter().map(|m| (&m.name, &m.node));
+        let allowed = self
+            .nodes
+            .iter()
+            .filter(|node| node.is_usable() && placement.allows(node, members()));
+        let Some(node) = allowed.rev().min_by_key(others).cloned() else {
             return;
         };
         let member = self
@@ -379,7 +387,7 @@ impl World {
             .iter_mut()
             .find(|m| m.name == name && m.node.name.is_empty());
         if let Some(member) = member {
-            member.node.name = node;
+            member.node = node;
         }
     }
 

@@ -409,8 +409,8 @@ pub enum Reason {
     },
 }
 
-/// Why a member is replaced.
-#[derive(Clone, Debug, PartialEq)]
+/// Why a member is replaced. The journal stores the names of the variants.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub enum Cause {
     DataLost,
     Corrupt(String),
@@ -427,19 +427,65 @@ pub enum Cause {
     Requested,
     /// It shares this node with another voter, and there is room elsewhere.
     SharesNode(String),
-    /// Its volume is bound to this cordoned node, and there is room elsewhere.
+    /// It shares this zone with another voter, and a zone with fewer voters has a node.
+    SharesZone(String),
+    /// Its volume is bound to this cordoned node.
     NodeCordoned(String),
     /// Its volume is bound to this node, on which a pod with the current spec cannot run.
     NodeExcluded(String),
+    /// Its volume is bound to this zone, in which a pod with the current spec cannot run.
+    ZoneExcluded(String),
     /// Its volume is smaller than the spec says, and is not expanded in place.
     VolumeTooSmall,
     OtherStorageClass,
 }
 
+/// How much a cluster needs a replacement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// The member is down, or its data cannot be trusted.
+    Repair,
+    /// The member may be healthy, but it cannot keep its node or its volume.
+    Relocation,
+    /// The member could also be evicted.
+    Drain,
+    /// The member could stay.
+    Spread,
+}
+
 impl Cause {
-    /// Whether the replacement is given up if its new member finds no node.
+    fn need(&self) -> Need {
+        match self {
+            Cause::DataLost
+            | Cause::Corrupt(_)
+            | Cause::Outvoted
+            | Cause::NodeGone
+            | Cause::Unreachable(_)
+            | Cause::NoVolume => Need::Repair,
+            Cause::VolumeGone
+            | Cause::NodeNotReady(_)
+            | Cause::Requested
+            | Cause::NodeExcluded(_)
+            | Cause::ZoneExcluded(_)
+            | Cause::VolumeTooSmall
+            | Cause::OtherStorageClass => Need::Relocation,
+            Cause::NodeCordoned(_) => Need::Drain,
+            Cause::SharesNode(_) | Cause::SharesZone(_) => Need::Spread,
+        }
+    }
+
+    pub(super) fn is_repair(&self) -> bool {
+        self.need() == Need::Repair
+    }
+
+    /// Whether the replacement is given up if its new member finds no better node.
     pub(super) fn is_move(&self) -> bool {
-        matches!(self, Cause::SharesNode(_) | Cause::NodeCordoned(_))
+        matches!(self.need(), Need::Drain | Need::Spread)
+    }
+
+    /// Whether the replacement only improves the spread.
+    pub(super) fn is_optional(&self) -> bool {
+        self.need() == Need::Spread
     }
 }
 
@@ -466,6 +512,14 @@ impl fmt::Display for Cause {
                     "its volume is bound to node {node}, which is tainted or not matched by spec.podTemplate"
                 )
             }
+            Cause::ZoneExcluded(zone) => write!(
+                f,
+                "its volume is bound to zone {zone}, where no node matches spec.podTemplate"
+            ),
+            Cause::SharesZone(zone) => write!(
+                f,
+                "it shares zone {zone} with another member, and another zone has fewer"
+            ),
             Cause::SharesNode(node) => write!(
                 f,
                 "it shares node {node} with another member, and another node has room"

@@ -3,14 +3,13 @@
 
 use crate::prelude::*;
 use core::time::Duration;
-use mutant::Bug;
 
 use super::access::{Client, Passwords};
 use super::journal::Journal;
 use super::spec::{AutoCompaction, ClientService, ClusterSpec, DeletionPolicy, Engine, Program, Tls};
 use super::state::{ClusterState, Data};
 use super::view::ClusterView;
-use super::{ClusterId, membership, placement};
+use super::{ClusterId, evictions, membership};
 
 /// A resource to keep in place. A runtime ignores what it does not support, such as Services on the local runtime.
 #[derive(Clone, Debug, PartialEq)]
@@ -135,7 +134,11 @@ pub(super) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
     }
     all.push(Ensure::ClientSecrets(spec.clients.clone()));
     if spec.disruption_budget {
-        all.push(disruption_budget(view, journal));
+        let budget = evictions::budget(view, journal);
+        all.push(Ensure::DisruptionBudget {
+            min_available: u32::try_from(budget.min_available).unwrap_or(u32::MAX),
+            evicts_unready: budget.evicts_unready,
+        });
     } else {
         all.push(Ensure::NoDisruptionBudget);
     }
@@ -147,28 +150,6 @@ pub(super) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
         Ensure::NoNetworkPolicy
     });
     all
-}
-
-fn disruption_budget(view: &ClusterView<'_>, journal: &Journal) -> Ensure {
-    // Those of this observation: the recorded ones may lack a member that was promoted right before a crash.
-    let voters = journal.members.iter().filter(|m| !m.learner).count();
-    let voters = voters.max(view.spec.replicas as usize);
-    // An eviction would complete the deletion of such a volume before its member is replaced.
-    let is_losing_volume = view.state.members.iter().any(|m| m.volume.deleted && m.may_run());
-    let needed = if is_losing_volume || placement::holds_evictions(view) {
-        voters.max(journal.members.len())
-    } else {
-        // As many may leave as etcd tolerates. A single voter may be evicted, or its node could never be drained; with two
-        // voters, a transient state while scaling in to one, neither may.
-        let tolerated = if voters > 1 { (voters - 1) / 2 } else { 1 };
-        voters.saturating_sub(tolerated + usize::from(mutant::planted(Bug::AllowOneDisruptionTooMany)))
-    };
-    // External members are no pods of this budget.
-    let external = view.state.members.iter().filter(|m| m.external_url.is_some()).count();
-    Ensure::DisruptionBudget {
-        min_available: u32::try_from(needed.saturating_sub(external)).unwrap_or(u32::MAX),
-        evicts_unready: !is_losing_volume,
-    }
 }
 
 /// External members know the current CA only, so it is not replaced during a migration.

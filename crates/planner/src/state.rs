@@ -32,8 +32,9 @@ pub struct ClusterState {
     pub operator: Option<super::update::Operator>,
     /// Problems of the runtime to report, such as an exceeded quota or a missing storage class.
     pub problems: Vec<String>,
-    /// Names of the nodes that could run another member. Determined only while two members share a node, or one has to leave its node.
-    pub usable_nodes: Vec<String>,
+    /// The nodes that the spec allows for members, including those that are down or cordoned. `None` if they cannot be
+    /// listed, or if they do not matter, because no members share a zone or a node and none has to leave its own.
+    pub eligible_nodes: Option<Vec<Node>>,
     /// What is left of an earlier cluster with the same name.
     pub predecessor: Predecessor,
     /// The Services in `bootstrap.adopt.services`.
@@ -158,8 +159,7 @@ pub struct Volume {
     pub origin: Origin,
     /// A process was started on it; recorded before the first start.
     pub started: bool,
-    /// The volume can be used on one node only.
-    pub bound_to_node: bool,
+    pub topology: Topology,
     /// What it can hold; 0 if unknown or unlimited.
     pub size_bytes: u64,
     /// The size that was asked for, which it may never reach; 0 if unknown.
@@ -175,6 +175,25 @@ pub struct Volume {
     pub recovering: Option<String>,
     /// Set if its data was restored.
     pub provenance: Option<super::backup::Provenance>,
+}
+
+impl Volume {
+    pub fn is_bound_to_node(&self) -> bool {
+        self.topology == Topology::Node
+    }
+}
+
+/// Where a volume can be used, according to its node affinity.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Topology {
+    /// It has no node affinity, or is not provisioned yet.
+    #[default]
+    Anywhere,
+    /// On a group of nodes, which usually is a zone.
+    Zone,
+    Node,
+    /// It cannot be read at the moment.
+    Unknown,
 }
 
 /// How the volume got its data; recorded on the volume.
@@ -229,8 +248,18 @@ pub enum Process {
 pub struct Node {
     /// Empty on the local runtime.
     pub name: String,
+    pub zone: Option<String>,
     pub state: NodeState,
+    /// When it last became ready. It has no meaning in another state.
+    pub ready_since: Timestamp,
     pub scheduling: Scheduling,
+}
+
+impl Node {
+    /// Whether it takes a new member now, if it has room.
+    pub fn is_usable(&self) -> bool {
+        self.state == NodeState::Ready && self.scheduling == Scheduling::Allowed
+    }
 }
 
 /// Whether a node would take a new pod of its member, apart from resources.
@@ -471,7 +500,7 @@ impl Member {
                 cluster_id: None,
                 origin,
                 started: false,
-                bound_to_node: false,
+                topology: Topology::Anywhere,
                 size_bytes: 0,
                 requested_bytes: 0,
                 classes: Vec::new(),

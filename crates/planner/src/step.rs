@@ -9,7 +9,7 @@ use core::fmt;
 use super::backup::Fingerprint;
 use super::resolver::RestorePlan;
 use super::spec::MinorVersion;
-use super::state::{AlarmKind, Origin};
+use super::state::{AlarmKind, Node, Origin};
 use super::{ClusterId, MemberId};
 
 /// Identifies one member: a step is refused if the volume or the member id has changed.
@@ -144,8 +144,18 @@ pub enum StartMode {
 pub struct Placement {
     /// The member that it replaces: its node counts as free.
     pub replaces: Option<String>,
-    /// It is of no use on a node with as many members as the one that it relieves.
-    pub required: bool,
+    /// It must not share a node with these members. Empty unless the replacement is a move.
+    pub apart_from: Vec<String>,
+    /// It must run in one of these zones. Empty if any will do.
+    pub zones: Vec<String>,
+}
+
+impl Placement {
+    /// Whether a node meets the requirements. `members` are the names and nodes of the other members.
+    pub(crate) fn allows<'a>(&self, node: &Node, mut members: impl Iterator<Item = (&'a String, &'a Node)>) -> bool {
+        (self.zones.is_empty() || node.zone.as_ref().is_some_and(|zone| self.zones.contains(zone)))
+            && !members.any(|(name, other)| other.name == node.name && self.apart_from.contains(name))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -44,6 +44,8 @@ pub struct Operator {
     /// How long a cluster must stay healthy with a change before more clusters get it.
     pub soak: Duration,
     pub turn: Turn,
+    /// It is the turn of this cluster to move a member for a better spread.
+    pub may_move: bool,
     /// An edit needs a trial even without a new image, such as for a new RuntimeClass or sysctl, which a node has to support.
     pub needs_trial: bool,
     /// The spec has other pod settings than the last change that has started.

@@ -7,6 +7,7 @@
 
 use super::backup::{self, Lineage, Run};
 use super::journal::{Journal, KnownMember, LastLeader, LearnerProgress};
+use super::replacement::Replacements;
 use super::spec::ClusterSpec;
 use super::state::{Alarm, ClusterState, Data, ListedMember, Member, MemberReport, NodeState, Origin, Process};
 use super::verification::{self, Verification};
@@ -32,6 +33,7 @@ pub(super) struct ClusterView<'a> {
     /// Includes the comparison that has just finished.
     pub verification: Verification,
     pub update: update::Decision,
+    pub replacements: Replacements,
 }
 
 impl<'a> ClusterView<'a> {
@@ -56,6 +58,7 @@ impl<'a> ClusterView<'a> {
             confirmed,
             verification: Verification::default(),
             update: update::Decision::default(),
+            replacements: state.journal.replacements.clone(),
         };
         view.verification = verification::updated(&view);
         view
@@ -235,6 +238,7 @@ impl<'a> ClusterView<'a> {
         let mut journal = self.state.journal.clone();
         journal.verification = self.verification.clone();
         journal.updates = self.update.updates.clone();
+        journal.replacements = self.replacements.clone();
         let revision = reports(self.state).map(|a| a.revision).max().unwrap_or(0);
         journal.revision_high_water = journal.revision_high_water.max(revision);
         // Without quorum, a member does not know what others acknowledge.
@@ -400,10 +404,10 @@ impl<'a> ClusterView<'a> {
             (Data::Lost, _) if !matches!(member.process, Process::Running { .. } | Process::Unknown { .. }) => {
                 return Some(format!("{name}: its data directory is lost"));
             }
-            (_, NodeState::Deleted) if member.volume.bound_to_node || member.volume.deleted => {
+            (_, NodeState::Deleted) if member.volume.is_bound_to_node() || member.volume.deleted => {
                 return Some(format!("{name}: its node was deleted with the volume bound to it"));
             }
-            (_, NodeState::OutOfService) if member.volume.bound_to_node => {
+            (_, NodeState::OutOfService) if member.volume.is_bound_to_node() => {
                 return Some(format!(
                     "{name}: its node is out of service with the volume bound to it"
                 ));

@@ -1,5 +1,5 @@
 //! Generates the script of a seed: a cluster with little room meets several accidents and edits, in any order and at any pace. Then
-//! the outside causes end, and the cluster must become ready without a person.
+//! the outside causes end, and the cluster must become ready without a person. With ample room, it must also spread.
 //!
 //! Invariants:
 //! 1. No acknowledged write has to be lost: at most one copy of the data is destroyed, and never the only one.
@@ -89,11 +89,13 @@ impl Generator {
         let spec = json!({
             "replicas": self.replicas,
             "tls": if expires { tls(&short) } else { json!({"insecure": true}) },
-            "storage": {"storageClassName": self.pick(&["local", "network"])},
+            "storage": {"storageClassName": self.pick(&["local", "network", "zonal"])},
             "resources": {"requests": {"cpu": "600m"}},
             "repair": {"after": "60s"},
             "progressDeadlineSeconds": 120,
         });
+        let zones = self.pick(&[0, 2, 3, 3]);
+        self.push(format!("zones {zones}"));
         self.push(format!("create db {spec}"));
         let replicas = self.replicas;
         match self.room {
@@ -115,7 +117,7 @@ impl Generator {
         let member = self.pick(&["1", "2", "3", "leader"]);
         let member = if self.replicas == 1 { "1" } else { member };
         let may_destroy = !self.has_lost_data && self.replicas > 1;
-        match self.random.below(17) {
+        match self.random.below(19) {
             0 | 1 if may_destroy => {
                 self.has_lost_data = true;
                 self.push(format!("wipe {member}"));
@@ -172,6 +174,10 @@ impl Generator {
                 self.needs_more_room = true;
                 self.edit(&json!({"replicas": 5}));
             }
+            16 | 17 => {
+                let zone = self.pick(&[1, 2, 3]);
+                self.push(format!("zone-down zone-{zone}"));
+            }
             15 => {
                 let line = self.pick(&["heal", "webhook up", "end-drains"]);
                 self.push(line);
@@ -195,13 +201,22 @@ impl Generator {
             self.push("wait 600");
         }
         if self.needs_more_room {
-            self.push("quota");
-            self.push("node-size");
-            self.push(format!("uncordon {}", nodes(1).join(" ")));
+            self.make_room();
         }
         self.push("settle");
         self.push("until db \"reason\":\"AsWanted\",\"status\":\"True\",\"type\":\"Ready\"");
+        // One move for each of five members is the most that any placement needs.
+        self.push("new-volumes-max 5");
+        self.make_room();
+        self.push("until-spread");
+        self.push("settle");
         self.push("no-loss db");
+    }
+
+    fn make_room(&mut self) {
+        self.push("quota");
+        self.push("node-size");
+        self.push(format!("uncordon {}", nodes(1).join(" ")));
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! `Converges` and `IdleWithoutWrites` are checked by [`crate::run`], and the operator's log by [`crate::logs`].
 
+pub mod placement;
 mod repair;
 
 use crate::api::object::{Key, field, is_deleting, resource_version, text, uid};
@@ -65,6 +66,10 @@ pub enum Invariant {
     SuccessorStarts,
     /// As many voters as the script has demanded keep running.
     VotersKept,
+    /// No more members are added than the script allows.
+    MovesBounded,
+    /// The only working member is not evicted from the node of its volume.
+    LastCopyKept,
     /// Nothing is written while nothing changes, except for routine surveys of stores.
     IdleWithoutWrites,
     /// The operator does not hot-loop: it sends the same write at most 200 times per minute.
@@ -114,6 +119,8 @@ impl std::fmt::Display for Violation {
 pub struct Checks {
     pub violations: Vec<Violation>,
     pub repair: repair::RepairChecks,
+    /// How many more volumes the script allows.
+    pub new_volumes_left: Option<u32>,
     /// Uid and version of each object as each caller last read them from the API server, not from a cache.
     live_reads: BTreeMap<(Caller, Key), (String, String)>,
     /// The object of the current request before it is executed.

@@ -5,9 +5,10 @@
 mod upgrade;
 
 use crate::api::object::{Key, text};
-use crate::checks::{Invariant, Violation};
+use crate::checks::{Invariant, Violation, placement};
 use crate::convergence::{self, CONVERGENCE_TIMEOUT};
 use crate::faults::Fault;
+use crate::kubernetes::{drain, zones};
 use crate::operators::OperatorDeployment;
 use crate::run::run_with;
 use crate::script::{self, script_error};
@@ -90,6 +91,36 @@ pub fn lose_nodes(clusters: usize) -> Result<NodeLoss, Vec<Violation>> {
             requests_per_minute,
             requests_to_repair,
         })
+    })
+}
+
+/// Adds a third zone below running clusters. Returns the most that moved a member at once.
+pub fn add_zone(clusters: usize) -> Result<usize, Vec<Violation>> {
+    run(move |world, _| async move {
+        world.update(|state| {
+            zones::label(state, 3);
+            for node in ["node-3", "node-6"] {
+                drain::set_unschedulable(state, node, true);
+            }
+        });
+        create_clusters(&world, "db", clusters, &json!({"tls": {"insecure": true}}))?;
+        convergence::wait(&world, CONVERGENCE_TIMEOUT).await?;
+        clock::sleep(MINUTE).await;
+        world.update(|state| drain::set_unschedulable(state, "node-3", false));
+        let (end, mut most) = (clock::now() + CONVERGENCE_TIMEOUT, 0);
+        while !placement::is_spread(&world.lock()) {
+            if clock::now() > end {
+                return Err(Violation::new(Invariant::Converges, "the members are not spread"));
+            }
+            clock::sleep(TICK).await;
+            let state = world.lock();
+            let all = state.store.list("etcdclusters", None);
+            let data = all
+                .iter()
+                .filter_map(|(_, cluster)| state.etcd.data_of_owner(text(cluster, "/metadata/uid")));
+            most = most.max(data.filter(|data| data.members.len() > 3).count());
+        }
+        Ok(most)
     })
 }
 

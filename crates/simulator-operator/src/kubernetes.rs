@@ -11,8 +11,9 @@ pub mod drain;
 mod jobs;
 mod kubelet;
 pub mod recorder;
-mod scheduler;
+pub mod scheduler;
 mod surveys;
+pub mod zones;
 
 pub use controllers::delete_dependents;
 pub use kubelet::{container_exited, reboot};
@@ -46,6 +47,8 @@ pub struct Kubernetes {
     controllers_revision: u64,
     /// The store's revision when the scheduler last ran.
     scheduler_revision: u64,
+    /// Admission assigns new pods to this node, whatever they require.
+    pub forced_node: Option<String>,
     /// Clients have stopped writing to the clusters.
     pub clients_stopped: bool,
     /// Jobs start but do not finish, and no kubelet enforces their deadline.

@@ -26,6 +26,9 @@
 //! cordon NODE ...              no new pods               uncordon NODE ...
 //! drain N ...                  evicts from their nodes   until-drained        end-drains   uncordons those nodes
 //! node-size [CPU]              of all nodes; without it, unlimited            reboot N ...   their nodes
+//! zones COUNT                  labels the nodes in turn                       zone-down ZONE   until `heal`
+//! until-spread                 as good as the nodes allow                     force-node [NODE]   for all new pods
+//! new-volumes-max COUNT        from now on, that many may be provisioned
 //! delete-service NAME
 //! stop-kubelet N...            their containers keep running, until `heal`
 //! quota [{hard}]               of the namespace; without it, none             webhook down|up   for pods
@@ -45,19 +48,19 @@
 //! unannotate PLURAL NAME KEY   removes an annotation
 //! preview NAME {spec} STEP ... END     the plan for a changed spec, which must write nothing
 //! ```
-//! Claims of storage class `local` are bound to one node, those of class `none` never.
+//! Claims of storage class `local` are bound to one node, those of class `zonal` to one zone, and those of class `none` never.
 //! N counts members from 1 in the order of their names; `all`, `minority`, `majority`, `leader` and `pending` select members too.
 
 use crate::api::object::{Key, text, uid};
 use crate::api::resources::Kind;
 use crate::api::store::DeleteOptions;
-use crate::checks::{Invariant, Violation};
+use crate::checks::{Invariant, Violation, placement};
 use crate::convergence::{self, CONVERGENCE_TIMEOUT};
 use crate::etcd::data::DatabaseSize;
 use crate::etcd::{Etcd, Process};
 use crate::kubernetes;
 use crate::kubernetes::backup_jobs::Defect;
-use crate::kubernetes::drain;
+use crate::kubernetes::{drain, zones};
 use crate::operators::OperatorDeployment;
 use crate::previews;
 use crate::world::{State, World};
@@ -183,6 +186,7 @@ pub async fn execute(line: &str, world: &World, operators: &OperatorDeployment) 
             .await;
         }
         ["until-drained"] => return wait_for(world, "the nodes are drained", drain::is_done).await,
+        ["until-spread"] => return wait_for(world, "the members are spread", placement::is_spread).await,
         ["never", name, text @ ..] => {
             let (state, text) = (world.lock(), text.join(" "));
             let mut versions = state
@@ -445,6 +449,10 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
             }
         }
         ["drain", members @ ..] => for_each_node(state, members, drain::start),
+        ["zones", count] => zones::label(state, parse(count)?),
+        ["zone-down", zone] => zones::partition(state, zone),
+        ["force-node", node @ ..] => state.kubernetes.forced_node = node.first().map(|node| (*node).to_owned()),
+        ["new-volumes-max", count] => state.checks.new_volumes_left = Some(parse(count)?),
         ["end-drains"] => drain::end_all(state),
         ["reboot", members @ ..] => for_each_node(state, members, kubernetes::reboot),
         ["node-size", cpu @ ..] => {

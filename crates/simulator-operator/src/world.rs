@@ -79,7 +79,7 @@ fn initial_store() -> Store {
 /// Creates ready nodes with these numbers.
 pub fn add_nodes(store: &mut Store, numbers: impl Iterator<Item = usize>) {
     let Some(kind) = Kind::from_plural("nodes") else { return };
-    let ready = json!([{"type": "Ready", "status": "True", "lastTransitionTime": "2027-01-15T08:00:00Z"}]);
+    let ready = json!([{"type": "Ready", "status": "True", "lastTransitionTime": "2027-01-14T08:00:00Z"}]);
     for name in numbers.map(|number| format!("node-{number}")) {
         let node = json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}});
         let _ = store.create(kind, "", node, "simulator");

@@ -28,3 +28,8 @@ fn bad_default_image_harms_at_most_one_cluster() {
     println!("{result}");
     assert_eq!(result.harmed, [0, 1, 1]);
 }
+
+#[test]
+fn few_clusters_move_a_member_at_once() {
+    assert_eq!(fleet::add_zone(7).unwrap(), quorate::planner::fleet::MOVING_MAX);
+}

@@ -5,7 +5,7 @@ use crate::api::status::ConditionType;
 use crate::api::status::{Condition, ConditionStatus, EtcdClusterStatus};
 
 /// Conditions that describe a problem of a cluster that works, if they have the opposite of their normal status.
-const PROBLEMS: [ConditionType; 15] = [
+const PROBLEMS: [ConditionType; 16] = [
     ConditionType::OldQuorumKept,
     ConditionType::UpdateHalted,
     ConditionType::DataVerified,
@@ -15,6 +15,7 @@ const PROBLEMS: [ConditionType; 15] = [
     ConditionType::CertificatesValid,
     ConditionType::BackupReady,
     ConditionType::PlatformReady,
+    ConditionType::DrainWaiting,
     ConditionType::Spread,
     ConditionType::VolumesLeft,
     ConditionType::BackupsLeft,

@@ -9,7 +9,7 @@
 use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
 use crate::planner::state::Salvage;
-use crate::planner::state::{Data, LogEnd, Origin, Volume};
+use crate::planner::state::{Data, LogEnd, Origin, Topology, Volume};
 use crate::planner::step::CreateMode;
 use crate::planner::{ClusterId, MemberId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -123,7 +123,7 @@ impl VolumeState {
             recovered: self.recovered.clone(),
             recovering: self.recovering.clone(),
             provenance: self.provenance.clone(),
-            bound_to_node: false,
+            topology: Topology::Anywhere,
             size_bytes: 0,
             requested_bytes: 0,
             classes: Vec::new(),

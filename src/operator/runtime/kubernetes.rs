@@ -24,7 +24,7 @@
 //! digest    detects changed values (pure)          fleet          the turns of all clusters for updates
 //! trial_pod tries an image and pod settings first   labels   restores the labels of members' pods
 //! successor evidence that a member can start again   quota          what ResourceQuotas admit (pure)
-//! references what a kubelet would wait for         cordoned_nodes  keeps a moving member off them
+//! references what a kubelet would wait for         placement      scheduling constraints of members (pure)
 //! scheduling  which nodes can run a member (pure)   excluded_node  starts a member outside its node selection
 //! started_pod  the pod settings that members keep while an edit waits (pure)
 //! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
@@ -49,7 +49,6 @@ mod clients;
 mod cluster_jobs;
 pub mod containers;
 mod copies;
-mod cordoned_nodes;
 pub mod data_command;
 mod data_jobs;
 mod digest;
@@ -69,6 +68,7 @@ mod observe;
 mod observer;
 mod ordinal_names;
 mod passwords;
+mod placement;
 mod pod_security;
 mod pods;
 mod predecessor;
@@ -100,7 +100,7 @@ use crate::operator::reconciler::passwords::ClientPasswords;
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::operator::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
 use crate::planner::backup::Request;
-use crate::planner::fleet::Turn;
+use crate::planner::fleet::{MoveStatus, Turn};
 use crate::planner::step::{CreateMode, StartMode};
 use crate::planner::survey::SurveyJob;
 use crate::planner::update::{Operator, Trial};
@@ -190,6 +190,8 @@ pub struct KubernetesRuntime {
     client: Client,
     shared: Shared,
     turn: Turn,
+    /// See [`Operator::may_move`].
+    may_move: bool,
     /// The image whose trial pod the API server has rejected.
     trial_rejection: Option<(String, Trial)>,
     other_release: releases::OtherRelease,
@@ -220,6 +222,7 @@ impl KubernetesRuntime {
             client,
             shared,
             turn: Turn::default(),
+            may_move: false,
             trial_rejection: None,
             other_release: releases::OtherRelease::default(),
             has_finalizer: false,
@@ -402,6 +405,7 @@ impl Runtime for KubernetesRuntime {
             is_image_default: render.spec().image.is_none(),
             soak: self.shared.update_soak,
             turn: self.turn.clone(),
+            may_move: self.may_move,
             needs_trial: started.is_some_and(|pod| pod.needs_trial_for(render.spec())),
             has_new_pod_settings: started.is_some_and(|pod| *pod != StartedPod::of(render.spec())),
             trial: self.trial_result(),
@@ -415,7 +419,10 @@ impl Runtime for KubernetesRuntime {
             .fleet
             .report(&self.observer.render.object, plan.rollout_status.clone());
         let planned_with = std::mem::replace(&mut self.turn, turn.clone().unwrap_or_default());
-        if turn.is_some_and(|turn| turn != planned_with) {
+        let moves = plan.rollout_status.moves;
+        let is_granted = moves == MoveStatus::Waiting && self.shared.fleet.grant_move(&self.observer.render.object);
+        self.may_move = is_granted || moves == MoveStatus::Moving;
+        if is_granted || turn.is_some_and(|turn| turn != planned_with) {
             return Ok(false);
         }
         let acts = matches!(plan.next, Next::Take { .. })

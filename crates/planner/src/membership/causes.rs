@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use crate::journal::Journal;
 use crate::reason::Cause;
-use crate::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling};
+use crate::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling, Topology};
 use crate::view::ClusterView;
 use crate::{resources, rollout};
 
@@ -26,7 +26,7 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cau
     if member.volume.deleted {
         return Some(Cause::VolumeGone);
     }
-    if member.volume.bound_to_node && matches!(member.node.state, NodeState::Deleted | NodeState::OutOfService) {
+    if member.volume.is_bound_to_node() && matches!(member.node.state, NodeState::Deleted | NodeState::OutOfService) {
         return Some(Cause::NodeGone);
     }
     let patience_over = member.health_for(view.now) >= view.spec.repair.corrupt;
@@ -51,8 +51,8 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cau
     {
         return Some(Cause::Corrupt("alarm CORRUPT".into()));
     }
-    if is_stranded(view, member) {
-        return Some(Cause::NodeExcluded(member.node.name.clone()));
+    if let Some(cause) = excluded_volume(view, member).filter(|_| needs_new_pod(view, member)) {
+        return Some(cause);
     }
     if let NodeState::NotReady(since) = member.node.state
         && member.healthy()
@@ -93,7 +93,7 @@ pub(super) fn unreachable_for(view: &ClusterView<'_>, member: &Member) -> Option
 /// spec, which the rollout applies to this member first.
 fn fails_with_new_settings(view: &ClusterView<'_>, member: &Member) -> bool {
     let awaits_its_node = matches!(member.process, Process::Pending { .. })
-        && member.volume.bound_to_node
+        && member.volume.is_bound_to_node()
         && (member.node.scheduling == Scheduling::Cordoned || member.node.state != NodeState::Ready);
     let has_other_cause = awaits_its_node || view.state.journal.failed_with_good_settings.contains(&member.name);
     cannot_start(member)
@@ -144,11 +144,21 @@ fn may_replace_corrupt(view: &ClusterView<'_>) -> bool {
     view.spec.maintenance.corrupt_replace && corrupt <= view.voters().count().saturating_sub(1) / 2
 }
 
-/// The member needs a new pod, which could not run on the only node that has its volume.
-fn is_stranded(view: &ClusterView<'_>, member: &Member) -> bool {
-    if !member.volume.bound_to_node || member.node.scheduling != Scheduling::Excluded {
-        return false;
+/// Why no pod with the current spec could use the member's volume.
+fn excluded_volume(view: &ClusterView<'_>, member: &Member) -> Option<Cause> {
+    let node = Some(&member.node).filter(|node| node.scheduling == Scheduling::Excluded)?;
+    match member.volume.topology {
+        Topology::Node => Some(Cause::NodeExcluded(node.name.clone())),
+        Topology::Zone => {
+            let mut eligible = view.state.eligible_nodes.as_ref()?.iter();
+            let can_follow = eligible.any(|other| other.zone == node.zone && other.is_usable());
+            node.zone.clone().filter(|_| !can_follow).map(Cause::ZoneExcluded)
+        }
+        Topology::Anywhere | Topology::Unknown => None,
     }
+}
+
+fn needs_new_pod(view: &ClusterView<'_>, member: &Member) -> bool {
     let is_due_to_restart = view.update.allows(&resources::template(view.spec))
         && rollout::outdated_members(view).any(|outdated| outdated.name == member.name);
     is_due_to_restart || matches!(member.process, Process::Absent | Process::Pending { .. })

@@ -38,7 +38,7 @@ impl World {
             defrag_tick: None,
             operator: self.operator.clone(),
             problems: Vec::new(),
-            usable_nodes: self.nodes.clone(),
+            eligible_nodes: Some(self.nodes.clone()),
             predecessor: self.predecessor.clone(),
             services: self.services.clone(),
         }

@@ -14,7 +14,8 @@
 //!   `flags` prints the compaction flags that members are started with
 //! - `handover GOAL` gives the operator's own cluster away, and `handover off` removes the annotation; `join NAME [VERSION]` adds an
 //!   external learner
-//! - `nodes NAME..`: those that can run members; `placement` prints which do
+//! - `nodes NAME[@ZONE]..`: those that can run members; `placement` prints which do; `cordon MEMBER..` cordons their
+//!   nodes, and binds their volumes there
 //! - `predecessor volumes|running NAME..`, `predecessor restored on|off`: what is left of an earlier cluster
 //! - Faults of the named members: `kill`, `crash` (repeatedly), `lose-disk`, `partition`, `delete-node` (with its
 //!   volume), `delete-volume` (while the process runs). `heal` ends the partition of the named members, or of all
@@ -54,7 +55,7 @@ use std::time::Duration;
 use super::{Database, Faults, World};
 use crate::reason::Reason;
 use crate::spec::{AutoCompaction, DeletionPolicy, Engine, Goal, Migration, MinorVersion, RecoveryPreference};
-use crate::state::{Alarm, AlarmKind, Data, NodeState};
+use crate::state::{Alarm, AlarmKind, Data, Node, NodeState, Scheduling, Topology};
 use crate::{Next, backup, plan};
 
 const MIB: u64 = 1 << 20;
@@ -144,7 +145,23 @@ impl Script {
                     self.world.members.iter_mut().for_each(|m| m.pending = None);
                 }
             }
-            "nodes" => self.world.nodes = rest.iter().map(|name| (*name).to_owned()).collect(),
+            "nodes" => {
+                let node = |word: &&str| {
+                    let (name, zone) = word.split_once('@').unzip();
+                    Node {
+                        name: name.unwrap_or(word).to_owned(),
+                        zone: zone.map(str::to_owned),
+                        ..Node::default()
+                    }
+                };
+                self.world.nodes = rest.iter().map(node).collect();
+            }
+            "cordon" => self.each(rest, |w, i| {
+                let member = &mut w.members[i];
+                member.volume.topology = Topology::Node;
+                member.node.scheduling = Scheduling::Cordoned;
+                w.nodes.retain(|node| node.name != member.node.name);
+            })?,
             "placement" => {
                 for member in &self.world.members {
                     let _ = writeln!(out, "{} on {}", member.name, member.node.name);
@@ -200,7 +217,7 @@ impl Script {
                 w.members[i].running = None;
                 w.members[i].disk = None;
                 w.members[i].partitioned = true;
-                w.members[i].volume.bound_to_node = true;
+                w.members[i].volume.topology = Topology::Node;
                 w.members[i].node.state = NodeState::Deleted;
             })?,
             "delete-volume" => self.each(rest, |w, i| w.members[i].volume.deleted = true)?,

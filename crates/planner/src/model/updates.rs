@@ -24,6 +24,7 @@ impl World {
             is_image_default: true,
             soak: Duration::from_secs(100),
             turn: Turn::Wait,
+            may_move: true,
             needs_trial: false,
             has_new_pod_settings: false,
             trial: None,

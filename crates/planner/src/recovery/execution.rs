@@ -232,7 +232,8 @@ fn resume_replacement(
 }
 
 fn is_gone(member: &Member) -> bool {
-    let is_deleted = member.volume.deleted || (member.volume.bound_to_node && member.node.state == NodeState::Deleted);
+    let is_deleted =
+        member.volume.deleted || (member.volume.is_bound_to_node() && member.node.state == NodeState::Deleted);
     is_deleted || matches!(member.data, Data::Lost | Data::Corrupt { .. } | Data::Foreign { .. })
 }
 

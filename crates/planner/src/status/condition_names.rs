@@ -30,6 +30,7 @@ pub enum ConditionType {
     BackupWarning,
     RestoreRecorded,
     Spread,
+    DrainWaiting,
     ClientsWithinLimits,
     UpdateHalted,
     MembersCrashed,
@@ -61,6 +62,7 @@ impl ConditionType {
             | Self::DiskFull
             | Self::VolumeGone
             | Self::BackupWarning
+            | Self::DrainWaiting
             | Self::UpdateHalted
             | Self::MembersCrashed
             | Self::VolumesLeft
@@ -205,6 +207,10 @@ pub enum ConditionReason {
     Recording,
     NodesIndependent,
     NodeHoldsQuorum,
+    ZoneHoldsQuorum,
+    Uneven,
+    LastCopy,
+    MemberNeeded,
     EarlierCluster,
     Restarted,
     BelowLimits,

@@ -9,7 +9,7 @@ use crate::status::values::{ConditionReason, ConditionType};
 const LENGTH_MAX: usize = 120;
 
 /// The conditions that show a problem if they have this status, the most urgent one first.
-const PROBLEMS: [(ConditionType, ConditionStatus); 16] = [
+const PROBLEMS: [(ConditionType, ConditionStatus); 17] = [
     (ConditionType::Stalled, True),
     (ConditionType::VolumeGone, True),
     (ConditionType::Degraded, True),
@@ -18,6 +18,7 @@ const PROBLEMS: [(ConditionType, ConditionStatus); 16] = [
     (ConditionType::AlarmsClear, False),
     (ConditionType::DataVerified, False),
     (ConditionType::CertificatesValid, False),
+    (ConditionType::DrainWaiting, True),
     (ConditionType::PlatformReady, False),
     (ConditionType::StorageReady, False),
     (ConditionType::BackupReady, False),

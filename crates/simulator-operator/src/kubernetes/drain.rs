@@ -44,6 +44,7 @@ pub(super) fn evict(state: &mut State) {
         }
         for (key, pod) in state.store.list("pods", None) {
             if text(&pod, "/spec/nodeName") == node && may_evict(state, &key, &pod) {
+                crate::checks::placement::check_eviction(state, &key, &pod);
                 let _ = state.store.delete(&key, &DeleteOptions::default());
             }
         }

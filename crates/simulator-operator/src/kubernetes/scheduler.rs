@@ -7,6 +7,10 @@ use crate::api::resources::Kind;
 use crate::world::State;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub const ZONE: &str = "topology.kubernetes.io/zone";
+const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The number of pods on each node that is ready and schedulable.
 type Load = BTreeMap<String, usize>;
@@ -14,9 +18,7 @@ type Load = BTreeMap<String, usize>;
 /// Assigns one pod of each namespace to a node.
 pub fn schedule(state: &mut State) {
     let nodes = state.store.list("nodes", None).into_iter();
-    let ready = nodes.filter(|(_, node)| {
-        text(node, "/status/conditions/0/status") == "True" && node["spec"]["unschedulable"] != json!(true)
-    });
+    let ready = nodes.filter(|(_, node)| is_schedulable(node));
     let mut load: Load = ready.map(|(key, _)| (key.name, 0)).collect();
     let pods = state.store.list("pods", None);
     for (_, pod) in &pods {
@@ -51,24 +53,40 @@ pub fn schedule(state: &mut State) {
     }
 }
 
-/// Whether a label selector with `matchLabels` and `NotIn` selects an object.
+pub fn is_schedulable(node: &Value) -> bool {
+    text(node, "/status/conditions/0/status") == "True" && node["spec"]["unschedulable"] != json!(true)
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn has_labels(labels: &Value, object: &Value) -> bool {
+    labels
+        .as_object()
+        .into_iter()
+        .flatten()
+        .all(|(name, value)| object["metadata"]["labels"][name] == *value)
+}
+
+/// Whether a label selector or a node selector term selects an object. It may use `In` and `NotIn`.
 pub(super) fn selects(selector: &Value, object: &Value) -> bool {
-    let labels = &object["metadata"]["labels"];
-    let equal = selector["matchLabels"].as_object();
-    let mut except = selector["matchExpressions"].as_array().into_iter().flatten();
-    equal.is_some_and(|equal| equal.iter().all(|(name, value)| labels[name] == *value))
-        && except.all(|one| {
-            let values = one["values"].as_array();
-            values.is_none_or(|values| !values.contains(&labels[text(one, "/key")]))
+    selector.is_object()
+        && has_labels(&selector["matchLabels"], object)
+        && items(&selector["matchExpressions"]).all(|one| {
+            let label = &object["metadata"]["labels"][text(one, "/key")];
+            items(&one["values"]).any(|value| value == label) == (one["operator"] == "In")
         })
 }
 
-/// Whether the node selector and the required node affinity, both on host names, allow a node.
-fn allows_node(pod: &Value, node: &str) -> bool {
+fn meets_affinity(required: &Value, node: &Value) -> bool {
+    required.is_null() || items(&required["nodeSelectorTerms"]).any(|term| selects(term, node))
+}
+
+/// Whether the node selector and the required node affinity allow a node.
+pub fn allows_node(pod: &Value, node: &Value) -> bool {
     let affinity = &pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
-    let pool = affinity["nodeSelectorTerms"][0]["matchExpressions"][0]["values"].as_array();
-    let selected = pod["spec"]["nodeSelector"]["kubernetes.io/hostname"].as_str();
-    pool.is_none_or(|pool| pool.contains(&json!(node))) && selected.is_none_or(|selected| selected == node)
+    has_labels(&pod["spec"]["nodeSelector"], node) && meets_affinity(affinity, node)
 }
 
 /// Whether a node has the CPU for a pod beside its other ones. A node without a size has no limit.
@@ -84,41 +102,55 @@ pub(super) fn has_room(state: &State, node: &str, pod: &Value) -> bool {
     others.map(|(_, other)| cpu_requests(other)).sum::<u64>() + cpu_requests(pod) <= millicores(size)
 }
 
-/// Of the ready nodes that have room and can mount the claim, the one with the fewest pods that the new one avoids, and then with the fewest pods. A
-/// spread that is required excludes the others.
+/// Of the ready nodes that have room and can mount the claim, the one with the fewest pods that the new one avoids, on
+/// the node and then in its zone, and then with the fewest pods.
 fn find_node(state: &State, pod: &Value, claim: Option<&Key>, load: &Load) -> Result<String, &'static str> {
-    let required = match claim {
-        Some(claim) => required_node(state, claim)?,
-        None => None,
-    };
+    let volume = claim
+        .map(|claim| volume_of(state, claim))
+        .transpose()?
+        .unwrap_or_default();
+    let node_of = |name: &str| state.store.get(&Key::new("nodes", "", name)).unwrap_or_default();
     let pods = state.store.list("pods", Some(text(pod, "/metadata/namespace")));
-    let preferred = "/spec/affinity/podAntiAffinity/preferredDuringSchedulingIgnoredDuringExecution/0/podAffinityTerm";
-    let avoided = field(pod, preferred).map(|term| &term["labelSelector"]);
-    let avoids = |node: &str| {
-        let here = pods.iter().filter(|(_, other)| text(other, "/spec/nodeName") == node);
-        here.filter(|(_, other)| avoided.is_some_and(|selector| selects(selector, other)))
+    let placed: Vec<_> = pods
+        .iter()
+        .map(|(_, other)| (other, node_of(text(other, "/spec/nodeName"))))
+        .collect();
+    // The pods that an affinity term or a spread constraint selects in the domain of a node.
+    let count = |term: &Value, node: &Value| {
+        let key = text(term, "/topologyKey");
+        let domain = &node["metadata"]["labels"][key];
+        let inside = placed
+            .iter()
+            .filter(|(_, other)| !domain.is_null() && other["metadata"]["labels"][key] == *domain);
+        inside
+            .filter(|(other, _)| selects(&term["labelSelector"], other))
             .count()
     };
-    let constraints = pod["spec"]["topologySpreadConstraints"].as_array();
-    let strict = constraints.is_some_and(|all| all.iter().any(|one| one["whenUnsatisfiable"] == "DoNotSchedule"));
-    let fewest = load
-        .keys()
-        .filter(|node| allows_node(pod, node))
-        .map(|node| avoids(node))
-        .min()
-        .unwrap_or(0);
-    load.keys()
-        .filter(|node| required.as_ref().is_none_or(|required| required == *node))
-        .filter(|node| allows_node(pod, node))
-        .filter(|node| has_room(state, node, pod))
-        .filter(|node| !strict || avoids(node) == fewest)
-        .min_by_key(|node| (avoids(node), load[*node]))
-        .cloned()
-        .ok_or("0 nodes are available")
+    let anti_affinity = &pod["spec"]["affinity"]["podAntiAffinity"];
+    let avoided = &anti_affinity["preferredDuringSchedulingIgnoredDuringExecution"][0]["podAffinityTerm"];
+    let constraints = || items(&pod["spec"]["topologySpreadConstraints"]);
+    let nodes = load.keys().map(|name| (name, node_of(name)));
+    let possible = nodes.filter(|(name, node)| {
+        meets_affinity(&volume["spec"]["nodeAffinity"]["required"], node) && has_room(state, name, pod)
+    });
+    // The operator's only required spread, with `minDomains`, admits the nodes without a selected pod.
+    let is_allowed = |node: &Value| {
+        allows_node(pod, node) && constraints().all(|one| one["minDomains"].is_null() || count(one, node) == 0)
+    };
+    let chosen = match &state.kubernetes.forced_node {
+        Some(forced) => possible.min_by_key(|(name, _)| *name != forced),
+        None => possible
+            .filter(|(_, node)| is_allowed(node))
+            .min_by_key(|(name, node)| {
+                let in_zone: usize = constraints().map(|one| count(one, node)).sum();
+                (count(avoided, node), in_zone, load[*name])
+            }),
+    };
+    chosen.map(|(name, _)| name.clone()).ok_or("0 nodes are available")
 }
 
-/// The node that the claim's volume is bound to, if it is a local one.
-fn required_node(state: &State, claim: &Key) -> Result<Option<String>, &'static str> {
+/// The volume of a claim; null if it is not bound yet.
+fn volume_of(state: &State, claim: &Key) -> Result<Arc<Value>, &'static str> {
     let claim = state.store.get(claim).ok_or("persistentvolumeclaim not found")?;
     if is_deleting(&claim) {
         return Err("persistentvolumeclaim is being deleted");
@@ -127,17 +159,14 @@ fn required_node(state: &State, claim: &Key) -> Result<Option<String>, &'static 
     if volume.is_empty() {
         return match text(&claim, "/spec/storageClassName") {
             "none" => Err("pod has unbound immediate PersistentVolumeClaims"),
-            _ => Ok(None),
+            _ => Ok(Arc::default()),
         };
     }
     let volume = state.store.get(&Key::new("persistentvolumes", "", volume));
-    Ok(volume.and_then(|volume| {
-        let path = "/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0";
-        field(&volume, path).and_then(Value::as_str).map(str::to_owned)
-    }))
+    Ok(volume.unwrap_or_default())
 }
 
-/// Creates a volume for an unbound claim; of class `local`, only for this node.
+/// Creates a volume for an unbound claim; of class `local`, only for this node, and of class `zonal`, for its zone.
 fn bind(state: &mut State, key: &Key, node: &str) {
     let Some(claim) = state.store.get(key) else { return };
     if !text(&claim, "/spec/volumeName").is_empty() {
@@ -149,10 +178,17 @@ fn bind(state: &mut State, key: &Key, node: &str) {
         "metadata": {"name": name},
         "spec": {"capacity": claim["spec"]["resources"]["requests"], "claimRef": {"uid": uid(&claim)}},
     });
-    if text(&claim, "/spec/storageClassName") == "local" {
+    let label = match text(&claim, "/spec/storageClassName") {
+        "local" => HOSTNAME,
+        "zonal" => ZONE,
+        _ => "",
+    };
+    let node = state.store.get(&Key::new("nodes", "", node)).unwrap_or_default();
+    if let Some(value) = node["metadata"]["labels"].get(label) {
         volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [
-            {"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}]}});
+            {"key": label, "operator": "In", "values": [value]}]}]}});
     }
+    crate::checks::placement::check_new_volume(state);
     if let Some(kind) = Kind::from_plural("persistentvolumes") {
         let _ = state.store.create(kind, "", volume, "kubernetes");
     }

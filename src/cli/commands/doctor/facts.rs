@@ -50,8 +50,8 @@ pub(crate) struct Managed {
     pub network_policy: bool,
     /// Type of the client Service.
     pub service: String,
-    /// The node whose loss would break the quorum, as the operator reports it.
-    pub critical_node: Option<String>,
+    /// The condition `Spread`, unless it is true.
+    pub spread_problem: Option<crate::api::status::Condition>,
 }
 
 #[derive(Debug, Clone, Default)]

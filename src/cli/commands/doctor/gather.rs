@@ -113,12 +113,12 @@ fn managed(known: &KnownCluster) -> Managed {
                 .ok()
                 .and_then(|kind| kind.as_str().map(str::to_owned))
                 .unwrap_or_default(),
-            critical_node: known
+            spread_problem: known
                 .status
                 .conditions
                 .iter()
-                .find(|condition| condition.kind == ConditionType::Spread && condition.is_false())
-                .map(|condition| condition.message.clone()),
+                .find(|condition| condition.kind == ConditionType::Spread && !condition.is_true())
+                .cloned(),
         },
     }
 }

@@ -6,7 +6,7 @@
 
 use super::cache::{Cache, Key};
 use crate::api::EtcdCluster;
-use crate::planner::fleet::{RolloutStatus, Turn, turn};
+use crate::planner::fleet::{MOVING_MAX, MoveStatus, RolloutStatus, Turn, turn};
 use crate::system::clock::{self, Instant};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -68,6 +68,23 @@ impl Fleet {
         rollout_status.reserve(turn.as_ref().unwrap_or(&Turn::Wait));
         reports.insert(uid(cluster).to_owned(), Report::new(cluster, Some(rollout_status)));
         turn
+    }
+
+    /// Gives the cluster a turn if its last report waits for one to move a member, and few others are moving.
+    pub fn grant_move(&self, cluster: &EtcdCluster) -> bool {
+        let mut reports = self.reports.lock();
+        let known = reports.values().filter_map(|report| report.rollout_status.as_ref());
+        let moving = known.filter(|other| other.moves == MoveStatus::Moving).count();
+        match reports
+            .get_mut(uid(cluster))
+            .and_then(|report| report.rollout_status.as_mut())
+        {
+            Some(own) if moving < MOVING_MAX && own.moves == MoveStatus::Waiting => {
+                own.moves = MoveStatus::Moving;
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Call it after a reconciliation that has failed. A failed update is not forgotten because of that.

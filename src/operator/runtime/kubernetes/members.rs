@@ -8,7 +8,7 @@
 use super::names::{CLUSTER_UID, INITIAL_CLUSTER, Names, RESIZED, SHAPE, TEMPLATE};
 use super::record::VolumeRecord;
 use super::{Failure, KubernetesRuntime, apply, pods, resources};
-use super::{containers, excluded_node, pod_security, quota, successor};
+use super::{containers, excluded_node, placement, pod_security, quota, scheduling, successor};
 use crate::operator::reconciler::runtime::{Error, MemberRuntime, Observer};
 use crate::operator::reconciler::volume::VolumeState;
 use crate::planner::resources::template;
@@ -92,8 +92,12 @@ impl KubernetesRuntime {
         if *start == StartMode::Resume && self.is_on_excluded_node(member).await {
             excluded_node::remove_node_selection(&mut pod);
         }
-        if matches!(start, StartMode::Join { placement, .. } if placement.required) {
-            self.avoid_cordoned_nodes(&mut pod).await?;
+        if matches!(start, StartMode::Join { placement, .. } if !placement.apart_from.is_empty())
+            && let Some(spec) = &mut pod.spec
+            && spec.tolerations.iter().flatten().any(scheduling::tolerates_drains)
+            && let Some(nodes) = self.observer.all_nodes(Duration::ZERO).await
+        {
+            placement::avoid_drained_nodes(spec, nodes.iter().map(AsRef::as_ref));
         }
         match pod_security::create(&self.client, &apply::post(), &pod).await {
             Ok(_) => Ok(()),

@@ -6,11 +6,14 @@ use super::cache::Key;
 use super::pods::{creation_time, timestamp};
 use super::watched::trim_node;
 use super::{KubernetesObserver, scheduling};
+use crate::api::parts::PodSpec;
 use crate::operator::reconciler::runtime::Observer;
 use crate::planner::Timestamp;
-use crate::planner::state::{self, Member, NodeState, Scheduling};
+use crate::planner::state::{self, Member, NodeState, Scheduling, Topology};
 use crate::system::clock::{self, Instant};
-use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{
+    Node, NodeCondition, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim,
+};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use kube::api::ListParams;
@@ -21,10 +24,10 @@ use std::time::Duration;
 
 /// The state of a node, and a StorageClass that does not exist, are read again after this long.
 const NODE_INTERVAL: Duration = Duration::from_secs(3);
-/// Which nodes could run another member is determined again after this long, and when a member changes its node.
-const USABLE_INTERVAL: Duration = Duration::from_secs(60);
-/// Label with the host name of a node.
-const HOSTNAME: &str = "kubernetes.io/hostname";
+/// Without a watch, the nodes are listed again after this long, unless a member has to leave its node.
+const LIST_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
+pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
 /// An administrator's statement that all pods of a node are stopped.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
@@ -33,22 +36,22 @@ pub struct NodeCache {
     nodes: BTreeMap<String, (state::Node, Instant)>,
     /// States that the current observation took from the watch cache.
     pub(super) unconfirmed: BTreeMap<String, state::Node>,
-    /// The only host of a volume, by the volume's name.
-    hosts: BTreeMap<String, Option<String>>,
-    usable: Option<UsableNodes>,
+    /// By the name of the PersistentVolume.
+    bindings: BTreeMap<String, Binding>,
+    /// The last list of all nodes and its time, if they are not watched.
+    listed: Option<(Option<Vec<Arc<Node>>>, Instant)>,
     /// Whether a StorageClass exists, and when it was read.
     classes: BTreeMap<String, (bool, Instant)>,
     /// Why something cannot be read.
     pub error: Option<ReadError>,
 }
 
-/// Nodes that could run another member.
-#[derive(Debug)]
-struct UsableNodes {
-    names: Vec<String>,
-    listed: Instant,
-    /// The nodes of the members at that time. A member that has left one may have done so because it failed.
-    occupied: Vec<state::Node>,
+/// Where a volume can be used.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Binding {
+    pub topology: Topology,
+    /// Its only node, if it has one.
+    pub host: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -83,51 +86,65 @@ impl KubernetesObserver {
         })
     }
 
-    /// The host of a bound volume that can be used on one host only.
-    pub(super) async fn only_host(&mut self, claim: &PersistentVolumeClaim) -> Option<String> {
-        let name = claim
-            .spec
-            .as_ref()?
-            .volume_name
-            .clone()
-            .filter(|name| !name.is_empty())?;
-        if let Some(known) = self.nodes.hosts.get(&name) {
+    pub(super) async fn binding(&mut self, claim: &PersistentVolumeClaim) -> Binding {
+        let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.clone());
+        let Some(name) = name.filter(|name| !name.is_empty()) else {
+            return Binding::default();
+        };
+        if let Some(known) = self.nodes.bindings.get(&name) {
             return known.clone();
         }
-        match self.host_of_volume(&name).await {
-            Ok(Some(host)) => {
+        match self.read_binding(&name).await {
+            Ok(Some(binding)) => {
                 self.nodes.error = None;
-                self.nodes.hosts.insert(name, host.clone());
-                host
+                self.nodes.bindings.insert(name, binding.clone());
+                binding
             }
-            Ok(None) => None,
+            Ok(None) => Binding::default(),
             Err(error) => {
+                // An operator without the permission could never release a drain that it holds.
+                let is_forbidden = matches!(&error, kube::Error::Api(status) if status.code == 403);
                 self.nodes.error = Some(ReadError::Volume {
                     name,
                     source: error.into(),
                 });
-                None
+                Binding {
+                    topology: if is_forbidden {
+                        Topology::Anywhere
+                    } else {
+                        Topology::Unknown
+                    },
+                    host: None,
+                }
             }
         }
     }
 
-    /// The only host of a volume, if it has one. `None`: there is no such volume.
-    async fn host_of_volume(&self, name: &str) -> Result<Option<Option<String>>, kube::Error> {
+    /// `None` if there is no such volume.
+    async fn read_binding(&self, name: &str) -> Result<Option<Binding>, kube::Error> {
         let volumes = self.reader.all::<PersistentVolume>();
         let Some(volume) = volumes.get_opt(name).await? else {
             return Ok(None);
         };
+        let nodes = self.reader.all::<Node>();
         for (key, value) in required_labels(&volume) {
-            if ["metadata.name", HOSTNAME].contains(&key.as_str()) {
-                return Ok(Some(Some(value)));
-            }
-            let nodes = self.reader.all::<Node>();
-            let labelled = nodes.list_metadata(&ListParams::default().labels(&key)).await?;
-            if names_nodes(&key, &labelled.items) {
-                return Ok(Some(Some(value)));
+            if ["metadata.name", HOSTNAME].contains(&key.as_str())
+                || names_nodes(
+                    &key,
+                    &nodes.list_metadata(&ListParams::default().labels(&key)).await?.items,
+                )
+            {
+                return Ok(Some(Binding {
+                    topology: Topology::Node,
+                    host: Some(value),
+                }));
             }
         }
-        Ok(Some(None))
+        let affinity = volume.spec.and_then(|spec| spec.node_affinity?.required);
+        Ok(Some(Binding {
+            topology: affinity.map_or(Topology::Anywhere, |_| Topology::Zone),
+            host: None,
+        }))
     }
 
     /// Whether no kubelet on this node would confirm the end of a pod.
@@ -136,53 +153,61 @@ impl KubernetesObserver {
         !node.is_empty() && self.observe_node(node, at).await.state != NodeState::Ready
     }
 
-    /// The nodes that could run another member, if two members share one or one has to leave its own. Whether there are enough resources is up to the scheduler.
-    pub(super) async fn usable_nodes(&mut self, members: &[Member]) -> Vec<String> {
-        let occupied: Vec<state::Node> = members.iter().map(|member| member.node.clone()).collect();
-        let is_shared = |node: &state::Node| {
-            !node.name.is_empty() && occupied.iter().filter(|other| other.name == node.name).count() > 1
+    /// See [`state::ClusterState::eligible_nodes`]. Whether they have enough resources is up to the scheduler.
+    pub(super) async fn eligible_nodes(&mut self, members: &[Member]) -> Option<Vec<state::Node>> {
+        let placed = || {
+            members
+                .iter()
+                .map(|member| &member.node)
+                .filter(|node| !node.name.is_empty())
         };
-        let template = self.render.pod_template().spec.unwrap_or_default();
-        // With an affinity of their own, users decide which members share a node.
-        let should_spread = occupied.iter().any(is_shared) && template.affinity.is_none();
-        let is_cordoned =
-            |member: &Member| member.volume.bound_to_node && member.node.scheduling == Scheduling::Cordoned;
-        let should_leave = self.render.desired.repair.leaves_cordoned_nodes && members.iter().any(is_cordoned);
-        if !should_spread && !should_leave {
-            return Vec::new();
-        }
-        let at = self.now();
-        let is_usable = |node: &Node| is_ready(node, at) && scheduling::admits(node, &template);
-        if self.uses_cached_nodes() {
-            self.nodes.usable = None;
-            let usable = self.watched.nodes.filter(None, is_usable);
-            return usable.iter().map(|node| node.name_any()).collect();
+        let domains: BTreeSet<&String> = placed().map(|node| node.zone.as_ref().unwrap_or(&node.name)).collect();
+        let may_have_to_leave = placed().any(|node| node.scheduling != Scheduling::Allowed);
+        if domains.len() == placed().count() && !may_have_to_leave {
+            return None;
         }
         // A drain waits only briefly for room.
-        let max_age = if should_leave { NODE_INTERVAL } else { USABLE_INTERVAL };
-        if let Some(usable) = &self.nodes.usable
-            && clock::since(usable.listed) < max_age
-            && usable.occupied == occupied
+        let nodes = self
+            .all_nodes(if may_have_to_leave {
+                NODE_INTERVAL
+            } else {
+                LIST_INTERVAL
+            })
+            .await?;
+        let nodes = || nodes.iter().map(Arc::as_ref);
+        let is_occupied = |node: &&Node| placed().any(|own| Some(&own.name) == node.metadata.name.as_ref());
+        let occupied: Vec<&Node> = nodes().filter(is_occupied).collect();
+        let (template, at) = (self.render.pod_template().spec.unwrap_or_default(), self.now());
+        let eligible = nodes().filter(|node| scheduling::is_eligible(node, &template, &occupied));
+        let described = eligible.map(|node| {
+            let mut described = describe(&node.name_any(), Some(node), &template, at);
+            // A taint such as that for disk pressure keeps new pods away too.
+            if !scheduling::admits(node, &template) {
+                described.scheduling = Scheduling::Cordoned;
+            }
+            described
+        });
+        Some(described.collect())
+    }
+
+    /// All nodes, from the watch cache if there is one. `None` if they cannot be listed.
+    pub(super) async fn all_nodes(&mut self, max_age: Duration) -> Option<Vec<Arc<Node>>> {
+        if self.watched.nodes.is_synced() {
+            self.nodes.listed = None;
+            return Some(self.watched.nodes.all());
+        }
+        if let Some((nodes, at)) = &self.nodes.listed
+            && clock::since(*at) < max_age
         {
-            return usable.names.clone();
+            return nodes.clone();
         }
         let listed = self.reader.all::<Node>().list(&ListParams::default()).await;
-        let usable: Vec<String> = match listed {
-            Ok(nodes) => {
-                let usable = nodes.into_iter().map(trim_node).filter(is_usable);
-                usable.map(|node| node.name_any()).collect()
-            }
-            Err(error) => {
-                tracing::debug!(%error, "cannot list nodes, so no member is moved to another one");
-                Vec::new()
-            }
-        };
-        self.nodes.usable = Some(UsableNodes {
-            names: usable.clone(),
-            listed: clock::now(),
-            occupied,
-        });
-        usable
+        let listed = listed
+            .inspect_err(|error| tracing::debug!(%error, "cannot list nodes"))
+            .ok();
+        let nodes = listed.map(|nodes| nodes.into_iter().map(trim_node).map(Arc::new).collect());
+        self.nodes.listed = Some((nodes.clone(), clock::now()));
+        nodes
     }
 
     fn uses_cached_nodes(&self) -> bool {
@@ -206,11 +231,7 @@ impl KubernetesObserver {
             return state::Node::default();
         }
         let template = self.render.pod_template().spec.unwrap_or_default();
-        let describe = |node: Option<&Node>| state::Node {
-            name: name.to_owned(),
-            state: node.map_or(NodeState::Deleted, |node| state_of(node, at)),
-            scheduling: node.map_or(Scheduling::Allowed, |node| scheduling::of_node(node, &template)),
-        };
+        let describe = |node: Option<&Node>| describe(name, node, &template, at);
         if self.uses_cached_nodes() {
             let node = describe(self.cached_node(name).as_deref());
             self.nodes.unconfirmed.insert(name.to_owned(), node.clone());
@@ -291,6 +312,25 @@ fn names_nodes(key: &str, labelled: &[PartialObjectMeta<Node>]) -> bool {
     !labelled.is_empty() && labelled.iter().all(is_name)
 }
 
+fn describe(name: &str, node: Option<&Node>, template: &PodSpec, at: Timestamp) -> state::Node {
+    let ready_since = node.and_then(|node| ready_condition(node)?.last_transition_time.as_ref());
+    state::Node {
+        name: name.to_owned(),
+        zone: node
+            .and_then(|node| node.labels().get(ZONE))
+            .filter(|zone| !zone.is_empty())
+            .cloned(),
+        state: node.map_or(NodeState::Deleted, |node| state_of(node, at)),
+        ready_since: ready_since.map(timestamp).unwrap_or_default(),
+        scheduling: node.map_or(Scheduling::Allowed, |node| scheduling::of_node(node, template)),
+    }
+}
+
+fn ready_condition(node: &Node) -> Option<&NodeCondition> {
+    let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
+    conditions.find(|condition| condition.type_ == "Ready")
+}
+
 pub(super) fn is_ready(node: &Node, at: Timestamp) -> bool {
     state_of(node, at) == NodeState::Ready
 }
@@ -304,12 +344,7 @@ fn state_of(node: &Node, at: Timestamp) -> NodeState {
     if taints.iter().any(|taint| taint.key == OUT_OF_SERVICE) {
         return NodeState::OutOfService;
     }
-    let conditions = node
-        .status
-        .as_ref()
-        .and_then(|status| status.conditions.clone())
-        .unwrap_or_default();
-    match conditions.iter().find(|condition| condition.type_ == "Ready") {
+    match ready_condition(node) {
         Some(ready) if ready.status == "True" => NodeState::Ready,
         Some(ready) => NodeState::NotReady(ready.last_transition_time.as_ref().map_or(at, timestamp)),
         None => NodeState::NotReady(creation_time(node)),

@@ -133,7 +133,7 @@ impl KubernetesObserver {
         }
         super::blocked::mark_blocked_connections(&mut members, at);
         let services = self.observe_adopted_services(record.journal.adopted).await?;
-        let usable_nodes = self.usable_nodes(&members).await;
+        let eligible_nodes = self.eligible_nodes(&members).await;
         match self.observe_external(&members, at).await {
             Ok(external) => members.extend(external),
             Err(error) => complaints.push(error.to_string()),
@@ -183,7 +183,7 @@ impl KubernetesObserver {
             stores: self.observe_stores(),
             defrag_tick: convert::defrag_tick(&render.object.spec, at),
             problems: complaints,
-            usable_nodes,
+            eligible_nodes,
             predecessor,
             services,
             ..ClusterState::default()
@@ -240,14 +240,14 @@ impl KubernetesObserver {
         pod: Option<&Pod>,
         at: Timestamp,
     ) -> Member {
-        let host = match claim {
-            Some(claim) => self.only_host(claim).await,
-            None => None,
+        let binding = match claim {
+            Some(claim) => self.binding(claim).await,
+            None => Default::default(),
         };
         let node_name = pod
             .map(pods::node_name)
             .filter(|node| !node.is_empty())
-            .or_else(|| host.clone())
+            .or(binding.host)
             .unwrap_or_default();
         let node = self.observe_node(&node_name, at).await;
         let certificate = self.certificate_of(name).await;
@@ -293,7 +293,7 @@ impl KubernetesObserver {
             tokens: None,
             access_denied: None,
             volume: Volume {
-                bound_to_node: host.is_some(),
+                topology: binding.topology,
                 size_bytes: claim.and_then(volumes::usable_bytes).unwrap_or(0),
                 requested_bytes: claim.and_then(volumes::requested_bytes).unwrap_or(0),
                 classes: claim.map(volumes::classes).unwrap_or_default(),

@@ -22,17 +22,15 @@ use crate::planner::spec::{ClientService, Engine, Issuer};
 use crate::planner::spec::{Mode, Program};
 use crate::planner::step::{Placement, StartMode};
 use k8s_openapi::api::core::v1::{
-    Affinity, Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction, KeyToPath, Lifecycle, LifecycleHandler,
+    Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction, KeyToPath, Lifecycle, LifecycleHandler,
     LocalObjectReference, ObjectFieldSelector, PersistentVolumeClaim, PersistentVolumeClaimSpec,
-    PersistentVolumeClaimVolumeSource, Pod, PodAffinityTerm, PodAntiAffinity, PodSpec, Probe, ResourceRequirements,
-    SecretVolumeSource, Service, ServicePort, ServiceSpec, SleepAction, TCPSocketAction, Toleration,
-    TopologySpreadConstraint, Volume, VolumeMount, VolumeResourceRequirements, WeightedPodAffinityTerm,
+    PersistentVolumeClaimVolumeSource, Pod, PodSpec, Probe, ResourceRequirements, SecretVolumeSource, Service,
+    ServicePort, ServiceSpec, SleepAction, TCPSocketAction, Toleration, Volume, VolumeMount,
+    VolumeResourceRequirements,
 };
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{
-    LabelSelector, LabelSelectorRequirement, ObjectMeta, OwnerReference,
-};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::Resource;
 use std::collections::BTreeMap;
@@ -228,14 +226,6 @@ impl Render {
             StartMode::Join { placement, .. } => placement.clone(),
             StartMode::New { .. } | StartMode::Resume => Placement::default(),
         };
-        let others = self.others(&placement);
-        let mut spread = template.topology_spread_constraints;
-        if spread.is_empty() {
-            spread.push(zones(others.clone()));
-        }
-        if placement.required {
-            spread.push(one_less(others.clone()));
-        }
         let mut tolerations = template.tolerations.clone();
         for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
             // The planner decides when a member has been away for too long (repair.after).
@@ -251,7 +241,7 @@ impl Render {
         let grace = template
             .termination_grace_period_seconds
             .unwrap_or(TERMINATION_GRACE_SECONDS);
-        PodSpec {
+        let mut pod = PodSpec {
             hostname: Some(member.to_owned()),
             subdomain: Some(self.names.peer_service()),
             restart_policy: Some("Always".into()),
@@ -260,8 +250,8 @@ impl Render {
             service_account_name: template.service_account_name,
             termination_grace_period_seconds: Some(grace),
             security_context: Some(template.security_context.unwrap_or_else(pod_security::default_context)),
-            affinity: Some(template.affinity.unwrap_or_else(|| apart(others))),
-            topology_spread_constraints: Some(spread),
+            affinity: template.affinity,
+            topology_spread_constraints: Some(template.topology_spread_constraints),
             node_selector: (!template.node_selector.is_empty()).then_some(template.node_selector),
             tolerations: Some(tolerations),
             priority_class_name: template.priority_class_name,
@@ -274,7 +264,9 @@ impl Render {
             }],
             volumes: Some(self.volumes(member)),
             ..PodSpec::default()
-        }
+        };
+        super::placement::constrain(&mut pod, member, &self.selector(), &placement);
+        pod
     }
 
     fn pull_secrets(&self) -> Option<Vec<LocalObjectReference>> {
@@ -512,21 +504,6 @@ impl Render {
         }
     }
 
-    /// Selects the members that a pod should be apart from.
-    fn others(&self, placement: &Placement) -> LabelSelector {
-        let replaced = placement.replaces.as_ref().map(|member| {
-            vec![LabelSelectorRequirement {
-                key: MEMBER.into(),
-                operator: "NotIn".into(),
-                values: Some(vec![member.clone()]),
-            }]
-        });
-        LabelSelector {
-            match_expressions: replaced,
-            ..self.selector()
-        }
-    }
-
     /// The headless Service of the members.
     pub fn peer_service(&self) -> Service {
         let policy = self.spec().service.client.ip_family_policy;
@@ -583,54 +560,19 @@ impl Render {
                 // evictions.
                 min_available: Some(IntOrString::Int(i32::try_from(min_available).unwrap_or(i32::MAX))),
                 selector: Some(self.selector()),
-                // Otherwise a cluster without quorum, whose pods are all unready, would block drains.
-                unhealthy_pod_eviction_policy: evicts_unready.then(|| "AlwaysAllow".to_owned()),
+                // The default is stated too: an apply that omits the field keeps the value that the budget was created with.
+                unhealthy_pod_eviction_policy: Some(
+                    if evicts_unready {
+                        "AlwaysAllow"
+                    } else {
+                        "IfHealthyBudget"
+                    }
+                    .to_owned(),
+                ),
                 ..PodDisruptionBudgetSpec::default()
             }),
             status: None,
         }
-    }
-}
-
-/// Prefers nodes without these pods.
-fn apart(others: LabelSelector) -> Affinity {
-    let term = PodAffinityTerm {
-        label_selector: Some(others),
-        topology_key: "kubernetes.io/hostname".into(),
-        ..PodAffinityTerm::default()
-    };
-    Affinity {
-        pod_anti_affinity: Some(PodAntiAffinity {
-            preferred_during_scheduling_ignored_during_execution: Some(vec![WeightedPodAffinityTerm {
-                weight: 100,
-                pod_affinity_term: term,
-            }]),
-            ..PodAntiAffinity::default()
-        }),
-        ..Affinity::default()
-    }
-}
-
-/// Prefers zones with few of these pods.
-fn zones(others: LabelSelector) -> TopologySpreadConstraint {
-    TopologySpreadConstraint {
-        max_skew: 1,
-        topology_key: "topology.kubernetes.io/zone".into(),
-        when_unsatisfiable: "ScheduleAnyway".into(),
-        label_selector: Some(others),
-        ..TopologySpreadConstraint::default()
-    }
-}
-
-/// Requires one of the nodes with the fewest of these pods. Nodes that the pod does not tolerate do not count.
-fn one_less(others: LabelSelector) -> TopologySpreadConstraint {
-    TopologySpreadConstraint {
-        max_skew: 1,
-        topology_key: "kubernetes.io/hostname".into(),
-        when_unsatisfiable: "DoNotSchedule".into(),
-        node_taints_policy: Some("Honor".into()),
-        label_selector: Some(others),
-        ..TopologySpreadConstraint::default()
     }
 }
 
@@ -824,11 +766,12 @@ spec:
             Arc::new(EtcdCluster::new("c", EtcdClusterSpec::default())),
             Arc::default(),
         );
-        let join = |required| StartMode::Join {
+        let join = |is_move: bool| StartMode::Join {
             initial_cluster: Vec::new(),
             placement: Placement {
                 replaces: Some("old".into()),
-                required,
+                apart_from: is_move.then(|| "old".into()).into_iter().collect(),
+                zones: Vec::new(),
             },
         };
         let spec = |start: &StartMode| render.pod("m", start).spec.unwrap();

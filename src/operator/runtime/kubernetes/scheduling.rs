@@ -24,7 +24,6 @@ const CONDITION_TAINT_PREFIX: &str = "node.kubernetes.io/";
 const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";
 
 pub(super) fn of_node(node: &Node, pod: &PodSpec) -> Scheduling {
-    let is_lasting = |taint: &Taint| !taint.key.starts_with(CONDITION_TAINT_PREFIX) && !is_drain_taint(taint);
     let is_unschedulable = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
     // A drain waits for the operator, whether the node is also excluded or not.
     if is_unschedulable || taints(node).any(is_drain_taint) {
@@ -43,10 +42,27 @@ pub(super) fn admits(node: &Node, pod: &PodSpec) -> bool {
         && required_topology_keys(pod).all(|key| node.labels().contains_key(key))
 }
 
+/// Whether the template allows a member on a node, whatever the node's current state. A required affinity to other pods
+/// is known to be met only in the domains of the `occupied` nodes.
+pub(super) fn is_eligible(node: &Node, pod: &PodSpec, occupied: &[&Node]) -> bool {
+    is_selected(node, pod)
+        && !untolerated(node, pod).any(is_lasting)
+        && required_topology_keys(pod).all(|key| node.labels().contains_key(key))
+        && pod_affinity_keys(pod).all(|key| {
+            occupied
+                .iter()
+                .any(|other| other.labels().get(key) == node.labels().get(key))
+        })
+}
+
 /// The labels without which a node meets neither a required spread nor a required affinity to other pods.
 fn required_topology_keys(pod: &PodSpec) -> impl Iterator<Item = &String> {
     let spreads = pod.topology_spread_constraints.iter();
     let spreads = spreads.filter(|spread| spread.when_unsatisfiable == "DoNotSchedule");
+    spreads.map(|spread| &spread.topology_key).chain(pod_affinity_keys(pod))
+}
+
+fn pod_affinity_keys(pod: &PodSpec) -> impl Iterator<Item = &String> {
     let affinity = pod.affinity.iter().flat_map(|affinity| &affinity.pod_affinity);
     let terms = affinity.flat_map(|affinity| {
         affinity
@@ -54,9 +70,7 @@ fn required_topology_keys(pod: &PodSpec) -> impl Iterator<Item = &String> {
             .iter()
             .flatten()
     });
-    spreads
-        .map(|spread| &spread.topology_key)
-        .chain(terms.map(|term| &term.topology_key))
+    terms.map(|term| &term.topology_key)
 }
 
 /// Whether a node without other pods would have room. It has to be read live, because the cache omits its size.
@@ -89,7 +103,7 @@ pub(super) fn fits_beside(node: &Node, pod: &core::PodSpec, others: &[Pod]) -> b
     })
 }
 
-fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
+pub(super) fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
     let all = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     all.filter(|taint| taint.effect != "PreferNoSchedule")
 }
@@ -98,11 +112,16 @@ fn untolerated<'a>(node: &'a Node, pod: &'a PodSpec) -> impl Iterator<Item = &'a
     taints(node).filter(|taint| !pod.tolerations.iter().any(|toleration| tolerates(toleration, taint)))
 }
 
-/// Whether a pod could be scheduled on a node that is being drained.
-pub(super) fn tolerates_drains(pod: &PodSpec) -> bool {
-    let matches_drain = |key: &String| key.is_empty() || DRAIN_TAINTS.contains(&key.as_str());
-    let mut keys = pod.tolerations.iter().map(|toleration| toleration.key.as_ref());
-    keys.any(|key| key.is_none_or(matches_drain))
+/// Whether a toleration lets a pod be scheduled on a node that is being drained.
+pub(super) fn tolerates_drains(toleration: &Toleration) -> bool {
+    let key = toleration.key.as_deref().unwrap_or_default();
+    matches!(toleration.effect.as_deref(), None | Some("" | "NoSchedule"))
+        && (key.is_empty() || DRAIN_TAINTS.contains(&key))
+}
+
+/// Whether a taint describes the purpose of a node, not its current state.
+pub(super) fn is_lasting(taint: &Taint) -> bool {
+    !taint.key.starts_with(CONDITION_TAINT_PREFIX) && !is_drain_taint(taint)
 }
 
 fn is_drain_taint(taint: &Taint) -> bool {

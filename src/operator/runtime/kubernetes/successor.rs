@@ -120,7 +120,7 @@ impl KubernetesRuntime {
     /// The only node on which the volume of a member can be used, if it is bound to one.
     pub(super) async fn only_node(&mut self, member: &str) -> Result<Option<String>, Failure> {
         let claim = self.api::<PersistentVolumeClaim>().get(member).await?;
-        Ok(self.observer.only_host(&claim).await)
+        Ok(self.observer.binding(&claim).await.host)
     }
 
     /// Fails unless a node could run the next pod of a member. Beside other members, one that is free to move may wait for a node:

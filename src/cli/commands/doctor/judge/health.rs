@@ -3,6 +3,7 @@
 use super::super::facts::{Facts, MemberFacts};
 use super::super::{Finding, Section, Verdict};
 use super::{finding, joined, pass_if, remedy, serves_plain_text, statuses};
+use crate::api::status::ConditionReason;
 use crate::etcd_client::Alarm;
 use crate::planner::reason::rounded;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,19 +64,29 @@ pub(super) fn spread(facts: &Facts) -> Finding {
         .into_iter()
         .find(|(host, count)| !is_local(host) && voters.len() > 2 && voters.len() - count < voters.len() / 2 + 1);
     let seen = match &facts.managed {
-        Some(managed) => managed.critical_node.clone(),
+        Some(managed) => managed
+            .spread_problem
+            .as_ref()
+            .map(|condition| condition.message.clone()),
         None => critical.map(|(host, count)| format!("{count} of {} voters run on {host}", voters.len())),
     };
-    let good = seen.is_none();
+    let verdict = match facts
+        .managed
+        .as_ref()
+        .and_then(|managed| managed.spread_problem.as_ref())
+    {
+        Some(condition) if !condition.is_false() || condition.reason == ConditionReason::Uneven => Verdict::Warn,
+        _ => pass_if(seen.is_none()),
+    };
     let fix = remedy(
         facts,
-        "add a node that can run a member: the operator moves one there",
+        "provide room for a member on another node or in another zone: the operator moves one there",
         "run each member on a separate machine",
     );
     finding(
         Section::Health,
         "the cluster survives the loss of any node",
-        pass_if(good),
+        verdict,
         seen.unwrap_or_else(|| "no node runs too many members".to_owned()),
         fix,
     )

@@ -141,21 +141,25 @@ fn managed_cluster_is_checked_by_its_manifest() {
         local: false,
         network_policy: true,
         service: "ClusterIP".to_owned(),
-        critical_node: None,
+        spread_problem: None,
     });
     assert_eq!(not_passed(&facts), Vec::new());
     facts.managed = Some(Managed {
         local: false,
         network_policy: false,
         service: "LoadBalancer".to_owned(),
-        critical_node: None,
+        spread_problem: None,
     });
     let [finding] = not_passed(&facts).try_into().expect("one finding");
     assert!(finding.remedy.contains("spec.networkPolicy.enabled"), "{finding:?}");
     facts.managed = Some(Managed {
         network_policy: true,
         service: "ClusterIP".to_owned(),
-        critical_node: Some("n2 runs a, b".to_owned()),
+        spread_problem: Some(crate::api::status::Condition {
+            status: "False".into(),
+            message: "n2 runs a, b".into(),
+            ..Default::default()
+        }),
         ..Managed::default()
     });
     let [finding] = not_passed(&facts).try_into().expect("one finding");
