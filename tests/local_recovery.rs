@@ -303,3 +303,22 @@ async fn an_existing_cluster_rejects_a_bootstrap_after_a_restart_and_can_be_dele
     let is_gone = async || (!cluster.cluster().join("status.yaml").exists()).then_some(());
     eventually("the status is deleted", is_gone).await;
 }
+
+#[tokio::test]
+async fn only_member_falls_back_from_a_flag_that_the_server_rejects() {
+    let cluster = LocalCluster::start(&manifest(""));
+    cluster.put("before").await;
+    cluster.wait_for(&["explain", "db"], "up to date").await;
+    cluster.write_manifest(&manifest("extraArgs: {watch-progress-notify-interval: '5'}"));
+    let explained = cluster
+        .wait_for(
+            &["explain", "db"],
+            "blocked: the change of --watch-progress-notify-interval",
+        )
+        .await;
+    assert!(!explained.contains("recovery.from"), "{explained}");
+    cluster.put("during").await;
+    cluster.write_manifest(&manifest("extraArgs: {watch-progress-notify-interval: 5s}"));
+    cluster.wait_for(&["explain", "db"], "up to date").await;
+    cluster.wait_for_keys(&["before", "during"]).await;
+}

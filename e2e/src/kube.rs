@@ -22,6 +22,7 @@ mod crds;
 mod deletion;
 mod engine_etcd;
 mod etcd_chart;
+mod failing_edits;
 mod gitops;
 mod inspection;
 mod install;
@@ -175,6 +176,8 @@ enum Case {
     Hibernate,
     /// Images, storage classes and sizes that do not exist
     BadSpecs,
+    /// Ten edits that cannot work are undone, with one member and with three
+    FailingEdits,
     /// A new cluster next to one without an image and one without a quorum
     UnhealthyNeighbors,
     /// Names of maximum length, similar names, and a Service name that is taken
@@ -399,6 +402,7 @@ impl Suite {
             Case::RetainedVolumes => rebuild::retained_volumes(k8s).await,
             Case::Upgrade => upgrade::default_images(k8s).await,
             Case::Undelete => undelete::namespace(k8s).await,
+            Case::FailingEdits => failing_edits::fall_back(k8s).await,
             Case::BadSpecs => invalid_specs::bad_specs(k8s).await,
             Case::UnhealthyNeighbors => invalid_specs::unhealthy_neighbors(k8s).await,
             Case::VolumesGrow => invalid_specs::volumes_grow(k8s).await,

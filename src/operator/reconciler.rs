@@ -13,6 +13,7 @@
 //! pace       how far the next reconciliation may be postponed
 //! prerequisites  the Secrets that a member needs to start
 //! passwords  reads and generates passwords and token keys
+//! running_settings  the settings of a running member, if none are stored
 //! reported_quota  the quota of external members before etcd 3.6
 //! ```
 //! Invariants:
@@ -37,6 +38,7 @@ pub mod passwords;
 mod prerequisites;
 pub mod preview;
 mod reported_quota;
+pub mod running_settings;
 pub mod runtime;
 pub mod steps;
 pub mod volume;
@@ -165,9 +167,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
             .emit(&Event::warning(EventReason::DataDiffers, found.message.clone()))
             .await;
     }
-    if let Some(spec) = &plan.effective {
-        runtime.use_spec(Arc::clone(spec));
-    }
+    runtime.use_spec(Arc::clone(&plan.effective));
     let mut complaints: BTreeSet<String> = observed.problems.iter().cloned().collect();
     if let Err(error) = runtime.publish(&plan).await {
         if let Next::Take {
@@ -255,6 +255,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
                     .emit(&Event::warning(EventReason::VolumesLeft, left.message.clone()))
                     .await;
             }
+            runtime.use_spec(Arc::new(plan.settings.apply_to(&plan.effective)));
             let result = steps::execute(runtime, step).await;
             if let Err(Error::InProgress(_)) = &result {
                 return Ok(Outcome::idle(false, REQUEUE_IN_PROGRESS));

@@ -107,6 +107,13 @@ impl Exit {
         self.0.lock().is_some_and(|status| status.signal().is_some())
     }
 
+    /// Whether it has exited with an error, or aborted.
+    pub fn has_crashed(&self) -> bool {
+        self.0.lock().is_some_and(|status| {
+            status.code().is_some_and(|code| code != 0) || status.signal() == Some(Signal::SIGABRT as i32)
+        })
+    }
+
     /// How it ended. `None` while it runs, or if it was not our child.
     pub fn describe(&self) -> Option<String> {
         let status = (*self.0.lock())?;
@@ -189,6 +196,12 @@ pub fn find(pid_file: &Path, marker: &str) -> Option<Process> {
 }
 
 impl Process {
+    /// Its command line.
+    pub fn arguments(&self) -> Option<Vec<String>> {
+        let command = fs::read_to_string(format!("/proc/{}/cmdline", self.pid)).ok()?;
+        (!command.is_empty()).then(|| command.split_terminator('\0').map(str::to_owned).collect())
+    }
+
     /// Whether it is running. A zombie is not.
     pub fn alive(&self) -> bool {
         self.pid > 0 && !self.started.is_empty() && started(self.pid).is_some_and(|now| now == self.started)

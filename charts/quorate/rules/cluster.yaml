@@ -4,7 +4,7 @@
   verbs: [get, list, watch]
 - apiGroups: [""]
   resources: [persistentvolumes]
-  verbs: [get]
+  verbs: [get, list, watch]
 # Whether the class of a volume that is not bound exists.
 - apiGroups: [storage.k8s.io]
   resources: [storageclasses]

@@ -120,7 +120,7 @@ pub struct JournalRecord {
     /// Written by earlier releases, and ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_without_room: Option<i64>,
-    /// Members that are down, and could not start with the settings of a healthy member.
+    /// Written by earlier releases, and ignored.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failed_with_good_settings: Vec<String>,
     /// Failed steps since the last success.
@@ -280,6 +280,9 @@ pub struct DefragmentationRecord {
     pub at: i64,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub token: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub content: Option<planner::journal::DatabaseContent>,
 }
 
 /// A server: the values of `engine`, `version` and `image`.
@@ -410,6 +413,7 @@ impl From<&Journal> for JournalRecord {
                     member: d.member.clone(),
                     at: millis(d.at),
                     token: d.token.clone(),
+                    content: d.content,
                 })
                 .collect(),
             program: j.program.as_ref().map(ProgramRecord::from),
@@ -435,7 +439,7 @@ impl From<&Journal> for JournalRecord {
             move_started: None,
             drain_without_room: None,
             replacements: j.replacements.clone(),
-            failed_with_good_settings: j.failed_with_good_settings.clone(),
+            failed_with_good_settings: Vec::new(),
             headway: j
                 .learner_progress
                 .iter()
@@ -518,6 +522,7 @@ impl From<&JournalRecord> for Journal {
                     member: d.member.clone(),
                     at: moment(d.at),
                     token: d.token.clone(),
+                    content: d.content,
                 })
                 .collect(),
             program: t.program.as_ref().map(Program::from),
@@ -545,7 +550,6 @@ impl From<&JournalRecord> for Journal {
                 })
                 .collect(),
             replacements: t.replacements.clone(),
-            failed_with_good_settings: t.failed_with_good_settings.clone(),
             learner_progress: t
                 .headway
                 .iter()
@@ -701,7 +705,7 @@ mod tests {
     use super::*;
     use planner::ClusterSpec;
     use planner::spec::Engine;
-    use planner::update::{Cause, Pending, Previous, Probation, Requested, Started, Updates, Verdict};
+    use planner::update::{Cause, Pending, Previous, Probation, Requested, Updates, Verdict};
     use planner::verification::{Difference, DifferentKeys, LastComparison};
 
     #[test]
@@ -778,16 +782,15 @@ mod tests {
                 }),
             },
             updates: Some(Updates {
-                started: Started {
-                    template: "b".into(),
-                    image: Some("server:1".into()),
-                    restart_token: "1".into(),
-                    at,
-                },
+                working: planner::MemberSettings::of(&planner::ClusterSpec::new("c", "u", 3)),
+                candidate: None,
                 previous: Some(Previous {
-                    template: "a".into(),
-                    image: Some("i".into()),
+                    settings: Default::default(),
+                    successor: Default::default(),
+                    origin: Some("i".into()),
+                    usable_until: at,
                 }),
+                started_at: at,
                 requested: Requested {
                     template: "c".into(),
                     release: "r".into(),
@@ -818,6 +821,7 @@ mod tests {
                 member: "a".into(),
                 at,
                 token: "2".into(),
+                content: None,
             }],
             program: Some(Program {
                 engine: Engine::Etcd,
@@ -856,7 +860,6 @@ mod tests {
                 }),
                 arrivals: Vec::new(),
             },
-            failed_with_good_settings: vec!["a".into()],
             learner_progress: vec![LearnerProgress {
                 member: "a".into(),
                 lag: 4000,

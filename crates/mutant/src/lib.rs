@@ -144,6 +144,8 @@ bugs! {
         TrustScheduler
         MoveToFlappingZone
         EvictLastCopy
+        StartLostPodsWithCandidate
+        KeepFailedCandidate
         CountRoutineWorkAsProgress
         ReportReadyWithDeletedVolumes
         TakeDryRunErrorAsPermission;

@@ -22,7 +22,7 @@ const ROLE_PREFIX: &str = "quorate:";
 const PASSWORD_ROLE: &str = "quorate-password";
 
 /// An entry of a Secret in the namespace of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SecretKey {
     pub name: String,
     pub key: String,
@@ -45,7 +45,7 @@ pub struct Passwords {
 }
 
 /// JSON Web Tokens, which every member accepts because all have the same key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SignedTokens {
     pub method: SignMethod,
     /// `None`: generated.
@@ -53,7 +53,7 @@ pub struct SignedTokens {
     pub ttl: Duration,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub enum SignMethod {
     ES256,
     RS256,

@@ -11,7 +11,7 @@ use super::status::Condition;
 use super::status::values::{ConditionReason, ConditionStatus, ConditionType};
 use super::verification::{self, Summary};
 use super::view::ClusterView;
-use super::{Journal, Next, backup, evictions, membership, migration, progress, replacement, resources, rollout};
+use super::{Journal, Next, backup, evictions, membership, migration, progress, replacement, rollout};
 use crate::prelude::*;
 use mutant::Bug;
 
@@ -79,8 +79,7 @@ pub(super) fn conditions(
     let planned = planned_reason(journal, next);
     let planned = planned.as_ref();
     let upgrading = upgrading(view, planned);
-    let is_rolling =
-        view.update.allows(&resources::template(view.spec)) && rollout::outdated_members(view).next().is_some();
+    let is_rolling = view.update.allows_restarts() && rollout::outdated_members(view).next().is_some();
     let is_deferred = view.update.is_deferred && !is_rolling;
     let changes_class = matches!(
         rollout::voter_with_outdated_volume(view),
@@ -139,12 +138,13 @@ pub(super) fn conditions(
     drafts.extend(crashes(view));
     drafts.extend(within_limits(view));
     drafts.push(paused(view));
-    if let Some(why) = &view.spec.rejected {
+    // These stay visible while the cluster does other work.
+    let rejection = view.spec.rejected.clone().map(|why| Reason::SpecRefused { why });
+    if let Some(reason) = rejection.or(view.update.failure().filter(|_| !needs_action(next))) {
         for draft in drafts
             .iter_mut()
             .filter(|draft| [ConditionType::Ready, ConditionType::Stalled].contains(&draft.kind))
         {
-            let reason = Reason::SpecRefused { why: why.clone() };
             *draft = Draft::because(draft.kind, draft.kind == ConditionType::Stalled, &reason);
         }
     }
@@ -201,7 +201,11 @@ fn is_ready(view: &ClusterView<'_>) -> bool {
     let desired = view.desired_voters();
     let serving =
         view.quorate && view.verification.difference.is_none() && view.state.members.iter().any(|m| m.in_service);
-    let is_losing_volume = view.state.members.iter().any(|member| member.volume.deleted)
+    let is_losing_volume = view
+        .state
+        .members
+        .iter()
+        .any(|member| member.volume.is_marked_for_deletion())
         && !mutant::planted(Bug::ReportReadyWithDeletedVolumes);
     match desired {
         0 => view.state.members.iter().all(|m| !m.may_run()),
@@ -317,7 +321,8 @@ fn upgrading(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
         Some(Reason::LeaderFirst { goal, .. }) => is_upgrade(goal),
         planned => planned.is_some_and(is_upgrade),
     };
-    let unfinished = !view.spec.paused && rollout::outdated_members(view).next().is_some();
+    let unfinished = !view.spec.paused
+        && (rollout::outdated_members(view).next().is_some() || rollout::unproven_member(view).is_some());
     if rolling || unfinished || view.update.hold.is_some() {
         Draft::planned(kind, true, planned, ConditionReason::Outdated)
     } else {
@@ -348,7 +353,7 @@ fn data_verified(view: &ClusterView<'_>) -> Draft {
 }
 
 fn volume_gone(view: &ClusterView<'_>) -> Draft {
-    let deleted = view.state.members.iter().filter(|m| m.volume.deleted);
+    let deleted = view.state.members.iter().filter(|m| m.volume.is_marked_for_deletion());
     let names: Vec<String> = deleted.map(|m| m.name.clone()).collect();
     let reason = if names.is_empty() {
         ConditionReason::VolumesPresent

@@ -171,8 +171,8 @@ impl Expected<'_> {
         while steps.len() < STEPS_MAX {
             let plan = plan(self.spec, &self.state, self.now);
             self.state.journal = plan.journal;
-            self.program = plan.program;
-            self.template = resources::template(plan.effective.as_deref().unwrap_or(self.spec));
+            self.program = plan.settings.program;
+            self.template = plan.settings.template;
             self.take_backups(&plan.background);
             self.answer(&plan.surveys);
             self.state.comparison = self.comparison(&plan.background);

@@ -70,8 +70,6 @@ pub struct Journal {
     pub leader_moved: Option<String>,
     pub learner_progress: Vec<LearnerProgress>,
     pub replacements: super::replacement::Replacements,
-    /// Members that are down, and could not start with the settings of a healthy member.
-    pub failed_with_good_settings: Vec<String>,
     /// Failed steps; cleared when a step succeeds.
     pub failures: Vec<Failure>,
     /// The current step or wait and its start.
@@ -139,6 +137,14 @@ impl Journal {
         self.links
             .last()
             .filter(|link| Some(link.cluster_id) == self.cluster_id)
+    }
+
+    /// Whether the errors of a member with this template are evidence about its data. Settings that have never worked may
+    /// keep it from finding or reading intact data.
+    pub fn trusts_errors_of(&self, template: Option<&str>) -> bool {
+        self.updates
+            .as_ref()
+            .is_none_or(|updates| template.is_none_or(|template| updates.working.template == template))
     }
 
     /// Client URLs of the external members. Endpoints in the spec may be out of date.
@@ -281,6 +287,15 @@ pub struct Defragmentation {
     pub at: Timestamp,
     /// The `quorate.dev/defrag` annotation at that time.
     pub token: String,
+    /// What the database held before.
+    pub content: Option<DatabaseContent>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DatabaseContent {
+    pub revision: i64,
+    pub in_use_bytes: u64,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -357,14 +372,22 @@ impl Journal {
         }
         match step {
             Step::Compact { revision } => self.compacted = Some((*revision, now)),
-            Step::Defragment { member, token } => {
+            Step::Defragment { member, token, content } => {
                 self.defragmented.retain(|d| d.member != member.name);
-                let (member, token) = (member.name.clone(), token.clone());
-                self.defragmented.push(Defragmentation { member, at: now, token });
+                self.defragmented.push(Defragmentation {
+                    member: member.name.clone(),
+                    at: now,
+                    token: token.clone(),
+                    content: *content,
+                });
+            }
+            Step::StartMember { member, .. } => {
+                if let Some(updates) = &mut self.updates {
+                    updates.note_started(&member.name);
+                }
             }
             Step::Record { .. }
             | Step::CreateMember { .. }
-            | Step::StartMember { .. }
             | Step::StopMember { .. }
             | Step::RestartMember { .. }
             | Step::AddLearner { .. }

@@ -62,6 +62,7 @@ mod restorable;
 mod retention;
 mod rollout;
 mod safety;
+pub mod settings;
 pub mod spec;
 pub mod state;
 pub mod status;
@@ -81,12 +82,12 @@ use journal::Failure;
 pub use journal::Journal;
 pub use reason::Reason;
 pub use resources::Ensure;
+pub use settings::MemberSettings;
 pub use spec::{ClusterSpec, Program};
 pub use state::ClusterState;
 pub use status::Status;
 pub use step::{MemberRef, Step};
 
-use alloc::borrow::Cow;
 use alloc::sync::Arc;
 use core::fmt;
 use core::time::Duration;
@@ -151,10 +152,10 @@ pub struct Plan {
     pub surveys: Vec<survey::SurveyJob>,
     /// At most one disruptive step.
     pub next: Next,
-    /// The server that members run. It differs from that of the spec while they could not run the latter.
-    pub program: Program,
-    /// The spec that members are started with, if it is not the one that was planned for.
-    pub effective: Option<Arc<ClusterSpec>>,
+    /// The settings of the member that `next` starts or restarts, and otherwise those of `effective`.
+    pub settings: MemberSettings,
+    /// The spec for resources and jobs. It has the last settings that worked.
+    pub effective: Arc<ClusterSpec>,
     pub status: Status,
     /// What other clusters need to know about its update.
     pub rollout_status: fleet::RolloutStatus,
@@ -213,19 +214,18 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     let restrained = migration::restrained(spec, &state.journal);
     let mut view = view.with_spec(&restrained);
     view.update = update::decide(&view, &selection.program);
-    let program = view.update.kept.as_ref().unwrap_or(&selection.program).clone();
-    let mut effective = restrained.clone();
-    if program != spec.program() {
-        effective = Cow::Owned(effective.with_program(&program));
-    }
-    let spec = &*effective;
+    let updates = view.update.updates.clone();
+    let target = match &updates {
+        Some(updates) => updates.target().clone(),
+        None => MemberSettings::of(&restrained.with_program(&selection.program)),
+    };
+    let spec = &target.apply_to(&restrained);
     let mut view = view.with_spec(spec);
     view.replacements = replacement::advance(&view);
     let mut journal = view.updated_journal();
     survey::collect(&view, &mut journal);
     restorable::note_recorded(&view, &mut journal);
     selection.note(&view, &mut journal);
-    membership::note_failing_members(&view, &mut journal);
     let next = decide(&view, &selection, &mut journal);
     migration::note(&view, &mut journal, &next);
     // Before the back-off, so that a failing step counts as the same step throughout.
@@ -239,6 +239,10 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
         },
         (next, _) => next,
     };
+    let default = updates
+        .as_ref()
+        .map_or(&target, |updates| updates.default_settings(&view));
+    let settings = settings_of_step(&view, &next, &mut journal).unwrap_or(default).clone();
     let mut ensure = resources::ensure(&view, &journal);
     ensure.extend(
         state
@@ -256,13 +260,28 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
         background: background(&view, &selection, &journal, &next),
         status: status::status(&view, &mut journal, &next),
         next,
-        program,
-        effective: match effective {
-            Cow::Owned(spec) => Some(Arc::new(spec)),
-            Cow::Borrowed(_) => None,
-        },
+        settings,
+        effective: Arc::new(default.apply_to(&restrained)),
         journal,
     }
+}
+
+/// The settings of the member that a step starts. The journal records who gets the candidate.
+fn settings_of_step<'a>(
+    view: &'a view::ClusterView<'_>,
+    next: &Next,
+    journal: &mut Journal,
+) -> Option<&'a MemberSettings> {
+    let (Next::Take { step, .. }, Some(updates)) = (next, &view.update.updates) else {
+        return None;
+    };
+    let (member, settings) = match step {
+        Step::StartMember { member, .. } => (member, updates.settings_for(view, view.member(&member.name)?)),
+        Step::RestartMember { member, .. } => (member, updates.target()),
+        _ => return None,
+    };
+    journal.updates.as_mut()?.note_planned(&member.name, settings);
+    Some(settings)
 }
 
 /// Asks the deciders in order of priority.
@@ -302,7 +321,9 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::SelectedProgram, jo
         .or_else(|| rollout::wait_for_quota(view))
         .or_else(|| selection.wait(view, journal))
         .or_else(|| membership::wait(view))
+        .or_else(|| replacement::report_failed_drain(view))
         .or_else(|| processes::wait_for_service(view))
+        .or_else(|| rollout::wait(view))
         .or_else(|| {
             if view.spec.rejected.is_none() {
                 view.update.wait()

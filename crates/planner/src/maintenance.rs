@@ -10,14 +10,14 @@
 use crate::prelude::*;
 use core::time::Duration;
 
-use super::journal::Journal;
+use super::journal::{DatabaseContent, Defragmentation, Journal};
 use super::reason::Reason;
 use super::spec::{AutoCompaction, ClusterSpec, Engine};
 use super::state::{AlarmKind, Member, MemberReport};
 use super::status::percent;
 use super::step::Step;
 use super::view::ClusterView;
-use super::{Next, Timestamp, membership, safety, verification};
+use super::{Next, Timestamp, membership, rollout, safety, verification};
 
 /// NOSPACE is disarmed if every member uses less than this share of its quota.
 const DISARM_BELOW_PERCENT: u32 = 90;
@@ -140,9 +140,13 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let todo = |m: &Member, a: &MemberReport| {
         let reclaimable = percent(a.db_in_use_bytes, quota(view.spec, a)) < DISARM_BELOW_PERCENT;
         percent(a.db_bytes, quota(view.spec, a)) >= DISARM_BELOW_PERCENT
-            && journal
-                .last_defrag(&m.name)
-                .is_none_or(|d| d.at < round || (reclaimable && view.now.since(d.at) >= NOSPACE_PAUSE))
+            && journal.last_defrag(&m.name).is_none_or(|d| {
+                if reclaimable {
+                    d.at < round || view.now.since(d.at) >= NOSPACE_PAUSE
+                } else {
+                    d.at < round && has_changed(d, a)
+                }
+            })
     };
     if let Some(member) = next_member(view, todo) {
         return Some(defragment_member(view, member, reason, Duration::ZERO));
@@ -160,12 +164,20 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         member: fullest.name.clone(),
         percent: used,
         external: view.spec.is_external(),
+        obstacle: rollout::quota_obstacle(view).map(Box::new),
     };
     Some(Next::Wait {
         reason,
         requeue_after: NOSPACE_THROTTLE
             .saturating_sub(view.now.since(round))
             .min(NOSPACE_PAUSE),
+    })
+}
+
+/// Whether another defragmentation could have another result: keys were written, or a compaction has freed space.
+fn has_changed(last: &Defragmentation, report: &MemberReport) -> bool {
+    last.content.is_none_or(|before| {
+        before.revision != report.revision || report.db_in_use_bytes < before.in_use_bytes - before.in_use_bytes / 100
     })
 }
 
@@ -279,7 +291,7 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
             || if rule.scheduled && !full(a) {
                 ticked(m) && (rule.all || worth(a))
             } else {
-                worth(a) && rested(m)
+                worth(a) && rested(m) && last(m).is_none_or(|d| has_changed(d, a))
             }
     };
     let member = next_member(view, due)?;
@@ -382,6 +394,10 @@ fn defragment_member(view: &ClusterView<'_>, member: &Member, reason: Reason, se
         step: Step::Defragment {
             member: view.member_ref(member),
             token,
+            content: member.report.as_ref().map(|report| DatabaseContent {
+                revision: report.revision,
+                in_use_bytes: report.db_in_use_bytes,
+            }),
         },
         reason,
     }

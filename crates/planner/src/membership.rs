@@ -32,8 +32,8 @@ use super::state::{Data, ListedMember, Member, Origin, Process, Scheduling};
 use super::step::{CreateMode, StartMode, Step};
 use super::view::ClusterView;
 use super::{Next, bootstrap, migration, placement, processes, resources, rollout, safety, verification};
+pub(super) use causes::cause;
 use causes::unreachable_for;
-pub(super) use causes::{cause, note_failing_members};
 
 /// Maximum requeue interval while waiting for members.
 const REQUEUE: Duration = Duration::from_secs(5);
@@ -232,8 +232,15 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
         return remove(&cause.to_string());
     }
     // The rollout restarts only members with data, and the current settings may let a new learner start.
-    let cannot_start = matches!(member.process, Process::Pending { .. } | Process::Exited { .. });
-    let template = resources::template(view.spec);
+    let has_failed = view
+        .update
+        .candidate_of(member)
+        .is_some_and(|candidate| candidate.has_failed() && !member.healthy());
+    let cannot_start = has_failed || matches!(member.process, Process::Pending { .. } | Process::Exited { .. });
+    let template = match &view.update.updates {
+        Some(updates) => updates.settings_for(view, member).template.clone(),
+        None => resources::template(view.spec),
+    };
     if cannot_start
         && member
             .template
@@ -350,7 +357,10 @@ fn unlisted(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
     let own = view.state.members.iter().filter(|m| m.external_url.is_none());
     let mut unlisted = own.filter(|m| view.listed_for(m).is_none());
     let member = unlisted.next()?;
-    let never_added = member.volume.origin == Origin::Joiner && member.id().is_none() && member.data == Data::Fresh;
+    let never_added = member.volume.origin == Origin::Joiner
+        && member.id().is_none()
+        && member.data == Data::Fresh
+        && !member.volume.started;
     if never_added && !voter_set.is_resting(view) && voter_set.needs_member() && !member.volume.deleted {
         let step = Step::AddLearner {
             member: view.member_ref(member),

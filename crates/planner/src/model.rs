@@ -145,6 +145,8 @@ struct World {
     no_delays: bool,
     /// Started members wait for a node.
     unschedulable: bool,
+    /// The same for the members with this template.
+    unschedulable_template: Option<String>,
     /// New members receive nothing from the leader.
     stall_learners: bool,
     /// Why silent members do not respond.
@@ -206,6 +208,7 @@ impl World {
             operator: None,
             no_delays: false,
             unschedulable: false,
+            unschedulable_template: None,
             stall_learners: false,
             rejected: None,
             interrupt_recovery: false,
@@ -469,8 +472,8 @@ impl World {
             return plan.next;
         }
         self.journal = plan.journal.clone();
-        self.program = plan.program.clone();
-        self.template = super::resources::template(plan.effective.as_deref().unwrap_or(&self.spec));
+        self.program = plan.settings.program.clone();
+        self.template = plan.settings.template.clone();
         if faulty && self.random.one_in(20) {
             return plan.next;
         }

@@ -109,6 +109,8 @@ pub enum Reason {
         member: String,
         cause: Cause,
     },
+    /// A member cannot leave its cordoned node. The text has the cause and the time of the next attempt.
+    MoveFailed(String),
     /// The member should be replaced, but `repair.mode` is `Manual`.
     RepairIsManual {
         member: String,
@@ -353,6 +355,8 @@ pub enum Reason {
         percent: u32,
         /// Somebody else runs the member, and sets its quota.
         external: bool,
+        /// Why the quota of the spec is not in effect.
+        obstacle: Option<Box<Reason>>,
     },
     /// `maintenance.alarms` says to report the alarm only.
     AlarmReported {
@@ -598,6 +602,7 @@ impl Reason {
             Reason::ScaleOut { .. } => ConditionReason::ScaleOut,
             Reason::ScaleIn { .. } => ConditionReason::ScaleIn,
             Reason::Replace { .. } => ConditionReason::Replace,
+            Reason::MoveFailed(_) => ConditionReason::MoveFailed,
             Reason::RepairIsManual { .. } => ConditionReason::RepairIsManual,
             Reason::MemberUnreachable { .. } => ConditionReason::MemberUnreachable,
             Reason::ForeignData { .. } => ConditionReason::ForeignData,
@@ -727,6 +732,7 @@ impl fmt::Display for Reason {
             Reason::ScaleOut { from, to } => write!(f, "scaling out from {from} to {to} voters"),
             Reason::ScaleIn { from, to } => write!(f, "scaling in from {from} to {to} voters"),
             Reason::Replace { member, cause } => write!(f, "replacing {member}: {cause}"),
+            Reason::MoveFailed(text) => f.write_str(text),
             Reason::RepairIsManual { member, cause } => write!(
                 f,
                 "{member} needs to be replaced ({cause}), but repair.mode is Manual: annotate the cluster with \
@@ -829,9 +835,9 @@ Rejected::Connection => "the operator cannot connect to the ready pods of",
             }
             Reason::QuorumStuck { cause, cluster, members } => write!(
                 f,
-                "{cause}. What is left: {}. To bring the members back, restart those that hang, and look for the cause with \
-                 kubectl quorate doctor {cluster}. To discard their data, set spec.recovery.from to Backup: a plan with its data \
-                 loss is then offered",
+                "{cause}. What is left: {}. To bring the members back with their data, restart those that hang, revert an \
+                 edit with which they fail, and look for the cause with kubectl quorate doctor {cluster}. Only if their volumes \
+                 are unusable, set spec.recovery.from to Backup: a plan with its data loss is then offered",
                 members.join("; ")
             ),
             Reason::BackupBeforeRestore { backup, problem: None } => write!(f, "the restore waits for backup {backup} of the current state"),
@@ -904,10 +910,14 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             Reason::NearlyFull { member, percent } => {
                 write!(f, "{member} uses {percent}% of its quota: compacting to avoid NOSPACE")
             }
+            Reason::NoSpaceStillFull { obstacle: Some(obstacle), .. } => {
+                write!(f, "alarm NOSPACE persists, so writes are refused: {obstacle}")
+            }
             Reason::NoSpaceStillFull {
                 member,
                 percent,
                 external,
+                ..
             } => {
                 let quota = if *external {
 "--quota-backend-bytes of the members"

@@ -21,11 +21,11 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::fleet::MoveStatus;
-use super::reason::Cause;
+use super::reason::{Cause, Reason};
 use super::state::{Member, Process};
 use super::step::Placement;
 use super::view::ClusterView;
-use super::{Timestamp, membership};
+use super::{Next, Timestamp, membership};
 use moves::Move;
 pub(super) use moves::{Delay, may_move_voters, must_leave_node};
 
@@ -255,4 +255,16 @@ pub(super) fn outlook(view: &ClusterView<'_>) -> String {
         (Stage::Queued, Some(delay)) => format!("{old} moves {delay}"),
         (Stage::Queued | Stage::Joining, _) => format!("{old} is being replaced"),
     }
+}
+
+/// Reports a member that could not leave its cordoned node, when the cluster has nothing else to do.
+pub(super) fn report_failed_drain(view: &ClusterView<'_>) -> Option<Next> {
+    let record = view.replacements.current.as_ref()?;
+    let has_failed = matches!(
+        (&record.cause, &record.stage),
+        (Cause::NodeCordoned(_), Stage::Failed(_))
+    );
+    has_failed.then(|| Next::Blocked {
+        reason: Reason::MoveFailed(outlook(view)),
+    })
 }

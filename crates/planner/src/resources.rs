@@ -6,7 +6,8 @@ use core::time::Duration;
 
 use super::access::{Client, Passwords};
 use super::journal::Journal;
-use super::spec::{AutoCompaction, ClientService, ClusterSpec, DeletionPolicy, Engine, Program, Tls};
+use super::settings::MemberSettings;
+use super::spec::{AutoCompaction, ClientService, ClusterSpec, DeletionPolicy, Engine, Tls};
 use super::state::{ClusterState, Data};
 use super::view::ClusterView;
 use super::{ClusterId, evictions, membership};
@@ -57,8 +58,8 @@ pub enum Ensure {
         external_peers: bool,
     },
     NoNetworkPolicy,
-    /// A pod that shows whether the image of this program runs. Any other such pod is deleted.
-    ImageTrial(Option<Program>),
+    /// A pod that shows whether the image of these settings runs and accepts their flags. Any other such pod is deleted.
+    ImageTrial(Option<Box<MemberSettings>>),
 }
 
 impl Ensure {
@@ -179,6 +180,9 @@ fn percent_encoded(text: &str) -> String {
 /// Flags without dashes that all members have in common, sorted by name. The runtime adds the flags of a single member:
 /// name, directories, URLs, certificates and initial cluster.
 pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
+    if let Some(stored) = &spec.stored_settings {
+        return stored.flags.clone();
+    }
     let options = &spec.options;
     let mut flags: Vec<(String, String)> = spec.extra_args.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
     let mut set = |flag: &str, value: String| flags.push((flag.to_string(), value));
@@ -251,6 +255,9 @@ fn enable_corruption_check(spec: &ClusterSpec, flags: &mut Vec<(String, String)>
 /// Hash of all settings that require a restart. It is recorded when a process starts and compared later. The version is
 /// not included: only the image changes the program.
 pub fn template(spec: &ClusterSpec) -> String {
+    if let Some(stored) = &spec.stored_settings {
+        return stored.template.clone();
+    }
     let engine = match spec.engine {
         Engine::Quorate => "quorate",
         Engine::Etcd => "etcd",
@@ -273,6 +280,8 @@ pub fn template(spec: &ClusterSpec) -> String {
     text.push_str(&spec.pod.resources);
     text.push('\n');
     text.push_str(&spec.pod.template);
+    text.push_str(&spec.pod.pull_policy);
+    text.push_str(&spec.pod.pull_secrets);
     short_hash(&text)
 }
 

@@ -5,7 +5,8 @@
 //! - A healthy member is restarted only if all others are healthy and caught up, and have been for
 //!   `updateStrategy.minReadySeconds`, so a bad change stops at the first member. [`super::update`] decides when that one may restart.
 //! - A member that is down is restarted without these checks: that costs no availability, and the change may fix the member. One that has
-//!   failed to respond once is not down.
+//!   failed to respond once is not down, and one that has just been started with the working settings keeps them.
+//! - After a failure, members that do not serve return to the working settings at once. The others return only after a crash.
 //! - Volumes are expanded at any time. One that cannot be expanded blocks nothing but the restart of its member with a quota that
 //!   would not fit.
 //! - A member gets no quota that its database exceeds already.
@@ -14,8 +15,9 @@ use core::time::Duration;
 
 use super::journal::Journal;
 use super::reason::{Cause, Reason};
-use super::state::{Data, ListedMember, Member, Process};
+use super::state::{Data, ListedMember, Member, Process, Scheduling};
 use super::step::Step;
+use super::update::{self, CandidateFailure, Evidence};
 use super::view::ClusterView;
 use super::{Next, failure_backoff, membership, program, resources, safety};
 
@@ -32,35 +34,67 @@ pub(super) fn retry_expansion(view: &ClusterView<'_>, journal: &Journal) -> Opti
     expand(view, journal, true)
 }
 
-/// Without quorum: stops a member that cannot start, or keeps exiting, with outdated settings, so that it restarts with
-/// the current ones. A cluster that cannot bootstrap because of a missing image recovers this way once the image is
-/// corrected.
+/// Restarts a member that is down and cannot wait for its turn in the rollout: it has settings that have failed or were
+/// withdrawn, or the cluster has no quorum.
 pub(super) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
-    if view.quorate
-        || view.state.journal.recovery.is_some()
-        || !view.spec.update.rolling
-        || view.update.keeps_pod_settings
-    {
-        return None;
-    }
-    let template = resources::template(view.spec);
-    let member = view.state.members.iter().find(|m| {
-        let idle = match &m.process {
-            Process::Pending { .. } => true,
-            Process::Exited { restarts, .. } => *restarts > 1,
-            Process::Absent | Process::Running { .. } | Process::Unknown { .. } => false,
+    let (journal, template) = (&view.state.journal, resources::template(view.spec));
+    let is_stuck = |member: &&Member| {
+        let is_outdated = member.template.as_ref().is_some_and(|own| *own != template) && !member.volume.deleted;
+        let is_allowed = view.spec.update.rolling || failure_of(view, member).is_some();
+        let is_urgent = !view.quorate || (!has_working_settings(view, member) && is_voter(view, member));
+        // A recovery decides which of the other members run.
+        let may_run = journal.recovery.as_ref().is_none_or(|recovery| {
+            member.volume.recovered.as_ref() == Some(&recovery.hash)
+                || recovery.from.replacement().is_some_and(|new| new.member == member.name)
+        });
+        is_outdated && is_allowed && is_urgent && may_run && is_down(view, member)
+    };
+    view.state.members.iter().filter(is_stuck).find_map(|member| {
+        let step = match member.data {
+            Data::Present => restart(view, member),
+            // The bootstrap starts it again.
+            Data::Fresh | Data::Unknown if !view.quorate && member.may_run() => Step::StopMember {
+                member: view.member_ref(member),
+            },
+            _ => return None,
         };
-        idle && !m.volume.deleted && m.report.is_none() && m.template.as_ref().is_some_and(|t| *t != template)
-    })?;
-    Some(Next::Take {
-        step: Step::StopMember {
-            member: view.member_ref(member),
-        },
-        reason: outdated(view, &view.state.journal, member),
+        let reason = outdated(view, journal, member);
+        failure_backoff(&step, journal, view.now)
+            .is_none()
+            .then_some(Next::Take { step, reason })
     })
 }
 
+fn restart(view: &ClusterView<'_>, member: &Member) -> Step {
+    let falls_back = failure_of(view, member).is_some();
+    Step::RestartMember {
+        member: view.member_ref(member),
+        template: resources::template(view.spec),
+        in_place: member.is_resizable && !falls_back,
+        falls_back,
+    }
+}
+
+fn is_voter(view: &ClusterView<'_>, member: &Member) -> bool {
+    view.listed_for(member).is_some_and(|listed| !listed.learner)
+}
+
+fn has_working_settings(view: &ClusterView<'_>, member: &Member) -> bool {
+    view.update
+        .updates
+        .as_ref()
+        .is_some_and(|updates| member.has(&updates.working))
+}
+
+/// The failure of the member's settings.
+fn failure_of<'a>(view: &'a ClusterView<'_>, member: &Member) -> Option<&'a CandidateFailure> {
+    view.update.candidate_of(member)?.attempt.failure.as_ref()
+}
+
 fn outdated(view: &ClusterView<'_>, journal: &Journal, member: &Member) -> Reason {
+    if let Some(failure) = failure_of(view, member).and(view.update.failure()) {
+        return failure;
+    }
     Reason::Outdated {
         member: member.name.clone(),
         change: program::change(view.spec, journal),
@@ -130,16 +164,32 @@ fn reason_to_keep_quota(view: &ClusterView<'_>, member: &Member) -> Option<Reaso
     })
 }
 
-/// Reports a member that cannot have its new settings because of their quota.
-pub(super) fn wait_for_quota(view: &ClusterView<'_>) -> Option<Next> {
+/// Why a member cannot have its new settings because of their quota.
+pub(super) fn quota_obstacle(view: &ClusterView<'_>) -> Option<Reason> {
     let template = resources::template(view.spec);
-    let is_outdated = |m: &&Member| m.template.as_ref().is_some_and(|t| *t != template);
-    let mut outdated = view.state.members.iter().filter(is_outdated);
-    let reason = outdated.find_map(|m| reason_to_keep_quota(view, m))?;
-    view.spec.update.rolling.then_some(Next::Wait {
-        reason,
+    let is_outdated = |m: &&Member| view.spec.update.rolling && m.template.as_ref().is_some_and(|t| *t != template);
+    view.state
+        .members
+        .iter()
+        .filter(is_outdated)
+        .find_map(|m| reason_to_keep_quota(view, m))
+}
+
+pub(super) fn wait_for_quota(view: &ClusterView<'_>) -> Option<Next> {
+    Some(Next::Wait {
+        reason: quota_obstacle(view)?,
         requeue_after: Duration::from_secs(5),
     })
+}
+
+/// Whether a member may keep settings that have failed elsewhere. Those that only keep a pod from starting do not harm one
+/// that serves. A member that has joined with them may have a volume that the working settings cannot reach.
+fn may_keep_failed_settings(view: &ClusterView<'_>, member: &Member) -> bool {
+    let (Some(candidate), Some(failure)) = (view.update.candidate_of(member), failure_of(view, member)) else {
+        return false;
+    };
+    let is_harmless = failure.evidence == Evidence::Timeout || member.volume.created > candidate.attempt.since;
+    update::serves(member) && is_harmless
 }
 
 /// Members that are to be restarted with the current settings.
@@ -149,7 +199,8 @@ pub(super) fn outdated_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<I
         view.spec.update.rolling
             && m.template
                 .as_ref()
-                .is_some_and(|t| *t != template && !view.update.has_failed_with(t))
+                .is_some_and(|t| *t != template)
+            && !may_keep_failed_settings(view, m)
             && m.data == Data::Present
             // Its volume would vanish with its pod.
             && !m.volume.deleted
@@ -162,30 +213,72 @@ pub(super) fn outdated_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<I
     })
 }
 
-/// Whether a restart of the member costs no availability. One that runs may be part of the quorum although the operator does not reach it.
+/// Whether a restart with the target settings costs no availability, and may help.
 fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
-    let is_silent = || member.health_for(view.now) >= SILENCE_MIN && view.healthy_voters() >= view.quorum();
-    !member.healthy() && (!matches!(member.process, Process::Running { .. }) || is_silent())
+    let has_failed = failure_of(view, member).is_some_and(|failure| failure.member == member.name);
+    let is_idle = match member.process {
+        // It may be part of the quorum although the operator does not reach it.
+        Process::Running { .. } if member.healthy() => false,
+        Process::Running { .. } if view.quorate => {
+            (has_failed || member.health_for(view.now) >= SILENCE_MIN) && view.healthy_voters() >= view.quorum()
+        }
+        Process::Running { since } => {
+            let is_withdrawn = view.voters().count() == 1 && !has_working_settings(view, member);
+            has_failed
+                || (!member.in_service
+                    && (is_withdrawn || view.now.since(since.max(member.health.since)) >= view.spec.repair.after))
+        }
+        Process::Pending { .. } | Process::Exited { .. } => member.report.is_none(),
+        Process::Absent | Process::Unknown { .. } => false,
+    };
+    if !has_working_settings(view, member) {
+        return is_idle;
+    }
+    let is_excluded = member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Excluded;
+    is_idle
+        && !is_excluded
+        && view.update.allows_restarts()
+        && update::does_not_start(view, member)
+        && (!view.quorate || unproven_member(view).is_none())
+}
+
+/// A member that has the candidate, and does not serve yet.
+pub(super) fn unproven_member<'a>(view: &ClusterView<'a>) -> Option<&'a Member> {
+    let is_on_trial = |member: &Member| {
+        view.update
+            .candidate_of(member)
+            .is_some_and(|candidate| !candidate.has_failed())
+    };
+    view.state
+        .members
+        .iter()
+        .find(|member| is_on_trial(member) && is_voter(view, member) && !update::serves(member))
 }
 
 /// The next member to restart, or `None` if all are up to date.
 pub(super) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    if !view.quorate || view.update.keeps_pod_settings {
+    if !view.quorate {
         return None;
     }
-    let template = resources::template(view.spec);
     let rank = |m: &&Member| {
         let leads = view.leader.is_some() && m.id() == view.leader;
-        let voter = view.listed_for(m).is_some_and(|l| !l.learner);
-        (m.healthy(), leads, voter, m.name.clone())
+        (
+            !is_down(view, m),
+            update::serves(m),
+            leads,
+            is_voter(view, m),
+            m.name.clone(),
+        )
     };
     let member = outdated_members(view).min_by_key(rank)?;
     let reason = outdated(view, journal, member);
     if !is_down(view, member) {
-        if !view.update.allows(&template) {
+        if !view.update.allows_restarts() || !member.healthy() {
             return None;
         }
-        if let Some(veto) = safety::reason_unsafe_to_disrupt(view, member, view.spec.update.min_ready) {
+        if let Some(veto) =
+            safety::reason_unsafe_to_disrupt(view, member, view.spec.update.min_ready).or_else(|| reason_unproven(view))
+        {
             return Some(Next::Wait {
                 reason: veto,
                 requeue_after: Duration::from_secs(1),
@@ -199,11 +292,22 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
         }
     }
     Some(Next::Take {
-        step: Step::RestartMember {
-            member: view.member_ref(member),
-            template,
-            in_place: member.is_resizable,
-        },
+        step: restart(view, member),
         reason,
+    })
+}
+
+fn reason_unproven(view: &ClusterView<'_>) -> Option<Reason> {
+    Some(Reason::Starting {
+        member: unproven_member(view)?.name.clone(),
+        detail: "its pod is not ready".into(),
+    })
+}
+
+/// Waits for the last member of a rollout.
+pub(super) fn wait(view: &ClusterView<'_>) -> Option<Next> {
+    Some(Next::Wait {
+        reason: reason_unproven(view)?,
+        requeue_after: Duration::from_secs(1),
     })
 }

@@ -109,10 +109,7 @@ pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, se
             };
             return Some(Reason::OtherUnhealthy { member: name, detail });
         }
-        let is_just_resized = member
-            .resized
-            .is_some_and(|at| view.now.since(at) < settled_for.max(RESIZE_EFFECT));
-        if member.health_for(view.now) < settled_for || is_just_resized {
+        if !has_settled(view, member, settled_for) {
             return Some(Reason::SettlingDown { member: name });
         }
         let lag = view.lag(member).unwrap_or(u64::MAX);
@@ -131,6 +128,14 @@ pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, se
         });
     }
     reason_unsafe_to_stop_member(view, next)
+}
+
+/// Whether the health and the resources of a member have not changed for a while.
+pub(super) fn has_settled(view: &ClusterView<'_>, member: &Member, time: Duration) -> bool {
+    let is_just_resized = member
+        .resized
+        .is_some_and(|at| view.now.since(at) < time.max(RESIZE_EFFECT));
+    member.health_for(view.now) >= time && !is_just_resized
 }
 
 /// An unhealthy or lagging leader would delay every write.

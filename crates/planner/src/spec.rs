@@ -6,6 +6,7 @@ use super::access::{Passwords, SecretKey, SignedTokens};
 use super::continuous::Target;
 use crate::prelude::*;
 use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
 use core::fmt;
 use core::time::Duration;
 
@@ -13,6 +14,7 @@ use super::Timestamp;
 use super::access::Client;
 use super::backup::Policy;
 use super::journal::Journal;
+use super::settings::MemberSettings;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClusterSpec {
@@ -50,6 +52,8 @@ pub struct ClusterSpec {
     /// Additional etcd flags without dashes; never those that the operator sets.
     pub extra_args: BTreeMap<String, String>,
     pub pod: PodSettings,
+    /// Set by [`MemberSettings::apply_to`]. Members then get these flags and tokens instead of those of the spec.
+    pub stored_settings: Option<Arc<MemberSettings>>,
     pub client_service: ClientService,
     pub disruption_budget: bool,
     pub network_policy: bool,
@@ -139,16 +143,17 @@ pub struct External {
     pub login: Option<(String, SecretKey)>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub enum Engine {
     /// The server of this project.
+    #[default]
     Quorate,
     /// An upstream etcd image.
     Etcd,
 }
 
 /// The server that members run, and its version.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct Program {
     pub engine: Engine,
     /// See [`ClusterSpec::version`].
@@ -309,11 +314,14 @@ pub enum AutoCompaction {
     Revisions(u64),
 }
 
-/// Kubernetes-only settings in canonical form: the planner only compares them.
-#[derive(Clone, Debug, Default, PartialEq)]
+/// Kubernetes-only settings as canonical JSON, or empty if they are not set. The planner only compares and stores them.
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct PodSettings {
     pub resources: String,
     pub template: String,
+    pub pull_policy: String,
+    pub pull_secrets: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -544,7 +552,10 @@ impl ClusterSpec {
 
     /// `None`: members issue simple tokens.
     pub fn signed_tokens(&self) -> Option<&SignedTokens> {
-        self.passwords.as_ref()?.tokens.as_ref()
+        match &self.stored_settings {
+            Some(stored) => stored.tokens.as_ref(),
+            None => self.passwords.as_ref()?.tokens.as_ref(),
+        }
     }
 
     pub fn is_external(&self) -> bool {
@@ -638,6 +649,7 @@ impl ClusterSpec {
             extra_args: BTreeMap::new(),
             audit_log: None,
             pod: PodSettings::default(),
+            stored_settings: None,
             client_service: ClientService {
                 kind: "ClusterIP".into(),
                 ..ClientService::default()

@@ -10,6 +10,7 @@ use core::time::Duration;
 
 use super::backup;
 use super::journal::Journal;
+use super::settings::MemberSettings;
 use super::{ClusterId, MemberId, Timestamp};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -30,6 +31,8 @@ pub struct ClusterState {
     pub defrag_tick: Option<Timestamp>,
     /// `None` on the local runtime and in previews.
     pub operator: Option<super::update::Operator>,
+    /// What a member serves with, if the journal has no settings and the spec has other ones.
+    pub running_settings: Option<MemberSettings>,
     /// Problems of the runtime to report, such as an exceeded quota or a missing storage class.
     pub problems: Vec<String>,
     /// The nodes that the spec allows for members, including those that are down or cordoned. `None` if they cannot be
@@ -168,6 +171,8 @@ pub struct Volume {
     pub classes: Vec<String>,
     /// The volume is being deleted or gone, but a process may still use it.
     pub deleted: bool,
+    /// Its PersistentVolume is marked for deletion. The data stays as long as the claim does, but may not attach again.
+    pub is_terminating: bool,
     /// Hash of the completed recovery, recorded together with its result.
     pub recovered: Option<String>,
     /// Hash of the recovery that started to change the data. Recorded before the change, cleared when a member responds
@@ -178,6 +183,11 @@ pub struct Volume {
 }
 
 impl Volume {
+    /// Whether somebody has deleted the claim or its storage.
+    pub fn is_marked_for_deletion(&self) -> bool {
+        self.deleted || self.is_terminating
+    }
+
     pub fn is_bound_to_node(&self) -> bool {
         self.topology == Topology::Node
     }
@@ -237,6 +247,8 @@ pub enum Process {
         message: String,
         /// True on Kubernetes, where the kubelet restarts it; false on the local runtime.
         restarts_automatically: bool,
+        /// It may have been ended from outside, which says nothing about its settings.
+        was_killed: bool,
     },
     /// The node does not respond.
     Unknown {
@@ -505,6 +517,7 @@ impl Member {
                 requested_bytes: 0,
                 classes: Vec::new(),
                 deleted: false,
+                is_terminating: false,
                 recovered: None,
                 recovering: None,
                 provenance: None,
@@ -539,6 +552,11 @@ impl Member {
     /// The reported id, else the id recorded on the volume.
     pub fn id(&self) -> Option<MemberId> {
         self.report.as_ref().map(|a| a.member_id).or(self.volume.member_id)
+    }
+
+    /// Whether its process was started with these settings.
+    pub fn has(&self, settings: &MemberSettings) -> bool {
+        self.template.as_ref() == Some(&settings.template)
     }
 
     pub fn healthy(&self) -> bool {

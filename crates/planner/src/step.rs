@@ -179,13 +179,15 @@ pub enum Step {
     StopMember {
         member: MemberRef,
     },
-    /// Restarts a member with the current spec.
+    /// Restarts a member with the [settings](super::Plan::settings) of the plan.
     RestartMember {
         member: MemberRef,
         /// Hash of the new template.
         template: String,
         /// Only its resources change, so it keeps running if the platform can resize it.
         in_place: bool,
+        /// It returns from settings that have failed.
+        falls_back: bool,
     },
     /// `MemberAddAsLearner`; records the new id on the volume. Done if a member with this URL is already listed.
     AddLearner {
@@ -247,6 +249,8 @@ pub enum Step {
         member: MemberRef,
         /// The `quorate.dev/defrag` annotation, recorded in the journal.
         token: String,
+        /// Also recorded in the journal.
+        content: Option<super::journal::DatabaseContent>,
     },
     DisarmAlarm {
         member: MemberId,
@@ -370,6 +374,11 @@ impl fmt::Display for Step {
             Step::RestartMember {
                 member, in_place: true, ..
             } => write!(f, "resize {member}, without a restart if possible"),
+            Step::RestartMember {
+                member,
+                falls_back: true,
+                ..
+            } => write!(f, "restart {member} with the last settings that worked"),
             Step::RestartMember { member, .. } => write!(f, "restart {member} with the current spec"),
             Step::AddLearner { member, .. } => write!(f, "add {member} to the cluster as a learner"),
             Step::Promote { member } => write!(f, "promote {member} to a voter"),

@@ -3,12 +3,15 @@
 //! A change is an edit of the spec, or comes from the operator: a new default image, or flags that a new release renders differently. It
 //! waits for the maintenance window, then for its turn among all clusters ([`super::fleet`]), then for a trial.
 //!
+//! Then it is the [candidate](Candidate), until all voters serve with it.
+//!
 //! Invariants:
-//! - Until a change has started, no healthy member is restarted for it, and repairs use the previous image and pod settings.
-//! - Repairs also use the previous image if the default image has failed here, and no healthy voter runs it.
+//! - Until a change has started, no member gets any part of it.
 //! - A change that has started waits for neither the window nor other clusters.
 //! - A reverting edit waits for nothing. An edit of a cluster in trouble waits only for the trial.
 
+mod candidate;
+mod choice;
 mod probation;
 mod state;
 mod trial;
@@ -20,12 +23,15 @@ use core::time::Duration;
 
 use super::fleet::{RolloutPhase, RolloutStatus, Turn};
 use super::reason::Reason;
+use super::settings::MemberSettings;
 use super::spec::Program;
 use super::state::{Data, Member, Process};
 use super::view::ClusterView;
-use super::{Next, Timestamp, conditions, maintenance, migration, resources, status};
+use super::{Next, Timestamp, conditions, maintenance, migration, status};
+pub use candidate::{Attempt, Candidate, CandidateFailure, Evidence, Scope};
+pub(super) use candidate::{awaits_its_node, does_not_start, serves};
 pub use probation::{Probation, Verdict};
-pub use state::{Cause, Pending, Previous, Requested, Started, Updates};
+pub use state::{Cause, Pending, Previous, Requested, Updates};
 pub use trial::{Trial, Tried};
 
 /// A member that has been unhealthy for this long is not just restarting.
@@ -48,21 +54,39 @@ pub struct Operator {
     pub may_move: bool,
     /// An edit needs a trial even without a new image, such as for a new RuntimeClass or sysctl, which a node has to support.
     pub needs_trial: bool,
-    /// The spec has other pod settings than the last change that has started.
-    pub has_new_pod_settings: bool,
-    /// The image that is being tried, once there is a result.
+    /// The hash of the settings that are being tried, once there is a result.
     pub trial: Option<(String, Trial)>,
 }
 
 /// Why an update does not start or continue.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Hold {
-    Window { next: Option<Timestamp> },
-    Others { stage: Option<u32> },
-    Halted { cluster: String },
-    Trying { tried: Tried },
-    Unusable { tried: Tried, why: String },
-    Failed { why: String },
+    Window {
+        next: Option<Timestamp>,
+    },
+    Others {
+        stage: Option<u32>,
+    },
+    Halted {
+        cluster: String,
+    },
+    Trying {
+        tried: Tried,
+    },
+    Unusable {
+        tried: Tried,
+        why: String,
+    },
+    /// An operator upgrade has failed.
+    Failed {
+        why: String,
+    },
+    /// An edit of these fields has failed.
+    Undone {
+        fields: String,
+        why: String,
+        retry_at: Option<Timestamp>,
+    },
 }
 
 impl Hold {
@@ -73,7 +97,7 @@ impl Hold {
             Hold::Halted { .. } => ConditionReason::UpdateHalted,
             Hold::Trying { .. } => ConditionReason::TryingImage,
             Hold::Unusable { .. } => ConditionReason::ImageUnusable,
-            Hold::Failed { .. } => ConditionReason::UpdateFailed,
+            Hold::Failed { .. } | Hold::Undone { .. } => ConditionReason::UpdateFailed,
         }
     }
 
@@ -101,6 +125,14 @@ impl fmt::Display for Hold {
                 f,
                 "no member is restarted with {tried}. Correct it, or what keeps a pod from running: its trial pod {why}"
             ),
+            Hold::Undone { fields, why, retry_at } => {
+                write!(
+                    f,
+                    "the change of {fields} is not in effect, because {why}. Members start with the last settings that worked. "
+                )?;
+                retry_at.map_or(Ok(()), |at| write!(f, "The next attempt is at {at}. "))?;
+                f.write_str("Correct the spec, or try again with a new value of the annotation quorate.dev/restart")
+            }
             Hold::Failed { why } => write!(
                 f,
                 "{why}, so the operator's update is halted. Roll the operator back, or correct its default image"
@@ -112,22 +144,21 @@ impl fmt::Display for Hold {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Decision {
     pub updates: Option<Updates>,
-    /// The program that members keep instead of the selected one.
-    pub kept: Option<Program>,
-    /// A restart would not give a member the pod settings of the spec.
-    pub keeps_pod_settings: bool,
+    /// The spec has changed since the candidate has started.
+    is_superseded: bool,
+    /// The target has the pod template of the spec, by which nodes are observed.
+    pub has_requested_placement: bool,
     pub hold: Option<Hold>,
     /// The cluster is as ready as its spec demands, although an update is pending.
     pub is_deferred: bool,
-    /// The program whose image is to be tried.
-    pub trial: Option<Program>,
+    /// The settings for the trial pod.
+    pub trial: Option<Box<MemberSettings>>,
     pub rollout_status: RolloutStatus,
 }
 
 /// Settings that differ from those that have started.
-struct Change<'a> {
-    program: &'a Program,
-    template: String,
+struct Change {
+    settings: MemberSettings,
     /// Identifies a change of the operator across clusters; `None` for an edit.
     origin: Option<String>,
 }
@@ -137,65 +168,32 @@ pub(super) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     let has_joined = migration::adoption(view).is_none() || own_members(view).any(|m| m.data == Data::Present);
     // The first members of a cluster have nothing to lose.
     if spec.is_external() || journal.cluster_id.is_none() || !has_joined {
-        return Decision::default();
-    }
-    let mut current = journal.program.as_ref().unwrap_or(selected).clone();
-    // After a failure, the journal's program may be the one for repairs.
-    let failed = journal.updates.as_ref().filter(|updates| updates.has_failed());
-    current.image = failed.map_or(current.image, |failed| failed.started.image.clone());
-    let current = &current;
-    let operator = view.state.operator.as_ref();
-    let has_new_default = operator.is_some_and(|operator| operator.is_image_default)
-        && (selected.engine, &selected.version) == (current.engine, &current.version)
-        && selected.image != current.image;
-    let edited = if has_new_default { current } else { selected };
-    let mut updates = observe(view, template(view, edited));
-    let desired = template(view, selected);
-    let is_revert = updates.reverts_to(&desired);
-    let is_inherited = updates.requested.cause == Cause::Release;
-    let change = if updates.requested.template != updates.started.template && !is_inherited && !is_revert {
-        Change {
-            program: edited,
-            template: updates.requested.template.clone(),
-            origin: None,
-        }
-    } else {
-        let release = is_inherited.then(|| updates.requested.release.clone());
-        let origin = if has_new_default {
-            selected.image.clone().or(release)
-        } else {
-            release
+        return Decision {
+            has_requested_placement: true,
+            ..Decision::default()
         };
-        Change {
-            program: selected,
-            template: desired,
-            origin,
-        }
-    };
-    let mut decision = Decision::default();
+    }
+    let operator = view.state.operator.as_ref();
+    let mut updates = stored(view, selected);
     let is_active = !spec.paused && spec.deleting.is_none() && spec.replicas > 0;
-    if change.template == updates.started.template {
+    if is_active {
+        updates.judge(view);
+    }
+    let change = requested_change(view, &mut updates, selected);
+    let mut decision = Decision::default();
+    if change.settings.template == updates.started().template {
         updates.withdraw_admission();
         updates.pending = Pending::Nothing;
+        // The hash does not cover the version, and settings that were read from a pod are not exact.
+        match &mut updates.candidate {
+            Some(candidate) => candidate.settings = change.settings,
+            None => updates.working = change.settings,
+        }
     } else if is_active {
         decision.advance(view, &mut updates, &change);
+        decision.is_superseded =
+            updates.pending != Pending::Nothing && change.origin.is_none() && updates.active_candidate().is_some();
     }
-    let mut running = if change.template == updates.started.template {
-        change.program
-    } else {
-        current
-    }
-    .clone();
-    let is_working = |member: &Member| member.healthy() && member.template.as_ref() == Some(&updates.started.template);
-    if failed.is_some_and(|failed| failed.started.template == updates.started.template) && !voters(view).any(is_working)
-    {
-        running.image = updates
-            .previous
-            .as_ref()
-            .and_then(|previous| previous.image.clone())
-            .or(running.image);
-    }
-    decision.kept = Some(running).filter(|running| running != selected);
     if is_active {
         probation::observe(view, &mut updates);
         decision.report(view, &updates);
@@ -206,14 +204,63 @@ pub(super) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
         });
         decision.rollout_status.change = halting.map(|probation| (probation.origin.clone(), RolloutPhase::Failed));
     }
-    decision.keeps_pod_settings =
-        updates.keeps_pod_settings(spec) && operator.is_some_and(|operator| operator.has_new_pod_settings);
+    decision.has_requested_placement = updates.target().pod.template == spec.pod.template;
     decision.updates = Some(updates);
     decision
 }
 
-fn template(view: &ClusterView<'_>, program: &Program) -> String {
-    resources::template(&view.spec.with_program(program))
+/// What the spec and the operator's defaults ask for next. An edit goes before a new default image.
+fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, selected: &Program) -> Change {
+    let settings = |program: &Program| MemberSettings::of(&view.spec.with_program(program));
+    let current = match &updates.candidate {
+        // The user has taken this image back.
+        Some(edit) if edit.origin.is_none() && edit.settings.program.image != selected.image => {
+            &updates.working.program
+        }
+        _ => &updates.started().program,
+    };
+    let has_new_default = view
+        .state
+        .operator
+        .as_ref()
+        .is_some_and(|operator| operator.is_image_default)
+        && (selected.engine, &selected.version) == (current.engine, &current.version)
+        && selected.image != current.image;
+    let desired = settings(selected);
+    let edited = if has_new_default {
+        settings(current)
+    } else {
+        desired.clone()
+    };
+    note_request(view, updates, &edited.template);
+    let is_inherited = updates.requested.cause == Cause::Release;
+    if edited.template != updates.started().template && !is_inherited && !updates.reverts_to(&desired.template) {
+        return Change {
+            settings: edited,
+            origin: None,
+        };
+    }
+    // An operator upgrade would carry a failed edit to the members again.
+    if let Some(failed) = updates.failed_candidate()
+        && failed.origin.is_none()
+        && edited.template == failed.settings.template
+        && !updates.reverts_to(&desired.template)
+    {
+        return Change {
+            settings: edited,
+            origin: None,
+        };
+    }
+    let image = selected.image.clone().filter(|_| has_new_default);
+    Change {
+        settings: desired,
+        origin: image.or(is_inherited.then(|| updates.requested.release.clone())),
+    }
+}
+
+/// Includes a recovered member, which has no id until it responds.
+fn listed_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
+    own_members(view).filter(|member| member.id().is_none() || view.listed_for(member).is_some())
 }
 
 fn own_members<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a Member> {
@@ -224,61 +271,82 @@ fn voters<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
     own_members(view).filter(|member| view.listed_for(member).is_some_and(|listed| !listed.learner))
 }
 
-/// The recorded state, with the settings that the spec requests now and the cause of their last change.
-fn observe(view: &ClusterView<'_>, requested: String) -> Updates {
+/// The recorded state. Settings that it lacks are taken from the members.
+fn stored(view: &ClusterView<'_>, selected: &Program) -> Updates {
     let journal = &view.state.journal;
-    let mut updates = journal.updates.clone().unwrap_or_else(|| {
-        // If a member has the requested settings, a rollout is under way.
-        let running: Vec<&String> = own_members(view).filter_map(|m| m.template.as_ref()).collect();
-        let started = match running.first() {
-            Some(&earlier) if !running.contains(&&requested) => earlier.clone(),
-            _ => requested.clone(),
-        };
-        Updates {
-            previous: running
-                .into_iter()
-                .find(|other| **other != started)
-                .map(|template| Previous {
-                    template: template.clone(),
-                    image: None,
-                }),
-            requested: Requested {
-                template: started.clone(),
-                ..Requested::default()
-            },
-            started: Started {
-                template: started,
-                image: journal.program.as_ref().and_then(|program| program.image.clone()),
-                restart_token: view.spec.restart_token.clone(),
-                at: Timestamp::default(),
-            },
-            ..Updates::default()
-        }
-    });
-    let release = view.state.operator.as_ref().map(|operator| &operator.release);
-    if updates.requested.template != requested {
-        let is_new_release = release.is_some_and(|release| *release != updates.requested.release);
-        updates.requested.cause = if is_new_release && updates.started.restart_token == view.spec.restart_token {
-            Cause::Release
-        } else {
-            Cause::Edit
-        };
-        updates.requested.template = requested;
+    let mut updates = journal.updates.clone().unwrap_or_default();
+    if updates.has_settings() {
+        return updates;
     }
-    if let Some(release) = release {
-        updates.requested.release.clone_from(release);
+    let recorded = MemberSettings::of(&view.spec.with_program(journal.program.as_ref().unwrap_or(selected)));
+    let started = core::mem::take(&mut updates.working);
+    updates.working = match &view.state.running_settings {
+        Some(running) if running.template != recorded.template => running.clone(),
+        Some(_) | None => recorded.clone(),
+    };
+    if updates.working.template == started.template {
+        updates.working.restart_token = started.restart_token;
+    }
+    // If a member has the settings of the spec, their rollout is under way.
+    let mut requested = [MemberSettings::of(&view.spec.with_program(selected)), recorded].into_iter();
+    let under_way = requested.find(|new| {
+        new.template != updates.working.template
+            && (new.template == started.template || own_members(view).any(|member| member.has(new)))
+    });
+    updates.candidate = under_way.map(|settings| {
+        let probation = updates
+            .probation
+            .as_ref()
+            .filter(|probation| probation.template == settings.template);
+        let mut candidate = Candidate::new(view, settings, probation.map(|probation| probation.origin.clone()));
+        candidate.attempt.failure = probation.and_then(Probation::failure).map(|why| CandidateFailure {
+            member: String::new(),
+            why: why.to_owned(),
+            at: view.now,
+            evidence: Evidence::Confirmed,
+        });
+        candidate
+    });
+    if journal.updates.is_none() {
+        updates.requested.template = updates.started().template.clone();
     }
     updates
 }
 
+/// Records the settings that the spec requests now, and the cause of their last change.
+fn note_request(view: &ClusterView<'_>, updates: &mut Updates, requested: &str) {
+    let release = view.state.operator.as_ref().map(|operator| &operator.release);
+    if updates.requested.template != requested {
+        let is_new_release = release.is_some_and(|release| *release != updates.requested.release);
+        updates.requested.cause = if is_new_release && updates.started().restart_token == view.spec.restart_token {
+            Cause::Release
+        } else {
+            Cause::Edit
+        };
+        updates.requested.template = requested.to_owned();
+    }
+    if let Some(release) = release {
+        updates.requested.release.clone_from(release);
+    }
+}
+
 /// Whether all voters are healthy with the settings that have started.
 fn is_complete(view: &ClusterView<'_>, updates: &Updates) -> bool {
-    view.quorate && voters(view).all(|m| m.healthy() && m.template.as_ref() == Some(&updates.started.template))
+    view.quorate && voters(view).all(|m| m.healthy() && m.template.as_ref() == Some(&updates.started().template))
 }
 
 fn is_broken(view: &ClusterView<'_>) -> bool {
     view.verification.difference.is_some()
         || voters(view).any(|m| !m.healthy() && m.health_for(view.now) >= BROKEN_AFTER)
+}
+
+/// Whether the cluster is being recovered, or has been without quorum for longer than a restart takes.
+fn is_down(view: &ClusterView<'_>) -> bool {
+    let journal = &view.state.journal;
+    let is_lost = journal
+        .quorum_lost_since
+        .is_some_and(|since| view.now.since(since) >= BROKEN_AFTER);
+    journal.recovery.is_some() || (is_lost && !view.quorate)
 }
 
 /// Whether an edit may be the remedy for a problem, such as a higher quota or memory limit.
@@ -300,25 +368,31 @@ fn is_in_trouble(view: &ClusterView<'_>) -> bool {
                 .as_ref()
                 .is_some_and(|crash| view.now.since(crash.at) < CRASH_TIME)
     };
-    view.alarms().next().is_some() || own_members(view).any(has_problem)
+    view.alarms().next().is_some() || is_down(view) || own_members(view).any(has_problem)
 }
 
 impl Decision {
     /// Starts a change, or determines what it waits for.
-    fn advance(&mut self, view: &ClusterView<'_>, updates: &mut Updates, change: &Change<'_>) {
-        let is_revert = updates.reverts_to(&change.template);
+    fn advance(&mut self, view: &ClusterView<'_>, updates: &mut Updates, change: &Change) {
+        let is_revert = updates.reverts_to(&change.settings.template);
         let probation = updates
             .probation
             .as_ref()
-            .filter(|probation| probation.template == updates.started.template);
+            .filter(|probation| probation.template == updates.started().template);
         let is_unproven = probation.is_some_and(|probation| probation.verdict != Verdict::Proven);
-        let has_failed = updates.has_failed();
-        if is_revert && (change.origin.is_none() || is_unproven || !is_complete(view, updates)) {
+        let has_failed = updates.has_failed_upgrade();
+        if is_revert
+            && (change.origin.is_none() || is_unproven || updates.candidate.is_some() || !is_complete(view, updates))
+        {
             return updates.start(view, change);
         }
         let is_urgent = match change.origin {
             Some(_) => has_failed,
-            None => is_in_trouble(view) || updates.started.restart_token != view.spec.restart_token,
+            None => {
+                is_in_trouble(view)
+                    || !view.spec.update.rolling
+                    || updates.started().restart_token != view.spec.restart_token
+            }
         };
         let since = updates.pending.wait(view.now);
         let window = if is_urgent || is_revert {
@@ -332,8 +406,8 @@ impl Decision {
         let is_retried = updates
             .probation
             .as_ref()
-            .is_some_and(|tried| tried.template == change.template && tried.failure().is_some());
-        if !is_retried && (closed.is_some() || !updates.pending.admits(&change.template)) {
+            .is_some_and(|tried| tried.template == change.settings.template && tried.failure().is_some());
+        if !is_retried && (closed.is_some() || !updates.pending.admits(&change.settings.template)) {
             updates.withdraw_admission();
             let phase = phase(view, updates, closed.is_some());
             let hold = match (wait_for_turn(view, change, phase), closed) {
@@ -353,17 +427,17 @@ impl Decision {
             }
             updates.pending = Pending::Admitted {
                 since,
-                template: change.template.clone(),
+                template: change.settings.template.clone(),
             };
             if let Some(origin) = change.origin.clone()
                 && (has_failed || phase != RolloutPhase::Follower)
             {
-                updates.probation = Some(Probation::new(origin, change.template.clone(), view.now));
+                updates.probation = Some(Probation::new(origin, change.settings.template.clone(), view.now));
             }
         }
         self.hold = trial::wait(view, updates, change);
         match self.hold {
-            Some(_) => self.trial = Some(change.program.clone()),
+            Some(_) => self.trial = Some(Box::new(change.settings.clone())),
             None if closed.is_some() => (updates.probation, updates.pending) = (None, Pending::Waiting { since }),
             None => {
                 self.is_deferred = false;
@@ -375,11 +449,31 @@ impl Decision {
     /// Completes what the cluster reports to the others, and stops a rollout that has failed.
     fn report(&mut self, view: &ClusterView<'_>, updates: &Updates) {
         let is_trying = matches!(self.hold, Some(Hold::Trying { .. }));
-        let is_recent = view.now.since(updates.started.at) < view.spec.progress_deadline;
+        let is_recent = view.now.since(updates.started_at) < view.spec.progress_deadline;
         self.rollout_status.stage = view.spec.update.stage;
         self.rollout_status.is_tolerant = view.voters().count() > 2;
-        self.rollout_status.is_restarting =
-            is_trying || (is_recent && view.spec.update.rolling && !is_complete(view, updates));
+        self.rollout_status.is_restarting = is_trying
+            || (is_recent
+                && updates.failed_candidate().is_none()
+                && view.spec.update.rolling
+                && !is_complete(view, updates));
+        // A corrected edit that waits has replaced the failed one in the spec.
+        if let Some(failed) = updates.failed_candidate()
+            && let Some(failure) = &failed.attempt.failure
+            && failed.settings.template == updates.requested.template
+        {
+            let why = failure.why.clone();
+            self.is_deferred = false;
+            let hold = match failed.origin {
+                Some(_) => Hold::Failed { why },
+                None => Hold::Undone {
+                    fields: failed.settings.differences(&updates.working),
+                    why,
+                    retry_at: failed.retry_at(view),
+                },
+            };
+            self.hold = self.hold.take().filter(|other| !other.is_idle()).or(Some(hold));
+        }
         let Some(probation) = &updates.probation else { return };
         let is_obstructed = matches!(self.hold, Some(Hold::Unusable { .. }));
         let phase = probation
@@ -389,26 +483,33 @@ impl Decision {
             self.rollout_status.change = phase.map(|phase| (probation.origin.clone(), phase));
         }
         if let Verdict::Failed(why) = &probation.verdict
-            && probation.template == updates.started.template
+            && probation.template == updates.working.template
+            && updates.candidate.is_none()
         {
             self.hold.get_or_insert(Hold::Failed { why: why.clone() });
         }
     }
 
-    /// Whether healthy members may be restarted with these settings.
-    pub fn allows(&self, template: &str) -> bool {
-        let has_started = self
-            .updates
-            .as_ref()
-            .is_none_or(|updates| updates.started.template == template);
-        has_started && !matches!(self.hold, Some(Hold::Failed { .. }))
+    /// Whether members may be restarted with the target settings.
+    pub fn allows_restarts(&self) -> bool {
+        !self.is_superseded
     }
 
-    /// Whether these settings have failed. A member keeps them for diagnosis while the cluster has quorum.
-    pub fn has_failed_with(&self, template: &str) -> bool {
+    /// The candidate, if the member runs with it.
+    pub fn candidate_of(&self, member: &Member) -> Option<&Candidate> {
         self.updates
+            .as_ref()?
+            .candidate
             .as_ref()
-            .is_some_and(|updates| updates.has_failed() && updates.started.template == template)
+            .filter(|candidate| member.has(&candidate.settings))
+    }
+
+    /// Why the settings of the spec have failed.
+    pub fn failure(&self) -> Option<Reason> {
+        self.hold
+            .clone()
+            .filter(|hold| matches!(hold, Hold::Failed { .. } | Hold::Undone { .. }))
+            .map(Reason::UpdateHeld)
     }
 
     /// Why the operator's update is halted, as far as this cluster knows.
@@ -425,7 +526,7 @@ impl Decision {
     /// Reports the hold when the cluster has nothing else to do.
     pub fn wait(&self) -> Option<Next> {
         let hold = self.hold.clone()?;
-        let needs_action = matches!(hold, Hold::Unusable { .. } | Hold::Failed { .. });
+        let needs_action = matches!(hold, Hold::Unusable { .. } | Hold::Failed { .. } | Hold::Undone { .. });
         let reason = Reason::UpdateHeld(hold);
         Some(if needs_action {
             Next::Blocked { reason }
@@ -440,9 +541,9 @@ impl Decision {
 
 /// The phase of the cluster in a change of the operator that it has not started.
 fn phase(view: &ClusterView<'_>, updates: &Updates, is_closed: bool) -> RolloutPhase {
-    let is_overdue = view.now.since(updates.started.at) >= view.spec.progress_deadline;
+    let is_overdue = view.now.since(updates.started_at) >= view.spec.progress_deadline;
     let is_stalled =
-        is_overdue && voters(view).any(|m| m.template.as_ref() != Some(&updates.started.template) && m.healthy());
+        is_overdue && voters(view).any(|m| m.template.as_ref() != Some(&updates.started().template) && m.healthy());
     if is_broken(view) || is_stalled || !view.spec.update.rolling || view.spec.rejected.is_some() {
         RolloutPhase::Follower
     } else if is_closed || !is_complete(view, updates) {
@@ -452,7 +553,7 @@ fn phase(view: &ClusterView<'_>, updates: &Updates, is_closed: bool) -> RolloutP
     }
 }
 
-fn wait_for_turn(view: &ClusterView<'_>, change: &Change<'_>, phase: RolloutPhase) -> Option<Hold> {
+fn wait_for_turn(view: &ClusterView<'_>, change: &Change, phase: RolloutPhase) -> Option<Hold> {
     match (&view.state.operator.as_ref()?.turn, &change.origin) {
         (Turn::Edit, None) => None,
         (Turn::Change(granted), Some(origin)) if granted == origin && phase != RolloutPhase::Later => None,

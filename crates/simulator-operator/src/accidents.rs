@@ -5,6 +5,7 @@
 //! 1. No acknowledged write has to be lost: at most one copy of the data is destroyed, and never the only one.
 //! 2. Room stays as tight as it was, unless an accident has made a further member or node necessary.
 
+use crate::kubernetes::flaws;
 use crate::random::Random;
 use crate::script::Script;
 use serde_json::{Value, json};
@@ -35,6 +36,8 @@ struct Generator {
     /// Some pod was deleted, or may be at any time.
     are_pods_evicted: bool,
     needs_more_room: bool,
+    /// The spec has settings that fail.
+    has_flaw: bool,
 }
 
 pub fn script(seed: u64) -> Script {
@@ -50,6 +53,7 @@ pub fn script(seed: u64) -> Script {
         are_pods_precious: false,
         are_pods_evicted: false,
         needs_more_room: false,
+        has_flaw: false,
     };
     let expires = generator.random.below(12) == 0;
     generator.create(expires);
@@ -117,7 +121,7 @@ impl Generator {
         let member = self.pick(&["1", "2", "3", "leader"]);
         let member = if self.replicas == 1 { "1" } else { member };
         let may_destroy = !self.has_lost_data && self.replicas > 1;
-        match self.random.below(19) {
+        match self.random.below(23) {
             0 | 1 if may_destroy => {
                 self.has_lost_data = true;
                 self.push(format!("wipe {member}"));
@@ -178,6 +182,13 @@ impl Generator {
                 let zone = self.pick(&[1, 2, 3]);
                 self.push(format!("zone-down zone-{zone}"));
             }
+            18..=21 => {
+                (self.are_pods_evicted, self.has_flaw) = (true, true);
+                let ((kind, _), nodes) = (self.pick(&flaws::NAMES), self.pick(&["", "", "@odd"]));
+                // A flaw on some nodes may show only after the update, when it counts as a failure of the member.
+                self.needs_more_room |= !nodes.is_empty();
+                self.push(format!("flaw db {kind}{nodes}"));
+            }
             15 => {
                 let line = self.pick(&["heal", "webhook up", "end-drains"]);
                 self.push(line);
@@ -202,6 +213,15 @@ impl Generator {
         }
         if self.needs_more_room {
             self.make_room();
+        }
+        if self.has_flaw {
+            self.push("wait 20");
+            self.push("until-serving");
+            self.push("flaw db none");
+        } else if self.replicas == 1 {
+            // An accident may have failed a good edit, which is not retried on a single member without a request.
+            self.push("until-serving");
+            self.push("annotate db quorate.dev/restart again");
         }
         self.push("settle");
         self.push("until db \"reason\":\"AsWanted\",\"status\":\"True\",\"type\":\"Ready\"");

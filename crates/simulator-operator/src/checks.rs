@@ -3,7 +3,7 @@
 //! `Converges` and `IdleWithoutWrites` are checked by [`crate::run`], and the operator's log by [`crate::logs`].
 
 pub mod placement;
-mod repair;
+pub mod repair;
 
 use crate::api::object::{Key, field, is_deleting, resource_version, text, uid};
 use crate::api::request::ApiRequest;
@@ -64,6 +64,8 @@ pub enum Invariant {
     ReadyIsTrue,
     /// The operator stops a healthy member only if its next pod can be created, and can reach its volume.
     SuccessorStarts,
+    /// A member that the operator has stopped serves again without a person.
+    ServesAgain,
     /// As many voters as the script has demanded keep running.
     VotersKept,
     /// No more members are added than the script allows.
@@ -422,7 +424,10 @@ pub fn check_member_add(state: &mut State, data: &DataDir, added: &Member) {
         state.checks.report(Invariant::LearnersFirst, message);
     }
     let members = data.members.iter();
+    // A member that has just started publishes its name with the next tick.
+    let healthy = state.etcd.healthy_members(data.cluster_id);
     let unstarted = members
+        .filter(|member| !healthy.contains(&member.id))
         .filter(|member| member.name.is_empty() && member.peer_url != added.peer_url)
         .count();
     if unstarted > 0 {

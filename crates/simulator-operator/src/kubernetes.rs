@@ -8,6 +8,7 @@
 pub mod backup_jobs;
 mod controllers;
 pub mod drain;
+pub mod flaws;
 mod jobs;
 mod kubelet;
 pub mod recorder;
@@ -49,6 +50,8 @@ pub struct Kubernetes {
     scheduler_revision: u64,
     /// Admission assigns new pods to this node, whatever they require.
     pub forced_node: Option<String>,
+    /// The flaw of members without the variable `FLAW`.
+    pub default_flaw: Option<String>,
     /// Clients have stopped writing to the clusters.
     pub clients_stopped: bool,
     /// Jobs start but do not finish, and no kubelet enforces their deadline.

@@ -1,6 +1,10 @@
 //! Spreads independent runs over threads.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::{Scope, ScopedJoinHandle};
+
+/// As in the operator: without optimization, a reconciliation exceeds the default stack.
+const STACK_BYTES: usize = 8 << 20;
 
 /// One for each core.
 pub fn default_threads() -> usize {
@@ -22,11 +26,20 @@ pub fn map<'a, T: Sync, R: Send>(items: &'a [T], threads: usize, work: impl Fn(&
     };
     let mut results = Vec::new();
     std::thread::scope(|scope| {
-        let workers = Vec::from_iter((0..threads.max(1)).map(|_| scope.spawn(take_items)));
+        let workers = Vec::from_iter((0..threads.max(1)).map(|_| spawn(scope, take_items)));
         for worker in workers {
             results.extend(worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         }
     });
     results.sort_by_key(|(index, _)| *index);
     results.into_iter().map(|(_, result)| result).collect()
+}
+
+/// Starts a thread that can run the operator.
+pub fn spawn<'s, R: Send + 's>(
+    scope: &'s Scope<'s, '_>,
+    work: impl FnOnce() -> R + Send + 's,
+) -> ScopedJoinHandle<'s, R> {
+    let builder = std::thread::Builder::new().stack_size(STACK_BYTES);
+    builder.spawn_scoped(scope, work).expect("cannot start a thread")
 }

@@ -29,6 +29,10 @@
 //! zones COUNT                  labels the nodes in turn                       zone-down ZONE   until `heal`
 //! until-spread                 as good as the nodes allow                     force-node [NODE]   for all new pods
 //! new-volumes-max COUNT        from now on, that many may be provisioned
+//! flaw NAME KIND               an edit with a hidden flaw, see `kubernetes::flaws`; `none` has none
+//! default-flaw [KIND]          of members without such an edit                until-serving   all members are ready
+//! forget-settings              the records look like those of a release that stored only hashes
+//! delete-storage N ...         PersistentVolumes, which stay until their claims are deleted
 //! delete-service NAME
 //! stop-kubelet N...            their containers keep running, until `heal`
 //! quota [{hard}]               of the namespace; without it, none             webhook down|up   for pods
@@ -54,7 +58,7 @@
 use crate::api::object::{Key, text, uid};
 use crate::api::resources::Kind;
 use crate::api::store::DeleteOptions;
-use crate::checks::{Invariant, Violation, placement};
+use crate::checks::{Invariant, Violation, placement, repair};
 use crate::convergence::{self, CONVERGENCE_TIMEOUT};
 use crate::etcd::data::DatabaseSize;
 use crate::etcd::{Etcd, Process};
@@ -187,6 +191,7 @@ pub async fn execute(line: &str, world: &World, operators: &OperatorDeployment) 
         }
         ["until-drained"] => return wait_for(world, "the nodes are drained", drain::is_done).await,
         ["until-spread"] => return wait_for(world, "the members are spread", placement::is_spread).await,
+        ["until-serving"] => return wait_for(world, "all members serve", repair::do_all_serve).await,
         ["never", name, text @ ..] => {
             let (state, text) = (world.lock(), text.join(" "));
             let mut versions = state
@@ -453,6 +458,14 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
         ["zone-down", zone] => zones::partition(state, zone),
         ["force-node", node @ ..] => state.kubernetes.forced_node = node.first().map(|node| (*node).to_owned()),
         ["new-volumes-max", count] => state.checks.new_volumes_left = Some(parse(count)?),
+        ["flaw", name, kind] => edit_spec(
+            state,
+            name,
+            json!({"podTemplate": {"spec": {"env": [{"name": "FLAW", "value": kind}]}}}),
+        )?,
+        ["default-flaw", kind @ ..] => state.kubernetes.default_flaw = kind.first().map(|kind| (*kind).to_owned()),
+        ["forget-settings"] => forget_settings(state),
+        ["delete-storage", members @ ..] => for_each_member(state, members, delete_storage),
         ["end-drains"] => drain::end_all(state),
         ["reboot", members @ ..] => for_each_node(state, members, kubernetes::reboot),
         ["node-size", cpu @ ..] => {
@@ -566,6 +579,29 @@ fn wipe_volume(etcd: &mut Etcd, process: &Process) {
 fn delete_volume(state: &mut State, _: &Key, pod: &Value) {
     if let Some(claim) = kubernetes::claim_of(pod) {
         let _ = delete(state, &Key::new("persistentvolumeclaims", NAMESPACE, claim));
+    }
+}
+
+fn delete_storage(state: &mut State, key: &Key, _: &Value) {
+    let claim = state
+        .store
+        .get(&Key::new("persistentvolumeclaims", NAMESPACE, &key.name))
+        .unwrap_or_default();
+    let key = Key::new("persistentvolumes", "", text(&claim, "/spec/volumeName"));
+    state.store.edit(&key, |volume| {
+        volume["metadata"]["finalizers"] = json!(["kubernetes.io/pv-protection"])
+    });
+    let _ = delete(state, &key);
+}
+
+fn forget_settings(state: &mut State) {
+    for (key, map) in state.store.list("configmaps", Some(NAMESPACE)) {
+        if let Ok(mut journal) = parse::<Value>(text(&map, "/data/journal")) {
+            (journal["updates"]["settings"], journal["replacements"]) = (Value::Null, Value::Null);
+            state
+                .store
+                .edit(&key, |map| map["data"]["journal"] = json!(journal.to_string()));
+        }
     }
 }
 

@@ -32,6 +32,8 @@ const MUTANTS: &[(Bug, &str, &str)] = &[
     (Bug::TrustScheduler, "move-gains-nothing", ""),
     (Bug::MoveToFlappingZone, "zone-flaps", ""),
     (Bug::EvictLastCopy, "last-copy", ""),
+    (Bug::StartLostPodsWithCandidate, "edit-fails-pod-lost", ""),
+    (Bug::KeepFailedCandidate, "edit-fails-single", ""),
     (Bug::KeepDeadPodInTheWay, "no-room", ""),
     (Bug::CountRoutineWorkAsProgress, "no-progress", ""),
     (Bug::ReportReadyWithDeletedVolumes, "volumes-deleted", ""),

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// Builds the images in the current directory. The crashing one passes its trial.
 const BUILD_IMAGES: &str = r#"
 cp "$(command -v busybox)" .
-printf '%s\n' 'FROM scratch' 'COPY busybox /' 'ENTRYPOINT ["/busybox", "sh", "-c", "test $0 = --version"]' > Dockerfile
+printf '%s\n' 'FROM scratch' 'COPY busybox /' 'ENTRYPOINT ["/busybox", "sh", "-c", "case $* in *--version) ;; *) exit 1;; esac"]' > Dockerfile
 buildah bud --isolation chroot -q -t localhost/quorate-server:crashing . > /dev/null
 buildah push -q localhost/quorate-server:crashing docker-archive:crashing.tar:localhost/quorate-server:crashing
 buildah push -q localhost/quorate-server:dev docker-archive:next.tar:localhost/quorate-server:next
@@ -31,7 +31,7 @@ pub async fn default_images(k8s: &Kubernetes) -> anyhow::Result<String> {
     let (a, b, c) = tokio::try_join!(create(k8s, "a", 1), create(k8s, "b", 3), create(k8s, "c", 3))?;
     let subjects = [a, b, c];
     let mut notes = Vec::new();
-    for (tag, failure, harmed) in [("missing", "trial pod", 0), ("crashing", "has crashed", 1)] {
+    for (tag, failure) in [("missing", "trial pod"), ("crashing", "has crashed")] {
         subjects.iter().for_each(|subject| subject.load.reset());
         install::upgrade(k8s, tag).await?;
         k8s.wait_until(TIMEOUT, "all clusters report the halt", || {
@@ -41,7 +41,7 @@ pub async fn default_images(k8s: &Kubernetes) -> anyhow::Result<String> {
         // Longer than the soak time.
         tokio::time::sleep(Duration::from_secs(45)).await;
         let reached = members_with(&subjects, tag).await?;
-        ensure!(reached == harmed, "{reached} members have the image {tag}");
+        ensure!(reached == 0, "{reached} members keep the image {tag}");
         subjects
             .iter()
             .try_for_each(|subject| subject.load.check_no_failures())?;
@@ -50,7 +50,7 @@ pub async fn default_images(k8s: &Kubernetes) -> anyhow::Result<String> {
             .map(|subject| subject.load.longest_gap())
             .max()
             .unwrap_or_default();
-        notes.push(format!("{tag} reached {reached} members, longest gap {gap:.1?}"));
+        notes.push(format!("{tag} was undone, longest gap {gap:.1?}"));
     }
     let start = Instant::now();
     install::upgrade(k8s, "next").await?;

@@ -5,7 +5,8 @@ use crate::api::status::ConditionType;
 use crate::api::status::{Condition, ConditionStatus, EtcdClusterStatus};
 
 /// Conditions that describe a problem of a cluster that works, if they have the opposite of their normal status.
-const PROBLEMS: [ConditionType; 16] = [
+const PROBLEMS: [ConditionType; 17] = [
+    ConditionType::AlarmsClear,
     ConditionType::OldQuorumKept,
     ConditionType::UpdateHalted,
     ConditionType::DataVerified,
@@ -43,6 +44,7 @@ pub fn problem(condition: &Condition) -> String {
             "expired certificates: {}; new connections fail until their issuer renews them",
             condition.message
         ),
+        Some(ConditionType::AlarmsClear) => format!("alarm {}: writes are refused", condition.message),
         _ => condition.message.clone(),
     }
 }

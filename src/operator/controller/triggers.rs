@@ -5,9 +5,9 @@ use super::workers::Workers;
 use super::{Context, backups, clusters};
 use crate::operator::runtime::kubernetes::cache::Key;
 use crate::operator::runtime::kubernetes::names::CLUSTER;
-use crate::operator::runtime::kubernetes::watched::{OWNED, Owner, trim, trim_pod};
+use crate::operator::runtime::kubernetes::watched::{OWNED, Owner, trim, trim_node, trim_pod};
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, Pod, Secret, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::ResourceExt;
@@ -66,7 +66,9 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
     });
 
     let ((cluster_workers, _), pods) = (workers(), watched.pods.clone());
-    watches.nodes(&watched.nodes, move |change| {
+    let is_terminating = |volume: PersistentVolume| volume.metadata.deletion_timestamp.is_some();
+    watches.optional(&watched.terminating_volumes, is_terminating, |_| {});
+    watches.optional(&watched.nodes, trim_node, move |change| {
         let differs = |before: &Node| {
             change
                 .now

@@ -13,13 +13,12 @@ use super::metrics::Metrics;
 use super::watchdog::Watchdog;
 use crate::api::decode::Decoded;
 use crate::operator::runtime::kubernetes::cache::{Cache, Key};
-use crate::operator::runtime::kubernetes::watched::{trim, trim_node};
+use crate::operator::runtime::kubernetes::watched::trim;
 use crate::planner::resources::short_hash;
 use crate::system::backoff::Backoff;
 use crate::system::clock;
 use health::{Health, WatchHealth};
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::Node;
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
 use prometheus_client::metrics::gauge::Gauge;
@@ -124,15 +123,21 @@ impl Watches {
         }
     }
 
-    /// Caches the nodes. This watch is optional: without the permission for it, the operator reads nodes one by one.
-    pub fn nodes(&mut self, cache: &Cache<Node>, changed: impl Fn(Change<'_, Node>) + Send + 'static) {
+    /// Caches a cluster-scoped kind. The operator stays healthy without the permission for this watch.
+    pub fn optional<K: Kind, V: Send + Sync + 'static>(
+        &mut self,
+        cache: &Cache<V>,
+        keep: fn(K) -> V,
+        changed: impl Fn(Change<'_, V>) + Send + 'static,
+    ) {
+        let kind = K::kind(&());
         let target = Target {
             scope: None,
             api: Api::all(self.client.clone()),
-            name: "Node".to_owned(),
-            health: Health::default().register("Node", Gauge::default()),
+            name: kind.to_string(),
+            health: Health::default().register(&kind, Gauge::default()),
         };
-        self.start(target, watcher::Config::default(), cache, trim_node, changed);
+        self.start(target, watcher::Config::default(), cache, keep, changed);
     }
 
     fn start<K: Kind, V: Send + Sync + 'static>(

@@ -128,6 +128,7 @@ impl VolumeState {
             requested_bytes: 0,
             classes: Vec::new(),
             deleted: false,
+            is_terminating: false,
         }
     }
 

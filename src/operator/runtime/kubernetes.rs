@@ -25,8 +25,7 @@
 //! trial_pod tries an image and pod settings first   labels   restores the labels of members' pods
 //! successor evidence that a member can start again   quota          what ResourceQuotas admit (pure)
 //! references what a kubelet would wait for         placement      scheduling constraints of members (pure)
-//! scheduling  which nodes can run a member (pure)   excluded_node  starts a member outside its node selection
-//! started_pod  the pod settings that members keep while an edit waits (pure)
+//! scheduling  which nodes can run a member (pure)   pod_settings   the fields that shape a pod (pure)
 //! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
 //! ```
 //! Invariants:
@@ -54,7 +53,6 @@ mod data_jobs;
 mod digest;
 pub mod events;
 mod eviction;
-mod excluded_node;
 mod external;
 mod external_addresses;
 pub mod fleet;
@@ -70,6 +68,7 @@ mod ordinal_names;
 mod passwords;
 mod placement;
 mod pod_security;
+mod pod_settings;
 mod pods;
 mod predecessor;
 mod quota;
@@ -83,7 +82,6 @@ mod scheduling;
 mod settings;
 mod source;
 mod stale_pods;
-mod started_pod;
 mod status;
 mod successor;
 pub mod surveys;
@@ -116,11 +114,11 @@ use kube::api::{Api, Patch};
 use kube::{Client, Resource, ResourceExt};
 use names::DATA_FINALIZER;
 pub use observer::KubernetesObserver;
+use pod_settings::PodFields;
 pub use pods::creation_time;
 pub use releases::ManagedElsewhere;
 use serde_json::json;
 pub use settings::Settings;
-use started_pod::StartedPod;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -192,7 +190,7 @@ pub struct KubernetesRuntime {
     turn: Turn,
     /// See [`Operator::may_move`].
     may_move: bool,
-    /// The image whose trial pod the API server has rejected.
+    /// The hash of the settings whose trial pod the API server has rejected.
     trial_rejection: Option<(String, Trial)>,
     other_release: releases::OtherRelease,
     /// The finalizer was added, although the cached object may not show it yet.
@@ -342,7 +340,7 @@ impl KubernetesRuntime {
             Ensure::OrdinalNames => self.publish_ordinal_names().await,
             Ensure::NoOrdinalNames => self.remove_ordinal_names().await,
             Ensure::UnboundVolumes => self.recreate_unusable_claims().await,
-            Ensure::ImageTrial(program) => self.ensure_trial(program.as_ref()).await,
+            Ensure::ImageTrial(settings) => self.ensure_trial(settings.as_deref()).await,
             Ensure::InitialCluster { member, members } => self.update_initial_cluster(member, members).await,
             Ensure::PeerService => self.apply(&render.peer_service()).await,
             Ensure::ClientService(settings) => self.apply(&render.client_service(settings)).await,
@@ -394,11 +392,7 @@ impl Runtime for KubernetesRuntime {
             }
         }
         let render = &self.observer.render;
-        let started = self
-            .observer
-            .record
-            .as_ref()
-            .and_then(|record| record.started_pod.as_ref());
+        let working = state.journal.updates.as_ref().map(|updates| &updates.working.pod);
         state.operator = Some(Operator {
             release: render.settings.release(),
             default_image: render.default_image(),
@@ -406,8 +400,7 @@ impl Runtime for KubernetesRuntime {
             soak: self.shared.update_soak,
             turn: self.turn.clone(),
             may_move: self.may_move,
-            needs_trial: started.is_some_and(|pod| pod.needs_trial_for(render.spec())),
-            has_new_pod_settings: started.is_some_and(|pod| *pod != StartedPod::of(render.spec())),
+            needs_trial: working.is_some_and(|pod| PodFields::decode(pod).needs_trial_for(&render.pod)),
             trial: self.trial_result(),
         });
         Ok(())
@@ -452,10 +445,6 @@ impl Runtime for KubernetesRuntime {
             )));
         };
         record.accepted = serde_json::to_string(&convert::Accepted::of(&render.object)).ok();
-        let started = journal.updates.as_ref().map(|updates| &updates.started.template);
-        if started.is_none_or(|started| *started == crate::planner::resources::template(&render.desired)) {
-            record.started_pod = Some(StartedPod::of(render.spec()));
-        }
         if let Err(failure) = record
             .write(
                 &api,
@@ -521,7 +510,7 @@ impl Runtime for KubernetesRuntime {
 
 impl MemberRuntime for KubernetesRuntime {
     fn use_spec(&mut self, spec: Arc<ClusterSpec>) {
-        Arc::make_mut(&mut self.observer.render).desired = spec;
+        Arc::make_mut(&mut self.observer.render).use_spec(spec);
     }
 
     async fn route_clients(&mut self, service: &str, to_new_members: bool) -> Result<(), Error> {

@@ -178,6 +178,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         options,
         extra_args: spec.extra_args.clone(),
         pod: pod_settings(spec),
+        stored_settings: None,
         client_service: client_service(check, &spec.service.client),
         disruption_budget: spec.pod_disruption_budget.enabled,
         network_policy: spec.network_policy.enabled,
@@ -361,7 +362,9 @@ pub fn pod_settings(spec: &EtcdClusterSpec) -> plan::PodSettings {
     let secrets = Some(&spec.image_pull_secrets).filter(|secrets| !secrets.is_empty());
     plan::PodSettings {
         resources: canonical(&spec.resources),
-        template: canonical(&spec.pod_template) + &canonical(&spec.image_pull_policy) + &canonical(&secrets),
+        template: canonical(&spec.pod_template),
+        pull_policy: canonical(&spec.image_pull_policy),
+        pull_secrets: canonical(&secrets),
     }
 }
 

@@ -3,10 +3,12 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::resolver::or_default;
 use super::{millis, moment};
-use planner::update::{Cause, Pending, Previous, Probation, Requested, Started, Updates, Verdict};
+use planner::MemberSettings;
+use planner::update::{Candidate, Cause, Pending, Previous, Probation, Requested, Updates, Verdict};
 
-/// The state of a cluster's updates. Settings are identified by their hash.
+/// The state of a cluster's updates. Earlier releases read only the hashes, so those are written too.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdatesRecord {
@@ -28,6 +30,16 @@ pub struct UpdatesRecord {
     pub admitted: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probation: Option<ProbationRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
+    #[schemars(skip)]
+    pub settings: Option<SettingsRecord>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct SettingsRecord {
+    working: MemberSettings,
+    candidate: Option<Candidate>,
+    previous: Option<Previous>,
 }
 
 /// How the cluster has fared with a change of the operator.
@@ -44,18 +56,26 @@ pub struct ProbationRecord {
 
 impl From<Updates> for UpdatesRecord {
     fn from(updates: Updates) -> Self {
+        let target = updates.target().clone();
+        let before = Some(&updates.working).filter(|working| **working != target);
+        let before = before.or(updates.previous.as_ref().map(|previous| &previous.settings));
         let (pending_since, admitted) = match updates.pending {
             Pending::Nothing => (None, None),
             Pending::Waiting { since } => (Some(since), None),
             Pending::Admitted { since, template } => (Some(since), Some(template)),
         };
         UpdatesRecord {
-            started: updates.started.template,
-            image: updates.started.image,
-            restart_token: updates.started.restart_token,
-            started_at: millis(updates.started.at),
-            previous: updates.previous.as_ref().map(|previous| previous.template.clone()),
-            previous_image: updates.previous.and_then(|previous| previous.image),
+            started: target.template,
+            image: target.program.image,
+            restart_token: target.restart_token,
+            started_at: millis(updates.started_at),
+            previous: before.map(|settings| settings.template.clone()),
+            previous_image: before.and_then(|settings| settings.program.image.clone()),
+            settings: Some(SettingsRecord {
+                working: updates.working,
+                candidate: updates.candidate,
+                previous: updates.previous,
+            }),
             requested: updates.requested.template,
             release: updates.requested.release,
             is_inherited: updates.requested.cause == Cause::Release,
@@ -74,17 +94,19 @@ impl From<Updates> for UpdatesRecord {
 
 impl From<UpdatesRecord> for Updates {
     fn from(record: UpdatesRecord) -> Self {
-        Updates {
-            started: Started {
+        let settings = record.settings.unwrap_or_else(|| SettingsRecord {
+            working: MemberSettings {
                 template: record.started,
-                image: record.image,
                 restart_token: record.restart_token,
-                at: moment(record.started_at),
+                ..MemberSettings::default()
             },
-            previous: record.previous.map(|template| Previous {
-                template,
-                image: record.previous_image,
-            }),
+            ..SettingsRecord::default()
+        });
+        Updates {
+            working: settings.working,
+            candidate: settings.candidate,
+            previous: settings.previous,
+            started_at: moment(record.started_at),
             requested: Requested {
                 template: record.requested,
                 release: record.release,

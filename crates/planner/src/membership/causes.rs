@@ -3,14 +3,10 @@
 use crate::prelude::*;
 use core::time::Duration;
 
-use crate::journal::Journal;
 use crate::reason::Cause;
 use crate::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling, Topology};
 use crate::view::ClusterView;
-use crate::{resources, rollout};
-
-/// A member that is down for less than this may only be restarting.
-const RESTART_TIME: Duration = Duration::from_secs(10);
+use crate::{rollout, update};
 
 /// Why a listed member must be replaced.
 pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cause> {
@@ -23,7 +19,7 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cau
     if view.spec.replace_member.as_deref() == Some(&member.name) {
         return Some(Cause::Requested);
     }
-    if member.volume.deleted {
+    if member.volume.is_marked_for_deletion() {
         return Some(Cause::VolumeGone);
     }
     if member.volume.is_bound_to_node() && matches!(member.node.state, NodeState::Deleted | NodeState::OutOfService) {
@@ -65,8 +61,7 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cau
         return None;
     }
     let unreachable = unreachable_for(view, member)?;
-    (unreachable >= view.spec.repair.after && !fails_with_new_settings(view, member))
-        .then_some(Cause::Unreachable(unreachable))
+    (unreachable >= view.spec.repair.after && !is_on_trial(view, member)).then_some(Cause::Unreachable(unreachable))
 }
 
 /// How long the member has been down, not counting the time before its last start. `None` if it is healthy.
@@ -88,41 +83,11 @@ pub(super) fn unreachable_for(view: &ClusterView<'_>, member: &Member) -> Option
     })
 }
 
-/// The member keeps exiting or cannot start (missing image, no node with enough resources), with settings that no
-/// healthy member uses, and no other cause is known. A replacement would fail as well; the fix is another edit of the
-/// spec, which the rollout applies to this member first.
-fn fails_with_new_settings(view: &ClusterView<'_>, member: &Member) -> bool {
-    let awaits_its_node = matches!(member.process, Process::Pending { .. })
-        && member.volume.is_bound_to_node()
-        && (member.node.scheduling == Scheduling::Cordoned || member.node.state != NodeState::Ready);
-    let has_other_cause = awaits_its_node || view.state.journal.failed_with_good_settings.contains(&member.name);
-    cannot_start(member)
-        && !has_other_cause
-        && view.state.members.iter().any(Member::healthy)
-        && !has_good_settings(view, member)
-}
-
-fn cannot_start(member: &Member) -> bool {
-    matches!(member.process, Process::Exited { .. } | Process::Pending { .. })
-}
-
-/// Whether a healthy member runs with the same settings.
-fn has_good_settings(view: &ClusterView<'_>, member: &Member) -> bool {
-    let mut healthy = view.state.members.iter().filter(|other| other.healthy());
-    healthy.any(|other| other.name != member.name && other.template == member.template)
-}
-
-/// Records the members that cannot start although their settings work, so that a later edit is not blamed for it.
-pub(crate) fn note_failing_members(view: &ClusterView<'_>, journal: &mut Journal) {
-    let is_known = |member: &Member| journal.failed_with_good_settings.contains(&member.name);
-    let is_failing = |member: &Member| {
-        cannot_start(member) && member.health_for(view.now) >= RESTART_TIME && has_good_settings(view, member)
-    };
-    let down = view.state.members.iter().filter(|member| !member.healthy());
-    journal.failed_with_good_settings = down
-        .filter(|member| member.data == Data::Present && (is_known(member) || is_failing(member)))
-        .map(|member| member.name.clone())
-        .collect();
+/// A member that fails with the candidate returns to the working settings, and keeps its data.
+fn is_on_trial(view: &ClusterView<'_>, member: &Member) -> bool {
+    view.update.candidate_of(member).is_some()
+        && !update::awaits_its_node(member)
+        && !matches!(member.process, Process::Unknown { .. })
 }
 
 /// Corrupt members are replaced only while they are a minority, and only if the policy allows it.
@@ -146,7 +111,8 @@ fn may_replace_corrupt(view: &ClusterView<'_>) -> bool {
 
 /// Why no pod with the current spec could use the member's volume.
 fn excluded_volume(view: &ClusterView<'_>, member: &Member) -> Option<Cause> {
-    let node = Some(&member.node).filter(|node| node.scheduling == Scheduling::Excluded)?;
+    let node = Some(&member.node)
+        .filter(|node| node.scheduling == Scheduling::Excluded && view.update.has_requested_placement)?;
     match member.volume.topology {
         Topology::Node => Some(Cause::NodeExcluded(node.name.clone())),
         Topology::Zone => {
@@ -159,7 +125,7 @@ fn excluded_volume(view: &ClusterView<'_>, member: &Member) -> Option<Cause> {
 }
 
 fn needs_new_pod(view: &ClusterView<'_>, member: &Member) -> bool {
-    let is_due_to_restart = view.update.allows(&resources::template(view.spec))
-        && rollout::outdated_members(view).any(|outdated| outdated.name == member.name);
+    let is_due_to_restart =
+        view.update.allows_restarts() && rollout::outdated_members(view).any(|outdated| outdated.name == member.name);
     is_due_to_restart || matches!(member.process, Process::Absent | Process::Pending { .. })
 }

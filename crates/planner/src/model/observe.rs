@@ -36,6 +36,7 @@ impl World {
             backups: self.backups.clone(),
             stores: self.observe_stores(),
             defrag_tick: None,
+            running_settings: None,
             operator: self.operator.clone(),
             problems: Vec::new(),
             eligible_nodes: Some(self.nodes.clone()),
@@ -67,6 +68,7 @@ impl World {
                 restarts,
                 message: "killed".into(),
                 restarts_automatically: false,
+                was_killed: true,
             },
             (false, None, None) => Process::Absent,
         };

@@ -25,6 +25,7 @@
 //! - `data NAME lost|corrupt|foreign`, `alarm NAME nospace|corrupt`, `db NAME SIZE USED LIVE` (MiB), `leader NAME`
 //! - `recorder REVISION`: the policies are continuous, and their recorders are stuck at that revision
 //! - `delete-keys N` raises the revision by N, which is possible without space too
+//! - `unschedulable spec`: members with the settings of the current spec wait for a node
 //! - Switches, `on` or `off`: `unschedulable` (started members wait for a node), `stall-learners` (new learners never
 //!   catch up), `interrupt-recovery` (recoveries fail while they change data), `no-expansion` (of volumes), `volumes-stay` (they do not grow)
 //! - [`super::updates`] has the commands for updates
@@ -111,7 +112,7 @@ impl Script {
             }
             "flags" => {
                 let plan = plan(&self.world.spec.clone(), &self.world.observe(), self.world.now);
-                let flags = crate::resources::member_flags(plan.effective.as_deref().unwrap_or(&self.world.spec));
+                let flags = crate::resources::member_flags(&plan.effective);
                 let compaction: Vec<_> = flags
                     .iter()
                     .filter(|(flag, _)| flag.starts_with("auto-compaction"))
@@ -139,6 +140,9 @@ impl Script {
                 w.members[i].disk = None;
                 w.members[i].exited = w.members[i].running.take().map(|_| (w.now, 0));
             })?,
+            "unschedulable" if rest == ["spec"] => {
+                self.world.unschedulable_template = Some(crate::resources::template(&self.world.spec))
+            }
             "unschedulable" => {
                 self.world.unschedulable = on;
                 if !on {

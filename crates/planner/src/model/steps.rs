@@ -41,7 +41,7 @@ impl World {
                 (stopped.running, stopped.exited, stopped.pending) = (None, None, None);
             }
             Step::RestartMember { member, template, .. } => {
-                let (now, unschedulable) = (self.now, self.unschedulable);
+                let (now, unschedulable) = (self.now, self.is_unschedulable());
                 let found = self.find(member)?.clone();
                 let server_version = self.started_version(&found);
                 let restarted = self.find(member)?;
@@ -186,8 +186,12 @@ impl World {
         self.members.sort_by(|a, b| a.name.cmp(&b.name));
     }
 
+    fn is_unschedulable(&self) -> bool {
+        self.unschedulable || self.unschedulable_template.as_ref() == Some(&self.template)
+    }
+
     fn start(&mut self, reference: &MemberRef, start: &StartMode) -> Result<(), String> {
-        let (now, unschedulable) = (self.now, self.unschedulable);
+        let (now, unschedulable) = (self.now, self.is_unschedulable());
         let template = self.template.clone();
         let found = self.find(reference)?.clone();
         let server_version = self.started_version(&found);

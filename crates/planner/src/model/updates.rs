@@ -2,7 +2,7 @@
 //!
 //! - `operator image NAME` sets the default image; `operator release NAME` is a release that renders another flag
 //! - `turn wait|edit|halted`, or `turn NAME` for that image or release
-//! - `trial passed|failed|no-room` is the result for the image of the spec
+//! - `trial passed|failed|no-room` is the result for the settings that are being tried, or for those of the spec
 //! - `window open|closed`: an open one lasts for 20 seconds
 //! - `rollout-status` prints what the cluster reports to the others, and the image that its members are started with
 
@@ -14,7 +14,7 @@ use super::{START, World};
 use crate::fleet::Turn;
 use crate::plan;
 use crate::spec::Window;
-use crate::update::{Operator, Trial};
+use crate::update::{Operator, Pending, Trial};
 
 impl World {
     pub(super) fn update_command(&mut self, words: &[&str], out: &mut String) -> Result<(), String> {
@@ -26,10 +26,12 @@ impl World {
             turn: Turn::Wait,
             may_move: true,
             needs_trial: false,
-            has_new_pod_settings: false,
             trial: None,
         });
-        let image = self.spec.image.clone().unwrap_or_default();
+        let tried = match self.journal.updates.as_ref().map(|updates| &updates.pending) {
+            Some(Pending::Admitted { template, .. }) => template.clone(),
+            _ => crate::resources::template(&self.spec),
+        };
         match *words {
             ["operator", "image", name] => (operator.default_image, self.spec.image) = (name.into(), Some(name.into())),
             ["operator", "release", name] => {
@@ -40,9 +42,9 @@ impl World {
             ["turn", "edit"] => operator.turn = Turn::Edit,
             ["turn", "halted"] => operator.turn = Turn::Halted("staging/db".into()),
             ["turn", origin] => operator.turn = Turn::Change(origin.into()),
-            ["trial", "passed"] => operator.trial = Some((image, Trial::Passed)),
-            ["trial", "failed"] => operator.trial = Some((image, Trial::Failed("does not start".into()))),
-            ["trial", "no-room"] => operator.trial = Some((image, Trial::NoRoom("is not scheduled".into()))),
+            ["trial", "passed"] => operator.trial = Some((tried, Trial::Passed)),
+            ["trial", "failed"] => operator.trial = Some((tried, Trial::Failed("does not start".into()))),
+            ["trial", "no-room"] => operator.trial = Some((tried, Trial::NoRoom("is not scheduled".into()))),
             ["window", state] => {
                 self.spec.update.window = Some(Window {
                     last: Some(self.now).filter(|_| state == "open"),
@@ -55,7 +57,7 @@ impl World {
                 let _ = writeln!(
                     out,
                     "reports {:?}, runs {:?}",
-                    plan.rollout_status.change, plan.program.image
+                    plan.rollout_status.change, plan.settings.program.image
                 );
             }
             _ => return Err(format!("unknown command {words:?}")),

@@ -19,7 +19,7 @@ use crate::reason::Cause;
 use crate::state::{Member, Node, Scheduling};
 use crate::step::Placement;
 use crate::view::ClusterView;
-use crate::{Timestamp, bootstrap, migration, resources, rollout, safety};
+use crate::{Timestamp, bootstrap, migration, rollout, safety};
 
 const PAUSE_MIN: Duration = Duration::from_secs(300);
 const PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
@@ -181,8 +181,7 @@ impl<'a> Move<'a> {
         if view.now < until {
             return Some(Delay::NodeJustReady { until });
         }
-        let is_updating =
-            view.update.allows(&resources::template(view.spec)) && rollout::outdated_members(view).next().is_some();
+        let is_updating = view.update.allows_restarts() && rollout::outdated_members(view).next().is_some();
         let is_busy =
             is_updating || self.has_surplus_voter() || joining(view).is_some() || view.alarms().next().is_some();
         if is_busy || !self.old.healthy() || safety::reason_unsafe_to_disrupt(view, self.old, SETTLED_FOR).is_some() {

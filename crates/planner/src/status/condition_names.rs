@@ -108,6 +108,7 @@ pub enum ConditionReason {
     ScaleOut,
     ScaleIn,
     Replace,
+    MoveFailed,
     RepairIsManual,
     MemberUnreachable,
     ForeignData,

@@ -7,11 +7,11 @@
 use crate::prelude::*;
 use core::time::Duration;
 
-use super::{Operator, Updates, is_complete, voters};
+use super::{CandidateFailure, Operator, Updates, is_complete, voters};
+use crate::Timestamp;
 use crate::fleet::RolloutPhase;
 use crate::state::{Crash, Member, Process};
 use crate::view::ClusterView;
-use crate::{Timestamp, cause};
 
 /// A crash is attributed to the change for this long.
 const ATTRIBUTION_TIME: Duration = Duration::from_secs(24 * 3600);
@@ -73,14 +73,11 @@ impl Probation {
         }
     }
 
-    fn failure_of(&self, view: &ClusterView<'_>, member: &Member) -> Option<String> {
-        let is_late = self.verdict != Verdict::Proven
-            && !member.healthy()
-            && member.health_for(view.now) >= view.spec.progress_deadline.min(view.spec.repair.after);
+    /// Other clusters do not wait for a second crash.
+    fn crash_of(&self, view: &ClusterView<'_>, member: &Member) -> Option<CandidateFailure> {
         let is_evidence = |crash: &&Crash| crash.at > self.since && (!crash.was_killed || crash.count >= KILLS_MAX);
-        let crash = member.last_crash.as_ref().filter(is_evidence);
-        let (what, message) = match (&member.process, crash) {
-            (_, Some(crash)) => ("has crashed", &crash.message),
+        let message = match (&member.process, member.last_crash.as_ref().filter(is_evidence)) {
+            (_, Some(crash)) => &crash.message,
             // A single exit is judged as a crash once the member runs again.
             (
                 Process::Exited {
@@ -90,24 +87,23 @@ impl Probation {
                     ..
                 },
                 _,
-            ) => ("has crashed", message),
-            (Process::Pending { reason, .. }, _) if is_late => ("does not start", reason),
-            (Process::Running { .. }, _) if is_late => ("does not become healthy", &member.health.message),
+            ) => message,
             _ => return None,
         };
-        Some(format!("{} {what} ({})", member.name, cause::short(message)))
+        Some(CandidateFailure::crash(view, member, message))
     }
 }
 
 pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
     let Some(operator) = &view.state.operator else { return };
     let is_complete = is_complete(view, updates);
+    let image = updates.started().program.image.clone();
     updates.probation.take_if(|probation| !probation.is_current(operator));
     let Some(probation) = &mut updates.probation else {
         return;
     };
     // An edit may have cured the failure, unless it has taken the image back.
-    let has_change = probation.origin == operator.release || updates.started.image.as_ref() == Some(&probation.origin);
+    let has_change = probation.origin == operator.release || image.as_ref() == Some(&probation.origin);
     if !has_change {
         return;
     }
@@ -117,11 +113,19 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
         .difference
         .as_ref()
         .filter(|found| found.since > probation.since);
-    let failure = updated.find_map(|member| probation.failure_of(view, member));
-    let failure = failure.or(differs.map(|_| "its members have different data".to_owned()));
+    let mut failure = updated.find_map(|member| probation.crash_of(view, member));
+    if let Some(candidate) = &mut updates.candidate
+        && candidate.settings.template == probation.template
+    {
+        failure = candidate.attempt.failure.take().or(failure);
+        candidate.attempt.failure.clone_from(&failure);
+    }
+    let failure = failure
+        .map(|failure| failure.why)
+        .or(differs.map(|_| "its members have different data".to_owned()));
     if let Some(why) = failure
         && probation.failure().is_none()
-        && view.now.since(updates.started.at) < ATTRIBUTION_TIME
+        && view.now.since(updates.started_at) < ATTRIBUTION_TIME
     {
         probation.verdict = Verdict::Failed(why);
     }

@@ -195,7 +195,7 @@ fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
     let finished = || start.elapsed().as_secs_f64() > limit || lock().failed_seeds.len() >= arguments.failures.max(1);
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
-            scope.spawn(|| {
+            simulator_operator::parallel::spawn(scope, || {
                 while !finished() {
                     let index = next.fetch_add(1, Ordering::Relaxed);
                     if index >= arguments.seeds.unwrap_or(u64::MAX) {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-fn member_pods(state: &State, namespace: &str, owner: &str) -> Vec<Arc<Value>> {
+pub(super) fn member_pods(state: &State, namespace: &str, owner: &str) -> Vec<Arc<Value>> {
     let pods = state
         .store
         .list("pods", Some(namespace))

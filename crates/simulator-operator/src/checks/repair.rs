@@ -1,7 +1,8 @@
-//! The invariants of repairs: the status tells the truth about them, and they stop no member that cannot start again.
+//! The invariants of repairs: the status tells the truth about them, and every member that is stopped serves again.
 
 use super::{Invariant, MAX_LAG, exceeds_lag, is_external, is_shut_down, true_condition};
 use crate::api::object::{Key, is_deleting, text, uid};
+use crate::kubernetes::drain::is_ready;
 use crate::world::State;
 use quorate::system::clock::{self, Instant};
 use serde_json::Value;
@@ -21,6 +22,8 @@ pub struct RepairChecks {
     pub voters_min: usize,
     /// Healthy members that the operator has stopped, with the uid of their EtcdCluster.
     stopped: BTreeMap<Key, (String, Instant)>,
+    /// The same, until they serve again.
+    absent: BTreeMap<Key, (String, Instant)>,
     /// Since when an EtcdCluster has been short of its spec at this stage.
     stages: BTreeMap<String, (Stage, Instant)>,
     /// Since when an EtcdCluster is `Ready` although a volume is being deleted.
@@ -40,6 +43,9 @@ struct Stage {
 
 impl RepairChecks {
     pub(super) fn note_stopped(&mut self, pod: &Key, owner: &str) {
+        self.absent
+            .entry(pod.clone())
+            .or_insert((owner.to_owned(), clock::now()));
         self.stopped.insert(pod.clone(), (owner.to_owned(), clock::now()));
     }
 }
@@ -49,6 +55,7 @@ pub(super) fn check(state: &mut State, key: &Key, cluster: &Value) {
     let is_exempt = is_shut_down(cluster) || is_external(cluster) || cluster["spec"]["paused"] == true;
     let Some(data) = state.etcd.data_of_owner(owner).filter(|_| !is_exempt) else {
         state.checks.repair.stages.remove(owner);
+        state.checks.repair.absent.retain(|_, (of, _)| of != owner);
         state.checks.repair.stopped.retain(|_, (of, _)| of != owner);
         return;
     };
@@ -97,6 +104,7 @@ pub(super) fn check(state: &mut State, key: &Key, cluster: &Value) {
     let is_short = healthy < stage.voters.len() || is_losing_volume || !is_ready;
     check_stall_reported(state, key, cluster, is_short.then_some(stage));
     check_successors(state, owner, &names);
+    check_returns(state, cluster, &names);
 }
 
 /// `stage` is `None` if the cluster matches its spec.
@@ -148,4 +156,39 @@ fn check_successors(state: &mut State, owner: &str, voters: &[String]) {
             state.checks.report(Invariant::SuccessorStarts, message);
         }
     }
+}
+
+/// A stopped member must serve again, with whatever settings, unless something else keeps it from that.
+fn check_returns(state: &mut State, cluster: &Value, voters: &[String]) {
+    let after = text(cluster, "/spec/repair/after")
+        .trim_end_matches('s')
+        .parse()
+        .unwrap_or(300);
+    // A retry has twice the time.
+    let limit = Duration::from_secs(2 * after.max(60)) + RESTART_TIME_MAX;
+    let is_disturbed =
+        state.faults.triggered || state.store.admission.is_webhook_down || !state.etcd.partitioned_nodes.is_empty();
+    for (key, (owner, at)) in state.checks.repair.absent.clone() {
+        if owner != uid(cluster) {
+            continue;
+        }
+        let serves = state.store.get(&key).is_some_and(|pod| is_ready(&pod));
+        let is_excused = is_disturbed || state.checks.repair.last_accident > Some(at);
+        if serves || is_excused || !voters.contains(&key.name) {
+            state.checks.repair.absent.remove(&key);
+        } else if clock::since(at) > limit {
+            state.checks.report(
+                Invariant::ServesAgain,
+                format!("{key} was stopped, and does not serve after {limit:?}"),
+            );
+        }
+    }
+}
+
+/// Whether every cluster has as many ready members as it should.
+pub fn do_all_serve(state: &State) -> bool {
+    state.store.list("etcdclusters", None).iter().all(|(key, cluster)| {
+        let pods = super::placement::member_pods(state, &key.namespace, uid(cluster));
+        pods.iter().filter(|pod| is_ready(pod)).count() as u64 >= cluster["spec"]["replicas"].as_u64().unwrap_or(3)
+    })
 }

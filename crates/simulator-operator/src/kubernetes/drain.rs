@@ -52,7 +52,7 @@ pub(super) fn evict(state: &mut State) {
     }
 }
 
-fn is_ready(pod: &Value) -> bool {
+pub fn is_ready(pod: &Value) -> bool {
     let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     !is_deleting(pod) && conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }

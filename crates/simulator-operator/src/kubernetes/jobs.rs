@@ -30,7 +30,7 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<St
         ["backup", ..] if arguments.contains(&"--check") => Some(backup_jobs::check(state, pod)),
         ["backup", ..] if arguments.contains(&"--probe") => Some(backup_jobs::probe(state)),
         ["backup", ..] => Some(backup_jobs::take(state, key, pod)),
-        ["read-history", ..] | ["--version"] => Some(Ok(String::new())),
+        ["read-history", ..] | [.., "--version"] => Some(Ok(String::new())),
         [_, "search", ..] => {
             let now = parse_rfc3339(&timestamp(state.store.now())).unwrap_or_default();
             Some(surveys::survey(&mut state.etcd, pod, now))

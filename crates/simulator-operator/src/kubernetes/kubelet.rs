@@ -2,6 +2,7 @@
 //!
 //! An image with the tag `missing` cannot be pulled. With the tag `crashes-after-SECONDS`, a member exits that long after each start.
 
+use super::flaws::{self, Flaw};
 use super::{argument, claim_of, container, jobs};
 use crate::api::admission::{SIDECAR, own_container};
 use crate::api::object::{Key, field, is_deleting, resource_version, secret_data, text, timestamp, uid};
@@ -100,7 +101,13 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
     } else if state.etcd.processes.contains_key(id) {
         sync_member(state, key, pod, &record);
     } else {
-        start_member(state, key, pod, &record);
+        match flaws::of(state, pod) {
+            Some(Flaw::StaysPending) => {}
+            Some(Flaw::Slow) if record.restarts == 0 && clock::since(record.next_start) < flaws::DELAY => {}
+            Some(Flaw::Crashes) => container_exited(state, key, id, "panic"),
+            Some(Flaw::FindsNoData) => container_exited(state, key, id, "cannot fetch cluster info from peer urls"),
+            Some(Flaw::NeverReady | Flaw::CrashesLater | Flaw::Slow) | None => start_member(state, key, pod, &record),
+        }
     }
 }
 
@@ -114,6 +121,8 @@ fn sync_member(state: &mut State, key: &Key, pod: &Value, record: &PodRecord) {
     let lifetime = text(container(pod), "/image")
         .split_once(":crashes-after-")
         .and_then(|(_, seconds)| seconds.parse().ok());
+    let flaw = flaws::of(state, pod);
+    let lifetime = lifetime.or((flaw == Some(Flaw::CrashesLater)).then_some(flaws::DELAY.as_secs()));
     if lifetime.is_some_and(|seconds| clock::since(started) >= Duration::from_secs(seconds)) {
         state.etcd.processes.remove(id);
         return container_exited(state, key, id, "panic");
@@ -139,7 +148,14 @@ fn sync_member(state: &mut State, key: &Key, pod: &Value, record: &PodRecord) {
         }
     }
     let ready = member.is_some_and(|(cluster, id)| state.etcd.healthy_members(cluster).contains(&id));
-    report_running(state, key, pod, record, started, ready);
+    report_running(
+        state,
+        key,
+        pod,
+        record,
+        started,
+        ready && flaw != Some(Flaw::NeverReady),
+    );
 }
 
 struct SecretNotFound;

@@ -40,7 +40,7 @@ impl Render {
             mounts: vec![claim_mount("data", member, MOUNT)],
             // The quotas and policies that admit a member then also admit this pod.
             resources: Some(self.resources()),
-            pull_secrets: self.spec().image_pull_secrets.clone(),
+            pull_secrets: self.pod.pull_secrets.clone(),
             // The size of the data is unknown while no member runs. The default quota does not extend the lifetime.
             lifetime: Some(clock::scaled_to_size(
                 VOLUME_LIFETIME,
@@ -68,7 +68,7 @@ impl Render {
             ],
             template: self.volume_job_template(),
             resources: Some(self.resources()),
-            pull_secrets: self.spec().image_pull_secrets.clone(),
+            pull_secrets: self.pod.pull_secrets.clone(),
             lifetime: Some(SURVEY_LIFETIME),
             ..JobPod::default()
         };

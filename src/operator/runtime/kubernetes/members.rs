@@ -8,10 +8,11 @@
 use super::names::{CLUSTER_UID, INITIAL_CLUSTER, Names, RESIZED, SHAPE, TEMPLATE};
 use super::record::VolumeRecord;
 use super::{Failure, KubernetesRuntime, apply, pods, resources};
-use super::{containers, excluded_node, placement, pod_security, quota, scheduling, successor};
+use super::{containers, placement, pod_security, quota, scheduling, successor};
 use crate::operator::reconciler::runtime::{Error, MemberRuntime, Observer};
 use crate::operator::reconciler::volume::VolumeState;
 use crate::planner::resources::template;
+use crate::planner::state::HealthStatus;
 use crate::planner::step::{CreateMode, Placement, StartMode};
 use crate::system::clock;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceRequirements, Secret};
@@ -47,6 +48,11 @@ impl KubernetesRuntime {
                     && super::record::state_of(&live).is_some_and(|state| !state.started);
                 if !ours || !matches!(create, CreateMode::Restored { .. }) {
                     return Err(Error::refused(format!("PersistentVolumeClaim {member} exists")));
+                }
+                if live.metadata.deletion_timestamp.is_some() {
+                    return Err(Error::InProgress(format!(
+                        "PersistentVolumeClaim {member} is being deleted"
+                    )));
                 }
                 live
             }
@@ -85,13 +91,7 @@ impl KubernetesRuntime {
         }
         self.save_volume(member, state).await?;
         self.abandoned_resize.take_if(|(resized, _)| resized == member);
-        let mut pod = match self.kept_pod_settings() {
-            Some(kept) if *start == StartMode::Resume => kept.apply_to(&self.observer.render).pod(member, start),
-            _ => self.observer.render.pod(member, start),
-        };
-        if *start == StartMode::Resume && self.is_on_excluded_node(member).await {
-            excluded_node::remove_node_selection(&mut pod);
-        }
+        let mut pod = self.observer.render.pod(member, start);
         if matches!(start, StartMode::Join { placement, .. } if !placement.apart_from.is_empty())
             && let Some(spec) = &mut pod.spec
             && spec.tolerations.iter().flatten().any(scheduling::tolerates_drains)
@@ -108,19 +108,6 @@ impl KubernetesRuntime {
             }
             Err(error) => Err(creation_error(error)),
         }
-    }
-
-    fn kept_pod_settings(&self) -> Option<&super::started_pod::StartedPod> {
-        let record = self.observer.record.as_ref()?;
-        if !record
-            .journal
-            .updates
-            .as_ref()?
-            .keeps_pod_settings(&self.observer.render.desired)
-        {
-            return None;
-        }
-        record.started_pod.as_ref()
     }
 
     /// Changes the member list that a container reads when it starts.
@@ -238,6 +225,16 @@ impl KubernetesRuntime {
             return Ok(false);
         }
         let current = resources::of_pod(&live).unwrap_or_default();
+        if !pods::in_service(&live)
+            && self
+                .observer
+                .health
+                .get(member)
+                .is_some_and(|health| health.status != HealthStatus::Healthy)
+        {
+            // It serves nobody, so it has nothing to lose.
+            return Ok(false);
+        }
         let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
         // An earlier attempt may have changed the spec of the pod, and not its container.
         let is_unchanged = resources::equal(&current, desired) && pods::resize_rejection(&live).is_none();

@@ -9,17 +9,17 @@ use super::chores::Chore;
 use super::names::{CLUSTER_UID, INSTANCE, RESIZED, SHAPE, TEMPLATE};
 use super::record::{Record, VolumeRecord, state_of};
 use super::volumes::{self, is_unbound};
-use super::{Failure, KubernetesObserver, pods};
+use super::{Failure, KubernetesObserver, containers, pod_settings, pods};
 use crate::api::convert;
 use crate::api::schedule::parse_rfc3339;
 use crate::operator::reconciler::runtime::Observer;
-use crate::operator::reconciler::{etcd, exit_log};
+use crate::operator::reconciler::{etcd, exit_log, running_settings};
 use crate::planner::migration::restrained;
 use crate::planner::resources::template;
-use crate::planner::spec::DeletionPolicy;
+use crate::planner::spec::{DeletionPolicy, Engine};
 use crate::planner::state::{ClusterState, Data, Health, Member, Process, RetiredVolume, Volume};
 use crate::planner::step::StartMode;
-use crate::planner::{ClusterId, ClusterSpec, Timestamp};
+use crate::planner::{ClusterId, ClusterSpec, MemberSettings, Program, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use mutant::Bug;
@@ -174,7 +174,7 @@ impl KubernetesObserver {
         let retired = retired.collect();
         let own = self.backups.iter().filter(|backup| backup.is_of(&render.desired.name));
         let backups = own.filter_map(|backup| convert::run(backup)).collect();
-        Ok(ClusterState {
+        let mut state = ClusterState {
             members,
             retired,
             fresh_names: self.fresh_names(&claims, render.desired.replicas as usize + 1),
@@ -187,6 +187,31 @@ impl KubernetesObserver {
             predecessor,
             services,
             ..ClusterState::default()
+        };
+        if let Some(member) = running_settings::source(&render.desired, &state) {
+            // The cache omits the spec of a pod.
+            let pod = self.find::<Pod>(&member.name).await?;
+            state.running_settings = pod.and_then(|pod| self.settings_of(member, &pod));
+        }
+        Ok(state)
+    }
+
+    fn settings_of(&self, member: &Member, pod: &Pod) -> Option<MemberSettings> {
+        let container = containers::spec(pod, containers::MEMBER)?;
+        let is_upstream = container.command.is_some();
+        let version = member.report.as_ref().map(|report| report.version.clone()).or(self
+            .render
+            .desired
+            .version
+            .clone());
+        Some(MemberSettings {
+            program: Program {
+                engine: if is_upstream { Engine::Etcd } else { Engine::Quorate },
+                version: version.filter(|_| is_upstream),
+                image: container.image.clone(),
+            },
+            pod: pod_settings::of_pod(pod, self.render.spec())?,
+            ..running_settings::from_arguments(&self.render.desired, member, container.args.as_ref()?)
         })
     }
 
@@ -282,7 +307,7 @@ impl KubernetesObserver {
             copied: state.copied,
             salvage: state.salvage.as_ref().map(Into::into),
             last_crash: pod.and_then(pods::last_crash),
-            template: pod.and_then(super::excluded_node::template_of),
+            template: pod.and_then(|pod| pod.annotations().get(TEMPLATE)).cloned(),
             is_resizable: pod.is_some_and(|pod| self.is_resizable(pod)),
             resized: pod
                 .and_then(|pod| pod.annotations().get(RESIZED)?.parse().ok())
@@ -294,6 +319,7 @@ impl KubernetesObserver {
             access_denied: None,
             volume: Volume {
                 topology: binding.topology,
+                is_terminating: claim.is_some_and(|claim| self.watched.is_volume_terminating(claim)),
                 size_bytes: claim.and_then(volumes::usable_bytes).unwrap_or(0),
                 requested_bytes: claim.and_then(volumes::requested_bytes).unwrap_or(0),
                 classes: claim.map(volumes::classes).unwrap_or_default(),
@@ -330,6 +356,10 @@ impl KubernetesObserver {
             }
         } else if let Some(pod) = pod
             && let Process::Exited { message, .. } = &member.process
+            && self
+                .record
+                .as_ref()
+                .is_none_or(|record| record.journal.trusts_errors_of(member.template.as_deref()))
         {
             match pods::refusal(pod) {
                 Some(refusal) => state.refused = Some(refusal),

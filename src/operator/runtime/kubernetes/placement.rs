@@ -41,6 +41,40 @@ pub(super) fn constrain(pod: &mut PodSpec, member: &str, members: &LabelSelector
     }
 }
 
+/// Removes what [`constrain`] has required for a move.
+pub(super) fn remove_move_requirements(pod: &mut PodSpec) {
+    let names_members = |constraint: &mut TopologySpreadConstraint| {
+        let mut requirements = constraint
+            .label_selector
+            .iter()
+            .flat_map(|selector| selector.match_expressions.iter().flatten());
+        constraint.when_unsatisfiable == DO_NOT_SCHEDULE && requirements.any(|requirement| requirement.key == MEMBER)
+    };
+    let has_moved = pod
+        .topology_spread_constraints
+        .get_or_insert_default()
+        .extract_if(.., names_members)
+        .count()
+        > 0;
+    let affinity = pod
+        .affinity
+        .as_mut()
+        .and_then(|affinity| affinity.node_affinity.as_mut());
+    if let Some(affinity) = affinity.filter(|_| has_moved) {
+        let required = &mut affinity.required_during_scheduling_ignored_during_execution;
+        for term in required
+            .iter_mut()
+            .flat_map(|required| &mut required.node_selector_terms)
+        {
+            term.match_expressions
+                .get_or_insert_default()
+                .pop_if(|last| last.key == ZONE);
+            term.match_expressions.take_if(|all| all.is_empty());
+        }
+        required.take_if(|required| required.node_selector_terms.contains(&Default::default()));
+    }
+}
+
 fn by_name(members: &LabelSelector, operator: &str, names: Vec<String>) -> LabelSelector {
     let requirement = LabelSelectorRequirement {
         key: MEMBER.into(),

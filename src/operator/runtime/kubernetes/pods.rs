@@ -83,10 +83,12 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
             at: ended
                 .as_ref()
                 .and_then(|ended| ended.finished_at.as_ref())
-                .map_or(at, timestamp),
+                .map_or(created, timestamp),
             restarts: 0,
             message: end_reason(pod),
             restarts_automatically: false,
+            // A pod without a container was rejected by its kubelet.
+            was_killed: ended.as_ref().is_some_and(was_killed),
         };
     }
     if let Some(deleted) = &pod.metadata.deletion_timestamp {
@@ -97,7 +99,7 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
     }
     let Some(container) = container_of(pod) else {
         return Process::Pending {
-            since: created,
+            since: pending_since(pod),
             reason: pending_reason(pod, containers::MEMBER),
         };
     };
@@ -128,10 +130,11 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
             restarts: if soon { count } else { 1 },
             message: exit_message(&reason, ended.exit_code, &log),
             restarts_automatically: true,
+            was_killed: was_killed(&ended),
         };
     }
     Process::Pending {
-        since: created,
+        since: pending_since(pod),
         reason: pending_reason(pod, containers::MEMBER),
     }
 }
@@ -154,8 +157,20 @@ pub fn last_crash(pod: &Pod) -> Option<Crash> {
         at: timestamp(ended.finished_at.as_ref()?),
         count: container.restart_count.unsigned_abs(),
         message: exit_message(reason, ended.exit_code, log),
-        was_killed: KILLED.contains(&ended.exit_code) && reason != "OOMKilled",
+        was_killed: was_killed(ended),
     })
+}
+
+/// A server that is asked to stop exits with 0.
+fn was_killed(ended: &ContainerStateTerminated) -> bool {
+    (ended.exit_code == 0 || KILLED.contains(&ended.exit_code) || was_lost_with_node(ended))
+        && ended.reason.as_deref() != Some("OOMKilled")
+}
+
+/// A pod that has found a node has made progress, so its wait for the image and the volume starts then.
+fn pending_since(pod: &Pod) -> Timestamp {
+    let accepted = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
+    accepted.map_or_else(|| creation_time(pod), timestamp)
 }
 
 /// Whether nobody has seen a container exit, as after a reboot. Container runtimes then report the code 255, and a kubelet that

@@ -12,7 +12,6 @@
 use super::digest::Digest;
 use super::names::{CLUSTER_UID, RELEASE, VOLUME};
 use super::reader::ReadApi;
-use super::started_pod::StartedPod;
 use super::{Failure, apply};
 use crate::api::journal::JournalRecord;
 use crate::operator::reconciler::volume::{OriginRecord, VolumeState};
@@ -57,8 +56,6 @@ pub struct Record {
     pub volumes: BTreeMap<String, VolumeRecord>,
     /// The last accepted spec, as [`crate::api::convert::Accepted`] in JSON.
     pub accepted: Option<String>,
-    /// `None` in the records of earlier releases.
-    pub started_pod: Option<StartedPod>,
     /// There was no readable record.
     pub missing: bool,
     /// The release of the operator that wrote it.
@@ -96,7 +93,6 @@ impl Record {
             journal: Journal::from(&journal),
             volumes,
             accepted: data.get("spec").cloned(),
-            started_pod: data.get("pod").and_then(|text| serde_json::from_str(text).ok()),
             missing,
             release: map.annotations().get(RELEASE).cloned(),
             written: None,
@@ -146,13 +142,6 @@ impl Record {
         map.data
             .get_or_insert_default()
             .extend(self.accepted.clone().map(|spec| ("spec".to_owned(), spec)));
-        let pod = self
-            .started_pod
-            .as_ref()
-            .and_then(|pod| serde_json::to_string(pod).ok());
-        map.data
-            .get_or_insert_default()
-            .extend(pod.map(|pod| ("pod".to_owned(), pod)));
         let stored = match &self.written {
             Some(written) => {
                 map.metadata.resource_version = Some(written.resource_version.clone());
@@ -177,7 +166,7 @@ impl Record {
 
     /// Covers the record with this journal, except for terms, revisions and times.
     fn decisions(&self, text: &JournalRecord) -> Digest {
-        Digest::of(&(without_progress(text), &self.volumes, &self.accepted, &self.started_pod))
+        Digest::of(&(without_progress(text), &self.volumes, &self.accepted))
     }
 
     /// Whether storing this journal would change a decision or a fact.

@@ -11,6 +11,7 @@ use super::names::{
     CLIENT_PORT, CLUSTER_UID, INITIAL_CLUSTER, INITIAL_STATE, MEMBER, METRICS_PORT, Names, PEER_PORT, REQUESTED_CLASS,
     ROLE, SHAPE, TEMPLATE,
 };
+use super::pod_settings::PodFields;
 use super::{containers, pod_security};
 use crate::api::parts::PodTemplate;
 use crate::api::{EtcdCluster, EtcdClusterSpec};
@@ -55,6 +56,8 @@ pub struct Render {
     pub desired: Arc<ClusterSpec>,
     /// The object, for fields that the planner does not use.
     pub object: Arc<EtcdCluster>,
+    /// The pod settings in use. They differ from those of the object while an edit has not proven itself.
+    pub(super) pod: PodFields,
     pub names: Names,
     pub settings: Arc<Settings>,
 }
@@ -72,9 +75,18 @@ impl Render {
         Render {
             names: Names::new(&desired, domain.unwrap_or(&settings.cluster_domain)),
             desired: Arc::new(desired),
+            pod: PodFields::of(&object.spec),
             object,
             settings,
         }
+    }
+
+    /// Renders pods with the member settings of this spec.
+    pub(super) fn use_spec(&mut self, spec: Arc<ClusterSpec>) {
+        if spec.pod != self.desired.pod {
+            self.pod = PodFields::decode(&spec.pod);
+        }
+        self.desired = spec;
     }
 
     pub(super) fn spec(&self) -> &EtcdClusterSpec {
@@ -217,7 +229,7 @@ impl Render {
     }
 
     pub(super) fn pod_template(&self) -> PodTemplate {
-        self.spec().pod_template.clone().unwrap_or_default()
+        self.pod.template.clone().unwrap_or_default()
     }
 
     fn pod_spec(&self, member: &str, start: &StartMode, own: &PodTemplate) -> PodSpec {
@@ -270,7 +282,7 @@ impl Render {
     }
 
     fn pull_secrets(&self) -> Option<Vec<LocalObjectReference>> {
-        let secrets = &self.spec().image_pull_secrets;
+        let secrets = &self.pod.pull_secrets;
         let reference = |secret: &crate::api::parts::NameRef| LocalObjectReference {
             name: secret.name.clone(),
         };
@@ -278,7 +290,7 @@ impl Render {
     }
 
     pub(super) fn pull_policy(&self) -> Option<String> {
-        self.spec().image_pull_policy.map(|policy| format!("{policy:?}"))
+        self.pod.pull_policy.map(|policy| format!("{policy:?}"))
     }
 
     fn container(&self, member: &str, start: &StartMode) -> Container {
@@ -379,7 +391,7 @@ impl Render {
 
     /// Requests and limits. The default fits a small cluster.
     pub fn resources(&self) -> ResourceRequirements {
-        self.spec().resources.clone().unwrap_or_else(|| ResourceRequirements {
+        self.pod.resources.clone().unwrap_or_else(|| ResourceRequirements {
             requests: Some(BTreeMap::from([
                 ("cpu".to_owned(), Quantity("200m".into())),
                 ("memory".to_owned(), Quantity("512Mi".into())),

@@ -13,6 +13,7 @@ use super::names::WORK_GATE;
 use super::names::{CLUSTER_UID, MEMBER, Names};
 use super::pods::{is_member, timestamp};
 use super::record::state_of;
+use super::volumes::{classes, is_unbound};
 use super::{Failure, KubernetesObserver, apply};
 use crate::operator::reconciler::runtime::Observer;
 use crate::planner::journal::Shortage;
@@ -79,12 +80,16 @@ impl KubernetesObserver {
             .recovery
             .as_ref()
             .and_then(|decision| decision.from.replacement());
+        // The restore starts again with a claim of the corrected class.
+        let storage = &self.render.desired.storage;
+        let has_wrong_class = |claim: &PersistentVolumeClaim| is_unbound(claim) && !storage.accepts(&classes(claim));
         let is_decided = |name: &String| {
-            replacement.is_some_and(|new| new.member == *name)
-                || journal
-                    .bootstrap
-                    .as_ref()
-                    .is_some_and(|decision| decision.members.contains(name))
+            let is_initial = journal
+                .bootstrap
+                .as_ref()
+                .is_some_and(|decision| decision.members.contains(name));
+            (is_initial || replacement.is_some_and(|new| new.member == *name))
+                && !claims.get(name).is_some_and(has_wrong_class)
         };
         let mut abandoned = Vec::new();
         for (name, claim) in claims {

@@ -1,19 +1,21 @@
-//! Runs `--version` of a new image in a pod of its own, before a member is stopped for that image. The same pod tries the settings
-//! that a node may not support (see [`super::started_pod`]).
+//! Runs a new image with the members' flags and `--version` in a pod of its own, before a member is stopped. Both servers
+//! parse their flags first. The same pod tries the settings that a node may not support (see [`super::pod_settings`]).
 //!
 //! Invariant: the pod has the members' placement, user and pull settings, but none of their volumes or Secrets.
 
 use super::jobs::{self, JobPod, Progress};
-use super::names::TRIAL_IMAGE;
+use super::names::{TEMPLATE, TRIAL_IMAGE};
 use super::render::Render;
 use super::{Failure, KubernetesRuntime, containers, pods, quota};
+use crate::operator::reconciler::exit_log;
 use crate::operator::reconciler::runtime::Observer;
 use crate::planner::spec::Engine;
 use crate::planner::update::Trial;
-use crate::planner::{Program, Timestamp};
+use crate::planner::{MemberSettings, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The timeout for pulling and running the image. A trial that has not passed is retried after twice this timeout.
@@ -35,25 +37,35 @@ pub(super) fn image_of(pod: &Pod) -> Option<&String> {
     pod.annotations().get(TRIAL_IMAGE)
 }
 
+fn template_of(pod: &Pod) -> Option<&String> {
+    pod.annotations().get(TEMPLATE)
+}
+
 impl Render {
-    fn trial_pod(&self, program: &Program) -> Pod {
+    fn trial_pod(mut self, settings: &MemberSettings) -> Pod {
+        self.use_spec(Arc::new(settings.apply_to(&self.desired)));
+        let program = &settings.program;
+        let flags = settings.flags.iter().map(|(flag, value)| format!("--{flag}={value}"));
         let small =
             [("cpu", "50m"), ("memory", "64Mi")].map(|(name, amount)| (name.to_owned(), Quantity(amount.into())));
         let mut metadata = self.job_metadata(&format!("{}-image-trial", self.names.own()));
-        metadata.annotations = program
-            .image
-            .clone()
-            .map(|image| [(TRIAL_IMAGE.to_owned(), image)].into());
+        metadata.annotations = program.image.clone().map(|image| {
+            [
+                (TRIAL_IMAGE.to_owned(), image),
+                (TEMPLATE.to_owned(), settings.template.clone()),
+            ]
+            .into()
+        });
         let job = JobPod {
             metadata,
-            arguments: vec!["--version".into()],
+            arguments: flags.chain(["--version".into()]).collect(),
             template: self.volume_job_template(),
             resources: Some(ResourceRequirements {
                 requests: Some(small.clone().into()),
                 limits: Some(small.into()),
                 claims: None,
             }),
-            pull_secrets: self.spec().image_pull_secrets.clone(),
+            pull_secrets: self.pod.pull_secrets.clone(),
             lifetime: Some(LIFETIME),
             ..JobPod::default()
         };
@@ -83,13 +95,20 @@ fn result(pod: &Pod, progress: Progress) -> Option<Trial> {
         Progress::Blocked(_) if waiting == Some("ErrImagePull") => Some(Trial::Failed(why)),
         Progress::Blocked(_) | Progress::Failed(_) if pods::node_name(pod).is_empty() => Some(Trial::NoRoom(why)),
         Progress::Failed(jobs::JobFailure::NodeLost(_) | jobs::JobFailure::Terminated(_)) => None,
+        Progress::Failed(jobs::JobFailure::Exited { code, message }) => {
+            let lines: Vec<&str> = message.lines().filter(|line| !line.trim().is_empty()).collect();
+            Some(Trial::Failed(exit_log::describe(
+                &format!("failed with exit code {code}"),
+                exit_log::relevant(&lines).iter().copied(),
+            )))
+        }
         Progress::Failed(failure) => Some(Trial::Failed(failure.to_string())),
         Progress::Starting | Progress::Running | Progress::Blocked(_) | Progress::Unreachable(_) => None,
     }
 }
 
 fn is_reusable(live: &Pod, desired: &Pod, now: Timestamp) -> bool {
-    image_of(live) == image_of(desired)
+    template_of(live) == template_of(desired)
         && !jobs::is_outdated(live, desired)
         && now.since(pods::creation_time(live)) < LIFETIME * 2
 }
@@ -102,16 +121,15 @@ impl KubernetesRuntime {
         if pod.metadata.deletion_timestamp.is_some() {
             return None;
         }
-        let image = image_of(pod)?;
-        Some((image.clone(), result(pod, self.observer.job_progress(pod))?))
+        Some((template_of(pod)?.clone(), result(pod, self.observer.job_progress(pod))?))
     }
 
-    pub(super) async fn ensure_trial(&mut self, program: Option<&Program>) -> Result<(), Failure> {
+    pub(super) async fn ensure_trial(&mut self, settings: Option<&MemberSettings>) -> Result<(), Failure> {
         self.trial_rejection = None;
         let now = self.observer.now();
         let result = match (
             &self.observer.trial_pod,
-            program.map(|program| self.observer.render.trial_pod(program)),
+            settings.map(|settings| Render::clone(&self.observer.render).trial_pod(settings)),
         ) {
             (Some(live), Some(desired)) if is_reusable(live, &desired, now) => Ok(()),
             (Some(live), _) => jobs::delete(&self.api(), live, now).await,
@@ -143,7 +161,7 @@ impl KubernetesRuntime {
                 } else {
                     Trial::Rejected(why)
                 };
-                self.trial_rejection = image_of(&pod).map(|image| (image.clone(), trial));
+                self.trial_rejection = template_of(&pod).map(|template| (template.clone(), trial));
                 Ok(())
             }
             created => Ok(created.map(drop)?),

@@ -36,6 +36,8 @@ pub struct Watched {
     pub pods: Cache<Pod>,
     pub claims: Cache<PersistentVolumeClaim>,
     pub nodes: Cache<Node>,
+    /// Whether each PersistentVolume is marked for deletion.
+    pub terminating_volumes: Cache<bool>,
     /// By kind.
     versions: std::sync::Arc<BTreeMap<String, Cache<Owner>>>,
 }
@@ -54,6 +56,7 @@ impl Default for Watched {
             pods: Cache::indexed(|pod| pod.labels().get(CLUSTER)),
             claims: Cache::indexed(|claim| claim.labels().get(CLUSTER)),
             nodes: Cache::default(),
+            terminating_volumes: Cache::default(),
             versions: versions.into(),
         }
     }
@@ -63,6 +66,13 @@ impl Watched {
     /// The cache with the resource versions of a kind. For a kind that is not watched, it is never synced.
     pub fn versions<K: Resource<DynamicType = ()>>(&self) -> Cache<Owner> {
         self.versions.get(K::kind(&()).as_ref()).cloned().unwrap_or_default()
+    }
+
+    /// A deletion cannot be withdrawn, so a stale cache can only miss one.
+    pub(super) fn is_volume_terminating(&self, claim: &PersistentVolumeClaim) -> bool {
+        let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref());
+        name.and_then(|name| self.terminating_volumes.get(&Key::new("", name)))
+            .is_some_and(|is_terminating| *is_terminating)
     }
 
     /// Whether an owned object still has the resource version that was read at `read`. `None`: it did not exist.

@@ -178,13 +178,21 @@ impl LocalRuntime {
             &volume.ports,
             start,
         );
+        let previous = self.observer.process_record(member)?;
+        let template = template(&self.observer.desired);
         let record = ProcessRecord {
+            // Exits with other settings say nothing about these.
+            restarts: if previous.template == template {
+                previous.restarts
+            } else {
+                0
+            },
             desired: true,
-            template: template(&self.observer.desired),
+            template,
             since: now(),
             log_from: process::length(&self.observer.layout.of(member, "log")),
             ended: None,
-            ..self.observer.process_record(member)?
+            ..previous
         };
         self.put_process_record(member, &record)?;
         let (process, exit) = process::start(

@@ -6,11 +6,11 @@ use super::{LocalObserver, arguments, journal, now, secure};
 use crate::api::convert;
 use crate::operator::reconciler::member_names::suffix;
 use crate::operator::reconciler::runtime::Error;
-use crate::operator::reconciler::{etcd, exit_log};
-use crate::planner::Timestamp;
+use crate::operator::reconciler::{etcd, exit_log, running_settings};
 use crate::planner::state::{
     ClusterState, Data, Health, HealthStatus, Member, Node, Process as Seen, RetiredVolume, Volume,
 };
+use crate::planner::{Journal, Timestamp};
 use crate::system::files;
 use crate::system::process::{self, Exit, Process, RunningProcess};
 use std::sync::Arc;
@@ -52,7 +52,7 @@ impl LocalObserver {
         self.endpoints.clear();
         let mut queries = Vec::new();
         for name in names {
-            let (member, running) = self.observe_member(&name)?;
+            let (member, running) = self.observe_member(&name, &observed.journal)?;
             let endpoint = running.then(|| arguments::client_url(&desired, &self.record.volumes[&name].ports));
             self.endpoints.extend(endpoint.clone().map(|endpoint| (name, endpoint)));
             queries.push((member, endpoint));
@@ -84,13 +84,27 @@ impl LocalObserver {
             .iter()
             .filter_map(convert::run)
             .collect();
+        observed.running_settings = running_settings::source(&desired, &observed).and_then(|member| {
+            let journal = &observed.journal;
+            let program = journal
+                .previous_program
+                .clone()
+                .or(journal.program.clone())
+                .unwrap_or(desired.program());
+            let arguments = self.find_process(&member.name)?.arguments()?;
+            Some(running_settings::from_arguments(
+                &desired.with_program(&program),
+                member,
+                &arguments,
+            ))
+        });
         observed.defrag_tick = self.defrag_tick;
         observed.fresh_names = self.fresh_names(&desired.name, desired.replicas as usize + 1);
         Ok(observed)
     }
 
     /// A member as its directory and process show it, and whether the process is running.
-    fn observe_member(&mut self, name: &str) -> Result<(Member, bool), files::Error> {
+    fn observe_member(&mut self, name: &str, journal: &Journal) -> Result<(Member, bool), files::Error> {
         let at = now();
         let mut volume = self.record.volumes[name].clone();
         // Refused data that has changed since is tried again.
@@ -104,7 +118,7 @@ impl LocalObserver {
         let seen = match &found {
             Some(_) => Seen::Running { since: record.since },
             None if !record.desired => Seen::Absent,
-            None => self.exited(name, &mut record, at),
+            None => self.exited(name, &mut record, journal, at),
         };
         let presence = presence::of_log(&self.layout, name, volume.own_disk);
         let state = &volume.state;
@@ -139,7 +153,7 @@ impl LocalObserver {
             last_crash: None,
             is_resizable: false,
             resized: None,
-            template: found.is_some().then(|| record.template.clone()),
+            template: (found.is_some() || record.desired).then(|| record.template.clone()),
             certificate: secure::certificate_of(&self.layout, name),
             external_url: None,
             peer_problem: None,
@@ -210,13 +224,14 @@ impl LocalObserver {
     }
 
     /// How a process ended that should be running. Recorded by the first observation that notices.
-    fn exited(&mut self, name: &str, record: &mut ProcessRecord, at: Timestamp) -> Seen {
+    fn exited(&mut self, name: &str, record: &mut ProcessRecord, journal: &Journal, at: Timestamp) -> Seen {
         if record.ended.is_none() {
             let exit = self.processes.remove(name).map(|known| known.exit).unwrap_or_default();
             let lines = process::last_lines(&self.layout.of(name, "log"), exit_log::LINES_READ);
             let lines = exit_log::relevant(&lines);
             record.message = exit_message(&exit, lines);
             record.ended = Some(at);
+            record.has_crashed = exit.has_crashed();
             // A member that served is restarted at once; one that did not come up, with a growing back-off.
             let served = self
                 .health
@@ -232,7 +247,10 @@ impl LocalObserver {
                 (false, false) => more,
             };
             self.exits.insert(name.to_owned(), record.clone());
-            if !came_up && let Some(refusal) = exit_log::refusal(lines.iter().map(String::as_str)) {
+            if !came_up
+                && journal.trusts_errors_of(Some(&record.template))
+                && let Some(refusal) = exit_log::refusal(lines.iter().map(String::as_str))
+            {
                 let mut volume = self.record.volumes[name].clone();
                 volume.state.refused = Some(refusal);
                 volume.refused_print = presence::fingerprint(&self.layout, name);
@@ -244,6 +262,7 @@ impl LocalObserver {
             restarts: record.restarts,
             message: record.message.clone(),
             restarts_automatically: false,
+            was_killed: !record.has_crashed,
         }
     }
 

@@ -149,6 +149,9 @@ pub struct ProcessRecord {
     /// When it was first seen to have ended by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,
+    /// It is known to have ended with an error of its own.
+    #[serde(default)]
+    pub has_crashed: bool,
     /// How it ended, and its last words.
     #[serde(default)]
     pub message: String,

@@ -1,0 +1,120 @@
+//! Edits that pass validation and cannot work. The operator has no code for any of them.
+
+use super::cluster::{Cluster, find_condition};
+use super::invalid_specs::SMALL;
+use super::kubernetes::Kubernetes;
+use crate::harness::load::{Load, Target};
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+fn edits() -> [(&'static str, Value); 10] {
+    let pod = |spec: Value| json!({"podTemplate": {"spec": spec}});
+    let flag = |name: &str, value: &str| json!({"extraArgs": {name: value}});
+    let user = json!({"runAsUser": 1234, "runAsGroup": 1234, "runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}});
+    let beside_nothing =
+        json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "absent"}}}]);
+    [
+        ("another user", pod(json!({"securityContext": user}))),
+        (
+            "an impossible pod affinity",
+            pod(
+                json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": beside_nothing}}}),
+            ),
+        ),
+        (
+            "too little memory",
+            json!({"resources": {"requests": {"memory": "4Mi"}, "limits": {"memory": "4Mi"}}}),
+        ),
+        ("a flag without its unit", flag("watch-progress-notify-interval", "5")),
+        ("an unknown cipher suite", flag("cipher-suites", "TLS_NONE")),
+        ("a log file on the read-only root", flag("log-outputs", "/etcd.log")),
+        (
+            "a variable that conflicts with a flag",
+            pod(json!({"env": [{"name": "ETCD_LOG_LEVEL", "value": "debug"}]})),
+        ),
+        (
+            "another WAL directory",
+            pod(json!({"env": [{"name": "ETCD_WAL_DIR", "value": "/var/lib/etcd/other"}]})),
+        ),
+        (
+            "contradictory TLS versions",
+            json!({"extraArgs": {"tls-min-version": "TLS1.3", "tls-max-version": "TLS1.2"}}),
+        ),
+        (
+            "a node pool that does not exist",
+            pod(json!({"nodeSelector": {"pool": "absent"}})),
+        ),
+    ]
+}
+
+pub async fn fall_back(k8s: &Kubernetes) -> anyhow::Result<String> {
+    let (one, three) = tokio::try_join!(try_edits(k8s, 1), try_edits(k8s, 3))?;
+    Ok(format!("one member: {one}; three members: {three}"))
+}
+
+async fn try_edits(k8s: &Kubernetes, members: usize) -> anyhow::Result<String> {
+    let manifest = format!(
+        "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {{name: db}}\nspec:\n  replicas: {members}\n  \
+         repair: {{after: 30s}}\n{SMALL}"
+    );
+    let cluster = Cluster::create(k8s, &format!("e2e-edits-{members}"), "db", &manifest, members).await?;
+    let load = Load::start(
+        Target::Fixed(cluster.access().await?),
+        "edits/",
+        Duration::from_millis(100),
+        Duration::from_secs(3),
+    )?;
+    let before = ready_members(&cluster).await?;
+    for (what, edit) in edits() {
+        load.wait_for_write(TIMEOUT).await?;
+        load.reset();
+        cluster.patch(&json!({"spec": edit}).to_string()).await?;
+        let message = k8s
+            .wait_until(TIMEOUT, what, || check_undone(&cluster, &before))
+            .await?;
+        load.wait_for_write(TIMEOUT).await?;
+        if members > 1 {
+            load.check_no_failures().context(what)?;
+        }
+        println!(
+            "    replicas {members}, {what}: longest gap {:.1?}; {message}",
+            load.longest_gap()
+        );
+        let revert = json!({"podTemplate": null, "extraArgs": null, "resources": {"requests": {"memory": "64Mi"}, "limits": null}});
+        cluster.patch(&json!({"spec": revert}).to_string()).await?;
+        cluster.wait_settled(members, TIMEOUT).await?;
+    }
+    let writes = load.stop().await.check(&cluster.access().await?).await?;
+    k8s.delete_namespace(&cluster.namespace).await?;
+    Ok(writes)
+}
+
+async fn ready_members(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+    Ok(cluster
+        .pods()
+        .await?
+        .into_iter()
+        .filter(|pod| pod.ready)
+        .map(|pod| pod.name)
+        .collect())
+}
+
+/// The same members serve, and the status reports the failure. Returns its message.
+async fn check_undone(cluster: &Cluster, members: &[String]) -> anyhow::Result<String> {
+    let object = cluster.object().await?;
+    let status = &object["status"];
+    let condition = |kind| find_condition(&object, kind).unwrap_or(&Value::Null);
+    let is_reported = status["observedGeneration"] == object["metadata"]["generation"]
+        && condition("Stalled")["status"] == "True"
+        && condition("Available")["status"] == "True"
+        && condition("Ready")["status"] == "False";
+    ensure!(
+        is_reported && ready_members(cluster).await? == members,
+        "{}",
+        status["plan"]
+    );
+    Ok(condition("Stalled")["message"].to_string())
+}
