@@ -59,6 +59,10 @@ bugs! {
         RequireFirstMetaPage
         ReusePagesWithReaders
         LeadWithHangingDisk
+        LeadUnlessOthersCommit
+        LeadWhileSnapshotHangs
+        KeepLogForStalledTransfer
+        QueueResponsesForHungLog
         WriteBothMetasToOneSlot
         SkipMetaSync
         ReapplyLastEntryAfterRestart

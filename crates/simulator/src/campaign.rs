@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::config::Mode;
 use crate::script::Script;
 use crate::stats::Stats;
 use crate::world::{self, Outcome, SECOND};
@@ -20,6 +21,8 @@ const PROGRESS_SECONDS: u64 = 10;
 pub struct Campaign {
     /// Simulates this script with the randomness of each seed, instead of the seeds' own worlds.
     pub script: Option<Script>,
+    /// A script has its own mode.
+    pub mode: Mode,
     pub first_seed: u64,
     pub seeds: u64,
     /// Threads.
@@ -95,7 +98,7 @@ impl Campaign {
 
     fn simulate(&self, seed: u64) -> Outcome {
         match &self.script {
-            None => world::run(seed, false),
+            None => world::run(seed, self.mode, false),
             Some(script) => world::replay(script, seed, false),
         }
     }

@@ -14,6 +14,7 @@ use proto::etcdserverpb::{
 use replica::Input;
 use replica::state_machine::{Error, Response};
 
+use crate::config::Mode;
 use crate::impatience::Withdrawal;
 use crate::keeper::KeptLease;
 use crate::world::{Event, MS, PendingRead, ProcessId, SECOND, TTL_MAX, TTL_MIN, Time, World};
@@ -315,14 +316,23 @@ impl World {
         }
     }
 
+    /// Makes each client collect its replies again.
+    pub(crate) fn resume_clients(&mut self) {
+        for client in 0..self.clients.len() {
+            self.clients[client].replies_after_faults = 0;
+            self.schedule(MS, Event::Client(client));
+        }
+    }
+
     pub(crate) fn send_request(&mut self, client: usize) {
         if self.clients[client].waiting {
             return;
         }
-        if self.faults_over && self.clients[client].replies_after_faults >= REPLIES_AFTER_FAULTS {
+        let is_load_over = self.faults_over && self.now >= self.liveness.load_until;
+        if is_load_over && self.clients[client].replies_after_faults >= REPLIES_AFTER_FAULTS {
             return;
         }
-        let mut ids: Vec<u64> = self.cluster_members().iter().map(|member| member.id).collect();
+        let mut ids: Vec<u64> = self.serving_members().iter().map(|member| member.id).collect();
         if ids.is_empty() {
             return self.schedule(100 * MS, Event::Client(client));
         }
@@ -451,7 +461,13 @@ impl World {
             return;
         }
         state.waiting = false;
-        if !matches!(reply, Reply::Rejected) {
+        let is_progress = match reply {
+            Reply::Applied(..) => true,
+            // Reads succeed even if no disk works.
+            Reply::Range(_) => self.config.mode == Mode::Recovery,
+            Reply::Rejected => false,
+        };
+        if is_progress {
             state.replies_after_faults += 1;
         }
         let requested_at = self.history.requested_at(client, turn);

@@ -7,6 +7,16 @@ use crate::fault::Fault;
 use crate::random::Random;
 use crate::world::{MS, SECOND, Time};
 
+/// What follows the phase with random faults.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+pub enum Mode {
+    /// All faults end, and all members must recover
+    #[default]
+    Recovery,
+    /// The faults of a minority never end, and the majority must work
+    Liveness,
+}
+
 /// Times are in microseconds, probabilities in thousandths. Scripts lack fields that are added later: these need a `serde(default)` that
 /// changes nothing.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -99,6 +109,8 @@ pub struct WorldConfig {
     /// Probability that a client waits for less than an election.
     #[serde(default)]
     pub impatience: u64,
+    #[serde(default)]
+    pub mode: Mode,
 }
 
 fn unlimited() -> u64 {
@@ -110,8 +122,11 @@ impl WorldConfig {
         self.tick * self.election_ticks
     }
 
-    pub fn random(random: &mut Random) -> WorldConfig {
-        let members = *random.pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
+    pub fn random(random: &mut Random, mode: Mode) -> WorldConfig {
+        let members = match mode {
+            Mode::Recovery => *random.pick(&[1, 3, 3, 3, 3, 3, 5, 5]),
+            Mode::Liveness => *random.pick(&[3, 3, 5]),
+        };
         let mut faults: Vec<Fault> = Fault::ALL.iter().copied().filter(|_| random.chance(450)).collect();
         if faults.is_empty() {
             faults.push(Fault::PowerCut);
@@ -153,7 +168,7 @@ impl WorldConfig {
             commit_interval: *random.pick(&[10 * MS, 100 * MS, 400 * MS]),
             batch_ops: *random.pick(&[3, 50, 10_000]),
             page_size,
-            pre_vote: random.chance(850),
+            pre_vote: random.chance(850) || mode == Mode::Liveness,
             tick,
             election_ticks,
             checkpoint: random.chance(300),
@@ -178,6 +193,7 @@ impl WorldConfig {
             late_proposals: *random.pick(&[0, 0, 10, 50]),
             fast_renewals: random.chance(500),
             impatience: *random.pick(&[0, 100, 500]),
+            mode,
         }
     }
 }

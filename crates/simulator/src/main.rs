@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand, ValueEnum};
 use mutant::Bug;
 use simulator::campaign::Campaign;
+use simulator::config::Mode;
 use simulator::script::Script;
 use simulator::world::{self, Outcome};
 
@@ -30,6 +31,9 @@ struct Arguments {
     /// Simulate this script, with its own seed or the given ones
     #[arg(long)]
     script: Option<PathBuf>,
+    /// What follows the phase with random faults
+    #[arg(long, default_value = "recovery", conflicts_with = "script")]
+    mode: Mode,
     /// Threads [default: one for each processor]
     #[arg(long)]
     jobs: Option<usize>,
@@ -113,7 +117,7 @@ fn main() -> ExitCode {
         (Some(script), seed) if !is_campaign => {
             return print_outcome(&world::replay(script, seed.unwrap_or(script.seed), !arguments.quiet));
         }
-        (None, Some(seed)) => return print_outcome(&world::run(seed, !arguments.quiet)),
+        (None, Some(seed)) => return print_outcome(&world::run(seed, arguments.mode, !arguments.quiet)),
         (None, None) if !is_campaign => {
             eprintln!("simulate: give --seed N for one seed, or --seeds N or --minutes M for many");
             return ExitCode::from(2);
@@ -122,6 +126,7 @@ fn main() -> ExitCode {
     }
     let campaign = Campaign {
         script,
+        mode: arguments.mode,
         first_seed: arguments.from,
         seeds: arguments.seeds.unwrap_or(u64::MAX),
         jobs: arguments.jobs.unwrap_or(processors),

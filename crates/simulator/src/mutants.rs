@@ -10,7 +10,16 @@ use std::time::{Duration, Instant};
 use mutant::Bug;
 use parking_lot::Mutex;
 
+use crate::config::Mode;
 use crate::world;
+
+/// Bugs that do harm only while a fault lasts.
+const LIVENESS_BUGS: &[Bug] = &[
+    Bug::LeadUnlessOthersCommit,
+    Bug::LeadWhileSnapshotHangs,
+    Bug::KeepLogForStalledTransfer,
+    Bug::QueueResponsesForHungLog,
+];
 
 /// Bugs that are left to tests.
 fn left_to_tests() -> Vec<Bug> {
@@ -27,9 +36,14 @@ struct Detection {
 /// Simulates seeds from `first` on until one fails.
 fn detect(bug: Bug, first: u64, budget: u64) -> Option<Detection> {
     mutant::plant(Some(bug));
+    let mode = if LIVENESS_BUGS.contains(&bug) {
+        Mode::Liveness
+    } else {
+        Mode::Recovery
+    };
     let started = Instant::now();
     let detection = (0..budget).find_map(|n| {
-        let reason = world::run(first + n, false).failure?;
+        let reason = world::run(first + n, mode, false).failure?;
         Some(Detection {
             seeds: n + 1,
             took: started.elapsed(),

@@ -143,7 +143,7 @@ impl World {
 
     fn open_stream(&mut self, number: usize) {
         let running: Vec<u64> = self
-            .cluster_members()
+            .serving_members()
             .iter()
             .map(|member| member.id)
             .filter(|id| {

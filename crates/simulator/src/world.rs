@@ -11,8 +11,10 @@ mod damage;
 mod event;
 mod faults;
 mod health;
+mod liveness;
 mod maintenance;
 mod member;
+mod memory;
 mod network;
 mod replica_thread;
 mod snapshots;
@@ -29,9 +31,10 @@ use replica::{Input, Start};
 
 use self::event::ScheduledEvent;
 use self::faults::FaultSource;
+use self::liveness::Liveness;
 use self::maintenance::Maintenance;
 use crate::client::Client;
-use crate::config::WorldConfig;
+use crate::config::{Mode, WorldConfig};
 use crate::fault::ScheduledFault;
 use crate::history::History;
 use crate::oracle::Oracle;
@@ -85,6 +88,7 @@ pub struct World {
     failure: Option<String>,
     /// No more faults happen, and the cluster must recover.
     pub(crate) faults_over: bool,
+    pub(crate) liveness: Liveness,
     maintenance: Maintenance,
     /// The current members, and the index of the entry that changed them last.
     membership: (u64, Vec<ClusterMember>),
@@ -93,6 +97,13 @@ pub struct World {
     /// The next receiver of a snapshot loses power after this many disk calls.
     power_cut_at_snapshot: Option<u64>,
     values_created: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Recovered {
+    Fully,
+    /// The cluster is in a state from which etcd does not recover either.
+    Excluded,
 }
 
 /// The result of a simulation.
@@ -109,9 +120,9 @@ pub struct Outcome {
 }
 
 /// Simulates the world of a seed.
-pub fn run(seed: u64, verbose: bool) -> Outcome {
+pub fn run(seed: u64, mode: Mode, verbose: bool) -> Outcome {
     let [random, config, faults] = generators(seed);
-    let config = WorldConfig::random(&mut { config });
+    let config = WorldConfig::random(&mut { config }, mode);
     simulate(seed, World::new(random, config, FaultSource::Random(faults), verbose))
 }
 
@@ -176,6 +187,7 @@ impl World {
             stats: Stats::default(),
             failure: None,
             faults_over: false,
+            liveness: Liveness::default(),
             maintenance: Maintenance::default(),
             membership: (0, Vec::new()),
             open_changes: BTreeSet::new(),
@@ -239,7 +251,22 @@ impl World {
     fn run(&mut self) -> Result<(), String> {
         self.bootstrap();
         self.run_until(self.now + self.config.duration)?;
-        self.end_faults();
+        let recovered = match self.config.mode {
+            Mode::Recovery => {
+                self.end_faults();
+                self.wait_for_recovery()?
+            }
+            Mode::Liveness => self.check_liveness()?,
+        };
+        if recovered == Recovered::Excluded {
+            return Ok(());
+        }
+        self.compare_all_members()?;
+        let has_quota = self.config.quota.is_some();
+        self.history.check(&self.oracle, has_quota, &mut self.stats)
+    }
+
+    fn wait_for_recovery(&mut self) -> Result<Recovered, String> {
         let deadline = self.now + RECOVERY_TIMEOUT;
         let mut healthy_since = None;
         let slowest_clock = 1000 + self.config.drift * 2;
@@ -252,7 +279,7 @@ impl World {
                     let since = *healthy_since.get_or_insert(self.now);
                     // Nobody renews leases any more, so all of them must expire.
                     if self.now >= since + SETTLE_TIME && leases.is_empty() {
-                        break;
+                        return Ok(Recovered::Fully);
                     }
                     if self.now > since + lease_limit {
                         let ids: Vec<_> = leases.keys().collect();
@@ -261,7 +288,7 @@ impl World {
                 }
                 Some(_) if self.now > deadline && self.cannot_elect() => {
                     self.stats.count_fault("left without a leader");
-                    return Ok(());
+                    return Ok(Recovered::Excluded);
                 }
                 Some(reason) if self.now > deadline => {
                     return Err(format!("a minute after the last fault: {reason}"));
@@ -269,9 +296,6 @@ impl World {
                 Some(_) => healthy_since = None,
             }
         }
-        self.compare_all_members()?;
-        let has_quota = self.config.quota.is_some();
-        self.history.check(&self.oracle, has_quota, &mut self.stats)
     }
 
     fn run_until(&mut self, end: Time) -> Result<(), String> {

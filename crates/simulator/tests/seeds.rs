@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use simulator::campaign::Campaign;
+use simulator::config::Mode;
 use simulator::script::Script;
 use simulator::world;
 
@@ -17,6 +18,7 @@ fn seeds() -> u64 {
 fn random_seeds_hold_invariants() {
     let campaign = Campaign {
         script: None,
+        mode: Mode::Recovery,
         first_seed: 1,
         seeds: seeds(),
         jobs: std::thread::available_parallelism().map_or(1, |n| n.get()),
@@ -34,18 +36,24 @@ fn random_seeds_hold_invariants() {
 #[test]
 fn seeds_are_deterministic() {
     for seed in [3, 4, 5] {
-        let (first, second) = (world::run(seed, false), world::run(seed, true));
+        let (first, second) = (
+            world::run(seed, Mode::Recovery, false),
+            world::run(seed, Mode::Recovery, true),
+        );
         assert_eq!(first.hash, second.hash, "seed {seed}");
         assert_eq!(first.failure, second.failure);
         assert!(first.log.is_empty() && !second.log.is_empty());
     }
-    assert_ne!(world::run(3, false).hash, world::run(4, false).hash);
+    assert_ne!(
+        world::run(3, Mode::Recovery, false).hash,
+        world::run(4, Mode::Recovery, false).hash
+    );
 }
 
 #[test]
 fn scripts_reproduce_their_seed() {
-    for seed in [3, 4, 5] {
-        let first = world::run(seed, false);
+    for (seed, mode) in [(3, Mode::Recovery), (4, Mode::Recovery), (5, Mode::Liveness)] {
+        let first = world::run(seed, mode, false);
         let script = Script::parse(&first.script.to_yaml()).unwrap();
         assert!(!script.faults.is_empty());
         assert_eq!(world::replay(&script, seed, false).hash, first.hash, "seed {seed}");

@@ -80,6 +80,11 @@ impl<D: Disk> Replica<D> {
         (self.overload.unpersisted + stored, self.overload.backlog_full)
     }
 
+    /// Bytes of the durable entries in memory, up to an index.
+    pub fn log_bytes_until(&self, index: u64) -> u64 {
+        self.raft.storage().payload_size(0, index)
+    }
+
     /// Runs on every tick.
     pub(super) fn check_disks(&mut self) -> Result<(), Fatal> {
         let (applied, applies_slowly) = (self.applied(), self.state.backend().is_half_full());

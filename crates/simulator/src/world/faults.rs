@@ -3,7 +3,7 @@
 //! Invariants:
 //! - At most one disk at a time loses acknowledged data, and only while the other members are a majority. That member does not come back under
 //!   its id; the operator guarantees the same for real clusters.
-//! - After [`World::end_faults`] no further fault happens.
+//! - After [`World::end_faults`] no further random fault happens.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -381,6 +381,7 @@ impl World {
                     member.pauses = None;
                 }
             }
+            Recovery::Disk(id) if self.liveness.faulty.contains(&id) => {}
             Recovery::Disk(id) => {
                 if let Some(member) = self.members.get_mut(&id) {
                     member.log_hangs_until = member.log_hangs_until.min(self.now);
@@ -420,7 +421,9 @@ impl World {
             let Some(member) = self.members.get_mut(&id) else {
                 continue;
             };
-            member.paused_until = member.paused_until.min(self.now);
+            if !self.liveness.faulty.contains(&id) {
+                member.paused_until = member.paused_until.min(self.now);
+            }
             if !self.config.pre_vote {
                 // A fast member whose log is too old to win would start elections before the slow one that could win.
                 member.pauses = None;

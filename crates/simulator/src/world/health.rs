@@ -9,14 +9,21 @@ impl World {
     /// What keeps the cluster from being healthy, if anything.
     pub(super) fn unhealthy_reason(&self) -> Option<String> {
         let members = self.cluster_members();
-        if members.len() != self.config.members || members.iter().any(|member| member.is_learner) {
-            return Some(format!("{} members, {} expected", members.len(), self.config.members));
+        if members.len() != self.desired_members() || members.iter().any(|member| member.is_learner) {
+            return Some(format!(
+                "{} members, {} expected",
+                members.len(),
+                self.desired_members()
+            ));
+        }
+        if let Some(member) = members.iter().find(|member| self.liveness.retired.contains(&member.id)) {
+            return Some(format!("{} is still a member", self.name(member.id)));
         }
         if !self.oracle.model.full.is_empty() {
             return Some("the cluster is out of space".into());
         }
         let mut leader = None;
-        for member in &members {
+        for member in &self.serving_members() {
             let name = || self.name(member.id);
             let Some(process) = self.members.get(&member.id).and_then(|member| member.process.as_ref()) else {
                 return Some(format!("{} is not running", name()));

@@ -105,7 +105,7 @@ impl World {
         let (Some(member_id), Some(quota)) = (self.oracle.model.full.first().copied(), self.config.quota) else {
             return;
         };
-        let members = self.cluster_members();
+        let members = self.serving_members();
         let is_large = |member: &ClusterMember| {
             let process = self.members.get(&member.id).and_then(|member| member.process.as_ref());
             process.is_some_and(|process| process.replica.state().backend().size() * 4 > quota * 3)
@@ -167,7 +167,7 @@ impl World {
         // 1. Remove lost members, learners first.
         let is_lost = |id: &u64| {
             let member = self.members.get(id);
-            member.is_none_or(|member| member.lost || member.removed)
+            member.is_none_or(|member| member.lost || member.removed) || self.liveness.retired.contains(id)
         };
         let lost = learners.iter().chain(&voters).copied().find(is_lost);
         if let Some(id) = lost
@@ -190,7 +190,7 @@ impl World {
             return;
         }
         // 3. Add a member if there are too few.
-        if members.len() < self.config.members {
+        if members.len() < self.desired_members() {
             if healthy.len() > voters.len() / 2 {
                 self.add_learner(leader);
             }
@@ -212,7 +212,8 @@ impl World {
 
     fn is_healthy(&self, id: u64) -> bool {
         self.members.get(&id).is_some_and(|member| {
-            let is_suspect = member.lost || member.may_lose_data || member.corrupted;
+            let is_suspect =
+                member.lost || member.may_lose_data || member.corrupted || self.liveness.faulty.contains(&id);
             member.process.is_some() && !is_suspect && member.paused_until <= self.now
         })
     }

@@ -16,6 +16,7 @@ use replica::state_machine::mvcc::{Notify, WatchHub};
 use replica::state_machine::quota::Quota;
 use replica::{AutoCompaction, Config, Damage, DatabaseJob, LogWriter, Part, PersistJob, Replica, Start};
 
+use super::memory::MemoryHistory;
 use super::{Event, MS, SECOND, TTL_MIN, Time, World, uptime};
 use crate::client::Request;
 
@@ -111,6 +112,7 @@ pub struct Process {
     pub(super) last_applied: u64,
     /// What the last tick found, for the checks of the next one.
     pub(super) at_last_tick: DiskProgress,
+    pub(super) memory: MemoryHistory,
 }
 
 /// How the log of a process gets on.
@@ -337,6 +339,7 @@ impl World {
             watches_scheduled: false,
             finished_changes: Vec::new(),
             at_last_tick: DiskProgress::default(),
+            memory: MemoryHistory::default(),
         });
         // A power cut that this start did not reach is still to come.
         let faults_left = member.may_lose_data || member.disk_limited || member.corrupted || member.disk.is_off();

@@ -152,8 +152,10 @@ impl World {
     }
 
     pub(super) fn restore_links(&mut self) {
-        self.blocked_links.clear();
-        self.slow_links.clear();
+        let faulty = &self.liveness.faulty;
+        let is_permanent = |(from, to): &(u64, u64)| faulty.contains(from) || faulty.contains(to);
+        self.blocked_links.retain(is_permanent);
+        self.slow_links.retain(|link, _| is_permanent(link));
     }
 
     /// Disconnects a leader from all other members, or from all but one, so that few of them have its latest entries.

@@ -20,6 +20,7 @@ impl World {
         self.schedule(period, Event::Tick(pid));
         self.feed(pid, Input::Tick);
         self.check_disk_progress(pid.member);
+        self.check_memory(pid.member);
         if let Some(process) = self.process(pid.member)
             && process.replica.is_leader()
             && !process.replica.conf_state().voters.contains(&pid.member)

@@ -7,7 +7,11 @@ use proto::raftpb::Message;
 use replica::state_machine::{FileView, check_file};
 use replica::{Input, Replica};
 
-use super::{MS, ProcessId, World, uptime};
+use super::liveness::NEVER;
+use super::{MS, ProcessId, SECOND, Time, World, uptime};
+
+/// The server aborts a transfer that makes no progress for this long.
+const STALL_TIMEOUT: Time = 30 * SECOND;
 
 /// A snapshot that is being sent.
 pub struct SnapshotTransfer {
@@ -27,6 +31,17 @@ impl World {
         let to = message.to;
         if !self.is_running(from) {
             return;
+        }
+        let mut ends = [from.member, to].into_iter().filter_map(|id| self.members.get(&id));
+        if ends.any(|member| member.database_hangs_until == NEVER || member.paused_until == NEVER) {
+            return self.feed_soon(
+                STALL_TIMEOUT,
+                from,
+                Input::SnapshotSent {
+                    member_id: to,
+                    ok: false,
+                },
+            );
         }
         let is_connected = self.is_connected(from.member, to) && !self.random.chance(self.config.drop);
         let path = self.new_snapshot_path();
