@@ -262,6 +262,7 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     let forced_out = if config.force_new_cluster {
         Some(other_members(&state, &contents.entries, me)?)
     } else {
+        check_learners(conf_state(&state).learners, &newest, config.state.learners_max)?;
         None
     };
     let incarnation = incarnation(disk, config, !is_restored(&newest, applied, &contents.entries))?;
@@ -325,6 +326,25 @@ fn check_log_end<D: Disk>(state: &StateMachine<D>, path: &Path, last: u64) -> Re
             applied,
             last,
         });
+    }
+    Ok(())
+}
+
+/// Rejects a database that has lost promotions (etcd #19557, #20793). With one voter too few, its quorums still overlap
+/// those of the other members, and etcd starts too. With more, this member could commit alone.
+fn check_learners(mut learners: Vec<u64>, snapshot: &proto::walpb::Snapshot, max: usize) -> Result<(), OpenError> {
+    if learners.len() > max {
+        return Err(OpenError::TooManyLearners { learners, max });
+    }
+    // A voter never becomes a learner again.
+    learners.retain(|id| {
+        snapshot
+            .conf_state
+            .as_ref()
+            .is_some_and(|state| state.voters.contains(id))
+    });
+    if learners.len() > 1 {
+        return Err(OpenError::LostPromotions { voters: learners });
     }
     Ok(())
 }

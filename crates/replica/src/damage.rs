@@ -120,6 +120,8 @@ impl OpenError {
             OpenError::OtherIdentity { .. } | OpenError::ForeignDatabase { .. } => Damage::Foreign,
             OpenError::NotInInitialCluster { .. }
             | OpenError::LogElsewhere { .. }
+            | OpenError::TooManyLearners { .. }
+            | OpenError::LostPromotions { .. }
             | OpenError::NoData { .. }
             | OpenError::LogDirectoryInUse { .. }
             | OpenError::ForcedWithoutVote { .. } => Damage::None,

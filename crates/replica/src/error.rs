@@ -97,6 +97,16 @@ pub enum OpenError {
          --skip-hash-check'"
     )]
     ForcedWithoutVote { member: u64 },
+    #[error(
+        "membership: too many learner members in cluster: the database lists {learners:x?}, and --max-learners is \
+         {max}; raise it if 'etcdctl member list' shows these learners on the other members, otherwise replace this member"
+    )]
+    TooManyLearners { learners: Vec<u64>, max: usize },
+    #[error(
+        "the database lists {voters:x?} as learners, but the log lists them as voters, so this member could commit \
+         without a quorum; replace it, or restore the cluster from a snapshot"
+    )]
+    LostPromotions { voters: Vec<u64> },
     #[error("{}: no data found, and neither a new cluster nor one to join is configured", dir.display())]
     NoData { dir: PathBuf },
 }

@@ -1,9 +1,12 @@
-//! Membership changes around a power cut.
+//! Membership changes around a power cut, and promotions that a database has lost.
 
 use crate::world::World;
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use proto::raftpb::{ConfChange, ConfChangeType};
-use replica::Input;
+use replica::state_machine::backend::Backend;
+use replica::state_machine::membership::member_key;
+use replica::state_machine::schema::Bucket;
+use replica::{Input, OpenError, Replica, Start};
 
 /// Proposes a removal, and returns its id.
 fn remove(world: &mut World, at: u64, node_id: u64) -> u64 {
@@ -121,4 +124,32 @@ fn change_does_not_block_a_follower_that_waits_for_its_disk() {
     world.node(slow).prefetch.take().expect("the entry waits").run();
     world.feed(slow, Input::Prefetched);
     assert_eq!(world.node(slow).replica.members().len(), 2);
+}
+
+#[test]
+fn member_does_not_start_if_its_database_lists_both_peers_as_learners() {
+    let mut world = World::new(3, 7, |config| config.snapshot_count = 5);
+    let id = world.elect();
+    for _ in 0..10 {
+        world.must_put(id, "k", "v");
+    }
+    world.ticks(3);
+    let mut peers = world.node(id).replica.members();
+    peers.retain(|member| member.id != id);
+    world.crash(id);
+    let (disk, config) = (world.nodes[&id].disk.clone(), world.config(id, Start::Resume));
+    let open = |learners_max| {
+        let mut config = config.clone();
+        config.state.learners_max = learners_max;
+        Replica::open(disk.clone(), config, world.now).map(drop)
+    };
+    for mut peer in peers {
+        open(1).unwrap();
+        peer.is_learner = true;
+        let mut database = Backend::open(disk.clone(), &config.database(), config.state.backend.clone()).unwrap();
+        database.put(Bucket::Members, member_key(peer.id), peer.to_json().into());
+        database.commit().unwrap();
+    }
+    assert!(matches!(open(1), Err(OpenError::TooManyLearners { .. })));
+    assert!(matches!(open(2), Err(OpenError::LostPromotions { .. })));
 }
