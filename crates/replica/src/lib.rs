@@ -8,11 +8,13 @@
 //! observer   measures the replica's work       versions  cluster version
 //! proposals  queued and uncommitted writes     forwarding proposals that are bound to a term
 //! lease_entries  unapplied entries for which lease renewals wait
+//! transfers  snapshots that are being sent: their backoff, and the log that is kept for them
 //!
 //! replica    Replica::feed and Replica::poll
 //!   round       the order of a round: decide, then apply     persist    entries on their way to the log
 //!   apply       committed entries into the state             snapshots  commits, .snap files, snapshots to and from peers
-//!   background  what a member proposes by itself                 overload   disks that hang or are too slow
+//!   background  what a member proposes by itself                 overload   limits what waits for a disk
+//!   stalls      detects disks and quorums that hang          handover   a stalled leader yields
 //!   propose     proposals on their way to the leader         failover   replaces a leader that is gone
 //!   leadership  the evidence that a leader still leads  membership applies and confirms changes of the members
 //! ```
@@ -31,6 +33,7 @@ mod observer;
 mod proposals;
 mod reads;
 mod replica;
+mod transfers;
 mod versions;
 mod writer;
 
@@ -44,6 +47,6 @@ pub use io::{DatabaseJob, DatabaseReport, Input, Output, Proposal};
 pub use observer::{Observer, Work};
 pub use proposals::request_id;
 pub use raft;
-pub use replica::Replica;
+pub use replica::{Replica, Stall};
 pub use state_machine;
 pub use writer::{LogWriter, PersistJob, PersistReport};

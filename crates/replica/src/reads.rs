@@ -15,6 +15,8 @@ use state_machine::Uptime;
 
 /// Time without a response after which a request is repeated.
 const RETRY: Duration = Duration::from_millis(500);
+/// Limits the retries and the confirmed batches that are remembered while a fault lasts.
+const REMEMBERED_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
@@ -63,6 +65,9 @@ impl Reads {
         let id = new_id();
         match &mut self.batch {
             Some(batch) => {
+                if batch.ids.len() == REMEMBERED_MAX {
+                    batch.ids.remove(0);
+                }
                 batch.ids.push(id);
                 (batch.requested_at, batch.retry) = (now, false);
             }
@@ -102,6 +107,8 @@ impl Reads {
         if self.batch.as_ref().is_some_and(|batch| batch.ids.contains(&id))
             && let Some(batch) = self.batch.take()
         {
+            // The reads of a dropped batch become ready with the next one.
+            self.confirmed.truncate(REMEMBERED_MAX);
             self.confirmed.push_back((index, batch.last));
         }
     }

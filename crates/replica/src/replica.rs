@@ -12,6 +12,7 @@ mod apply;
 mod background;
 mod compaction;
 mod failover;
+mod handover;
 mod leadership;
 mod membership;
 mod overload;
@@ -19,6 +20,7 @@ mod persist;
 mod propose;
 mod round;
 mod snapshots;
+mod stalls;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -34,11 +36,14 @@ use wal::Snapshotter;
 use self::apply::ApplyTask;
 use self::background::{BackgroundTasks, InternalProposal};
 use self::compaction::CompactionPace;
+use self::handover::Handover;
 use self::leadership::Evidence;
 use self::membership::Changes;
 use self::overload::Overload;
 use self::round::Stage;
 use self::snapshots::Snapshots;
+pub use self::stalls::Stall;
+use self::stalls::Stalls;
 use crate::acks::AckFilter;
 use crate::bootstrap::{self, MemberStorage};
 use crate::compactor::Compactor;
@@ -50,6 +55,7 @@ use crate::io::{Input, Output};
 use crate::lease_entries::LeaseEntries;
 use crate::proposals::{Proposals, Scope};
 use crate::reads::Reads;
+use crate::transfers::Transfers;
 use crate::writer::{LogWriter, PersistJob};
 
 pub struct Replica<D: Disk> {
@@ -77,6 +83,9 @@ pub struct Replica<D: Disk> {
     lease_entries: LeaseEntries,
     changes: Changes,
     overload: Overload,
+    stalls: Stalls,
+    handover: Handover,
+    transfers: Transfers,
     apply_queue: VecDeque<ApplyTask>,
     /// Jobs given to the log writer, and those it has reported.
     jobs_created: u64,
@@ -161,6 +170,9 @@ impl<D: Disk> Replica<D> {
             lease_entries,
             changes: Changes::default(),
             overload: Overload::default(),
+            stalls: Stalls::default(),
+            handover: Handover::default(),
+            transfers: Transfers::default(),
             apply_queue: VecDeque::new(),
             jobs_created: 0,
             jobs_persisted: 0,
@@ -267,7 +279,10 @@ impl<D: Disk> Replica<D> {
     fn tick(&mut self, now: Uptime) -> Result<(), Fatal> {
         // Reads, watchers, snapshots and the scrub find damage on other threads.
         self.state.backend().ensure_intact()?;
-        self.check_disks()?;
+        self.measure_backlog();
+        self.measure_stalls();
+        self.hand_over_if_stalled(now)?;
+        self.retry_snapshots(now)?;
         if !self.delays_election() {
             self.raft.tick()?;
         }
@@ -305,7 +320,7 @@ impl<D: Disk> Replica<D> {
             self.binding_term = self.binding_term.max(message.term);
         }
         self.record_response(&message, now);
-        if self.ignores_entries(&message) {
+        if self.ignores(&message) {
             Ok(())
         } else {
             self.step_raft(message)

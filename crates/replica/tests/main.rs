@@ -8,3 +8,4 @@ mod failover;
 mod leases;
 mod membership;
 mod power;
+mod stalls;

@@ -26,6 +26,7 @@ use super::apply::ApplyTask;
 use crate::error::Fatal;
 use crate::forwarding;
 use crate::io::Output;
+use crate::transfers::Transfers;
 use crate::writer::PersistJob;
 
 /// Entries applied in one round, so that messages do not wait long.
@@ -157,6 +158,8 @@ impl<D: Disk> Replica<D> {
                 self.proposals_blocked = false;
                 self.publish_if_needed(now);
             }
+            self.transfers = Transfers::default();
+            self.stalls.quorum.ticks = 0;
             self.evidence.responded_at.clear();
             self.evidence.confirmations.retry();
             self.publish_evidence(now);

@@ -13,8 +13,9 @@ use std::path::Path;
 use bytes::Bytes;
 use disk::Disk;
 use mutant::Bug;
-use proto::raftpb::{Message, Snapshot, SnapshotMetadata};
-use raft::{SnapshotStatus, StorageError};
+use proto::raftpb::{Entry, Message, Snapshot, SnapshotMetadata};
+use raft::tracker::ProgressState;
+use raft::{MemoryStorage, SnapshotStatus, StorageError};
 use state_machine::machine::LoadedDatabase;
 use state_machine::{Uptime, v2};
 
@@ -44,9 +45,6 @@ pub(super) struct Snapshots {
     pub to_send: Vec<Message>,
     /// What follows the commit in progress.
     pending: Option<PendingSnapshot>,
-    /// Snapshots being sent to peers.
-    sending: usize,
-    keep_log_until: Uptime,
     /// Compactions that the commit in progress makes durable.
     compactions: Vec<i64>,
     pub loading: Option<Loading>,
@@ -84,8 +82,6 @@ impl Snapshots {
             memory_index: applied,
             to_send: Vec::new(),
             pending: None,
-            sending: 0,
-            keep_log_until: Uptime::ZERO,
             compactions: Vec::new(),
             loading: None,
         }
@@ -151,6 +147,7 @@ impl<D: Disk> Replica<D> {
             JobResult::Defragmented(result) => self.defragment_step_done(result),
             JobResult::Committed(committed) if is_current => {
                 self.state.finish(committed);
+                self.stalls.database_committed();
                 self.snapshots.committing = false;
                 self.commit_done()
             }
@@ -216,11 +213,13 @@ impl<D: Disk> Replica<D> {
                 self.raft.report_snapshot(message.to, SnapshotStatus::Failure)?;
                 continue;
             }
-            message.snapshot = Some(snapshot.clone());
+            // Raft continues after the index that it has requested, which may be older than the database.
+            let requested = message.snapshot.replace(snapshot.clone()).as_ref().map_or(0, index_of);
+            let bytes = log_bytes(self.raft.storage(), requested, self.snapshots.memory_index);
+            self.transfers.started(message.to, requested, bytes);
             if mutant::planted(Bug::MislabelSnapshotIndex) {
                 message.snapshot = Some(self.snapshot_of_state());
             }
-            self.snapshots.sending += 1;
             self.outputs.push_back(Output::SendSnapshot {
                 message,
                 database: self.state.snapshot(),
@@ -258,34 +257,53 @@ impl<D: Disk> Replica<D> {
         if applied < self.snapshots.memory_index + interval {
             return Ok(());
         }
-        self.snapshots.memory_index = applied;
+        let previous = std::mem::replace(&mut self.snapshots.memory_index, applied);
         let conf_state = self.raft.conf_state();
-        let peers_catch_up = self.snapshots.sending > 0 || now < self.snapshots.keep_log_until;
+        // Beyond this size, another snapshot is cheaper than the entries.
+        let bytes_max = if mutant::planted(Bug::KeepLogForStalledTransfer) {
+            u64::MAX
+        } else {
+            self.config.backlog_bytes.max(2 * self.state.backend().size())
+        };
+        let new_bytes = || log_bytes(self.raft.storage(), previous, applied);
+        let retained = self.transfers.retain_log(new_bytes, bytes_max, now);
         // Before it campaigns, raft reads the entries that it does not know to be applied.
         let keep_from = applied
             .saturating_sub(self.config.catch_up_entries)
-            .min(self.raft.applied());
+            .min(self.raft.applied())
+            .min(retained.unwrap_or(u64::MAX));
         let storage = self.raft.storage_mut();
         ignore_compacted(
             storage
                 .create_snapshot(applied, Some(conf_state), Bytes::new())
                 .map(|_| ()),
         )?;
-        if keep_from > 0 && !peers_catch_up {
+        if keep_from > 0 {
             ignore_compacted(storage.compact(keep_from))?;
         }
         Ok(())
     }
 
     pub(super) fn snapshot_sent(&mut self, member_id: u64, ok: bool, now: Uptime) -> Result<(), Fatal> {
-        self.snapshots.sending = self.snapshots.sending.saturating_sub(1);
-        let status = if ok {
-            self.snapshots.keep_log_until = now + self.config.release_delay;
-            SnapshotStatus::Finish
+        if ok {
+            self.transfers.succeeded(member_id, now + self.config.release_delay);
+            self.raft.report_snapshot(member_id, SnapshotStatus::Finish)?;
         } else {
-            SnapshotStatus::Failure
+            self.transfers.failed(member_id, now);
+        }
+        Ok(())
+    }
+
+    /// Runs on every tick.
+    pub(super) fn retry_snapshots(&mut self, now: Uptime) -> Result<(), Fatal> {
+        let is_behind = |to| {
+            self.raft
+                .progress()
+                .any(|(id, progress)| id == to && progress.state != ProgressState::Replicate)
         };
-        self.raft.report_snapshot(member_id, status)?;
+        for to in self.transfers.due_retries(now, is_behind) {
+            self.raft.report_snapshot(to, SnapshotStatus::Failure)?;
+        }
         Ok(())
     }
 
@@ -352,6 +370,7 @@ impl<D: Disk> Replica<D> {
         }
         // Keeps temporary files: another database may be arriving.
         self.snapshotter.remove_databases_before(index)?;
+        self.stalls.database_committed();
         let snapshots = &mut self.snapshots;
         snapshots.committing = false;
         // Whoever requested a snapshot of the old database gets one of the new.
@@ -367,6 +386,11 @@ impl<D: Disk> Replica<D> {
         }
         Ok(())
     }
+}
+
+/// The memory of the entries after `index`, up to `last`.
+fn log_bytes(log: &MemoryStorage, index: u64, last: u64) -> u64 {
+    log.payload_size(index, last) + last.saturating_sub(index) * size_of::<Entry>() as u64
 }
 
 /// Somebody else may have compacted further already.

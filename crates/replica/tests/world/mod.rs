@@ -42,6 +42,14 @@ pub struct Running {
     reads: u64,
 }
 
+/// What happens to snapshots.
+#[derive(PartialEq)]
+pub enum Transfers {
+    Succeed,
+    Fail,
+    Hang,
+}
+
 pub struct World {
     pub nodes: BTreeMap<u64, Node>,
     pub now: Duration,
@@ -55,6 +63,7 @@ pub struct World {
     pub queue: VecDeque<Message>,
     configure: fn(&mut Config),
     pub snapshots_sent: usize,
+    pub transfers: Transfers,
     /// Selects messages that are lost.
     pub drops: fn(&Message) -> bool,
     /// Changes messages in transit.
@@ -111,6 +120,7 @@ impl World {
             queue: VecDeque::new(),
             configure,
             snapshots_sent: 0,
+            transfers: Transfers::Succeed,
             drops: |_| false,
             rewrites: |_| {},
         };
@@ -278,7 +288,10 @@ impl World {
     ) {
         self.snapshots_sent += 1;
         let to = message.to;
-        let ok = self.reaches(from, to);
+        if self.transfers == Transfers::Hang {
+            return;
+        }
+        let ok = self.reaches(from, to) && self.transfers == Transfers::Succeed;
         if ok {
             let disk = self.nodes[&to].disk.clone();
             let path = PathBuf::from(format!("/data/member/snap/tmp-{}", self.snapshots_sent));

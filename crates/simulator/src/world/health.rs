@@ -32,6 +32,9 @@ impl World {
             if replica.leader() == 0 {
                 return Some(format!("{} has no leader", name()));
             }
+            if let Some(stall) = replica.stall() {
+                return Some(format!("{} reports a stall: {stall:?}", name()));
+            }
             if *leader.get_or_insert(replica.leader()) != replica.leader() {
                 return Some("members follow different leaders".into());
             }

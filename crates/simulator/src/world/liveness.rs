@@ -3,7 +3,7 @@
 //! The majority must commit writes, catch up, expire abandoned leases, add a member and remove the faulty ones, each
 //! within a bounded time. These cases are excluded, because etcd's Raft does not handle them either:
 //! - Clusters without pre-vote, in which a member with a one-way link can depose every leader.
-//! - A member that has no link to a working leader. The others must still commit.
+//! - A member that has no link to a working leader. The others must still commit, and such a learner is replaced.
 //! - A majority that cannot elect a leader because one of its members has missed a membership change.
 
 use std::collections::BTreeSet;
@@ -14,8 +14,8 @@ use super::{Recovered, SECOND, Time, World};
 
 /// The end of a permanent fault.
 pub(super) const NEVER: Time = Time::MAX / 2;
-/// Clients keep sending requests for this long, so that unbounded queues exceed their limits.
-const LOAD_TIME: Time = 8 * SECOND;
+/// How long clients keep sending requests. Unbounded queues need the longest time to exceed their limits.
+const LOAD_TIMES: [Time; 5] = [0, SECOND / 2, SECOND, 2 * SECOND, 8 * SECOND];
 
 #[derive(Debug, Clone, Copy)]
 enum PermanentFault {
@@ -46,7 +46,7 @@ impl World {
         for id in self.liveness.faulty.clone() {
             self.make_faults_permanent(id);
         }
-        self.liveness.load_until = self.now + LOAD_TIME;
+        self.liveness.load_until = self.now + *self.random.pick(&LOAD_TIMES);
         self.run_until(self.liveness.load_until)?;
         if self.run_phase("serving")? == Recovered::Excluded {
             return Ok(Recovered::Excluded);
@@ -145,13 +145,16 @@ impl World {
 
     /// The members that clients use, and that must be up to date at the end.
     pub(crate) fn serving_members(&self) -> Vec<ClusterMember> {
-        let faulty = &self.liveness.faulty;
         let mut members = self.cluster_members();
-        members.retain(|member| !faulty.contains(&member.id));
-        if let Some(leader) = self.leader().filter(|id| faulty.contains(id)) {
-            members.retain(|member| self.is_connected(leader, member.id) && self.is_connected(member.id, leader));
-        }
+        members.retain(|member| !self.liveness.faulty.contains(&member.id) && !self.is_cut_off(member.id));
         members
+    }
+
+    /// Whether a link between a member and the leader is blocked forever.
+    pub(super) fn is_cut_off(&self, id: u64) -> bool {
+        let is_blocked =
+            |leader| self.blocked_links.contains(&(leader, id)) || self.blocked_links.contains(&(id, leader));
+        self.faults_over && self.leader().is_some_and(is_blocked)
     }
 
     pub(super) fn desired_members(&self) -> usize {

@@ -167,7 +167,9 @@ impl World {
         // 1. Remove lost members, learners first.
         let is_lost = |id: &u64| {
             let member = self.members.get(id);
-            member.is_none_or(|member| member.lost || member.removed) || self.liveness.retired.contains(id)
+            member.is_none_or(|member| member.lost || member.removed)
+                || self.liveness.retired.contains(id)
+                || (learners.contains(id) && self.is_cut_off(*id))
         };
         let lost = learners.iter().chain(&voters).copied().find(is_lost);
         if let Some(id) = lost

@@ -1,0 +1,78 @@
+//! The snapshots that a leader sends: which entries their receivers need next, and when a failed one is retried.
+//!
+//! Invariants:
+//! - The log is kept for a receiver only up to a limit, however long its transfer takes.
+//! - Raft learns of a failure only after a backoff, because it requests the next snapshot immediately.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use state_machine::Uptime;
+
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
+
+/// The transfers of the current term, by receiver.
+#[derive(Debug, Default)]
+pub(crate) struct Transfers {
+    retained: BTreeMap<u64, RetainedLog>,
+    failures: BTreeMap<u64, Failure>,
+}
+
+#[derive(Debug)]
+struct RetainedLog {
+    /// The receiver continues after this index.
+    index: u64,
+    bytes: u64,
+    until: Uptime,
+}
+
+#[derive(Debug, Default)]
+struct Failure {
+    backoff: Duration,
+    retry_at: Option<Uptime>,
+}
+
+impl Transfers {
+    pub fn started(&mut self, to: u64, index: u64, bytes: u64) {
+        let until = Uptime::MAX;
+        self.retained.insert(to, RetainedLog { index, bytes, until });
+    }
+
+    pub fn succeeded(&mut self, to: u64, keep_log_until: Uptime) {
+        self.failures.remove(&to);
+        if let Some(log) = self.retained.get_mut(&to) {
+            log.until = keep_log_until;
+        }
+    }
+
+    pub fn failed(&mut self, to: u64, now: Uptime) {
+        self.retained.remove(&to);
+        let failure = self.failures.entry(to).or_default();
+        failure.backoff = (2 * failure.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        failure.retry_at = Some(now + failure.backoff);
+    }
+
+    /// Whether the last finished transfer to a member has failed.
+    pub fn has_failed(&self, to: u64) -> bool {
+        self.failures.contains_key(&to)
+    }
+
+    /// Forgets the failures of members that no longer need a snapshot, and returns those whose backoff has ended.
+    pub fn due_retries(&mut self, now: Uptime, is_behind: impl Fn(u64) -> bool) -> Vec<u64> {
+        self.failures.retain(|to, _| is_behind(*to));
+        let failures = self.failures.iter_mut();
+        failures
+            .filter_map(|(to, failure)| failure.retry_at.take_if(|at| *at <= now).map(|_| *to))
+            .collect()
+    }
+
+    /// Accounts for newly applied entries, and returns the index after which receivers still need the log.
+    pub fn retain_log(&mut self, new_bytes: impl Fn() -> u64, bytes_max: u64, now: Uptime) -> Option<u64> {
+        self.retained.retain(|_, log| {
+            log.bytes += new_bytes();
+            now < log.until && log.bytes <= bytes_max
+        });
+        self.retained.values().map(|log| log.index).min()
+    }
+}
