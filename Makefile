@@ -69,8 +69,9 @@ tools: ## build etcd, etcdctl and etcdutl (needs Go)
 kube-tools: ## build Kubernetes, CoreDNS, helm and versitygw (needs Go; KUBERNETES=oldest or 1.34.3 selects another version than the newest)
 	KUBERNETES=$(or $(KUBERNETES),newest) e2e/tools/build.sh $(TOOLS) etcd previous kube helm s3
 
-simulate: ## run the server simulator (SEEDS=2000, or MINUTES=480)
-	cargo run --profile simulate -p simulator --bin simulate -- $(if $(MINUTES),--minutes $(MINUTES),--seeds $(SEEDS))
+simulate: ## run the server simulator (SEEDS=2000, or MINUTES=480; MODE=liveness for faults that never end)
+	cargo run --profile simulate -p simulator --bin simulate -- --mode $(or $(MODE),recovery) \
+	  $(if $(MINUTES),--minutes $(MINUTES),--seeds $(SEEDS))
 
 simulate-operator: explore ## run the operator simulator: every fault in every scenario (EVERY=10 for a tenth, LIMIT=1200 seconds)
 	target/explore/simulate-operator explore $(or $(EVERY),1) $(or $(LIMIT),86400)

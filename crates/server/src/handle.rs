@@ -35,6 +35,7 @@ pub use self::encoded::EncodedRequest;
 pub use self::error::{Error, Limit};
 pub use self::reply::{Completion, ConnectionReply, Reply};
 pub use self::snapshot::Database;
+pub(crate) use self::snapshot::SnapshotWriters;
 pub(crate) use self::status::SharedStatus;
 pub use self::status::{Leadership, Membership, Status};
 pub use self::transport::{OutgoingSnapshot, PeerSender};
@@ -71,6 +72,7 @@ pub(crate) struct Shared {
     pub withdrawals: Withdrawals,
     pub peers: Arc<dyn PeerSender>,
     pub snapshot_dir: PathBuf,
+    pub snapshot_writers: SnapshotWriters,
     pub metrics: Arc<Metrics>,
 }
 
@@ -208,6 +210,7 @@ impl Handle {
             leader_changes: status.leader_changes.load(Ordering::Relaxed),
             proposals_pending: status.proposals_pending.load(Ordering::Relaxed),
             proposals_failed: status.proposals_failed.load(Ordering::Relaxed),
+            stall: *status.stall.lock(),
             is_disk_full: status.waiting_for_space.load(Ordering::Relaxed) > 0,
         }
     }

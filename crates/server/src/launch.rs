@@ -44,7 +44,8 @@ pub fn run(arguments: &[String]) -> ExitCode {
     code
 }
 
-/// Executes this program again with one glibc malloc arena for every two cores, unless the user has configured the allocator.
+/// Executes this program again with one glibc malloc arena for every two connection threads, unless the user has
+/// configured the allocator.
 ///
 /// By default glibc uses eight arenas per core, and memory that a burst of requests has freed stays scattered over
 /// them: that is 10 % more memory after a load of 1000 clients. A single arena is as fast on two cores, but allocations
@@ -63,7 +64,7 @@ fn restart_with_few_malloc_arenas() {
     if let Some(name) = arguments.next() {
         command.arg0(name);
     }
-    let arenas = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+    let arenas = config::parallelism().div_ceil(2);
     // Returns only if it fails. The process then continues with the default arenas.
     let _ = command.args(arguments).env(VARIABLE, arenas.to_string()).exec();
 }
@@ -82,7 +83,10 @@ fn serve(config: Config, notices: &[Notice]) -> ExitCode {
     notices.iter().for_each(log);
     start::raise_limits();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    runtime.enable_all().thread_name("server");
+    runtime
+        .enable_all()
+        .thread_name("server")
+        .worker_threads(config::parallelism());
     if config.effective_thread_layout() == ThreadLayout::Shared {
         // A second thread would take over tasks all the time, because each request wakes some.
         runtime.worker_threads(1).thread_stack_size(STACK_BYTES);

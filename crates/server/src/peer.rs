@@ -16,6 +16,7 @@ mod incarnations;
 mod link;
 pub mod members;
 mod pool;
+mod progress;
 mod protocol;
 mod requests;
 mod server;

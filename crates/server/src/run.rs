@@ -32,7 +32,8 @@ use self::drain::Drain;
 use self::waiters::Waiters;
 use crate::config::ThreadLayout;
 use crate::handle::{
-    Command, CommandSender, CommandSignal, Handle, Leadership, Limits, PeerSender, Shared, SharedStatus, Withdrawals,
+    Command, CommandSender, CommandSignal, Handle, Leadership, Limits, PeerSender, Shared, SharedStatus,
+    SnapshotWriters, Withdrawals,
 };
 use crate::listener::Refusal;
 use crate::metrics::Metrics;
@@ -176,6 +177,7 @@ fn shared_state(replica: &Replica<RealDisk>, peers: &Arc<dyn PeerSender>, settin
         refuses_clients: tokio::sync::watch::Sender::default(),
         peers: peers.clone(),
         snapshot_dir: config.snap_dir(),
+        snapshot_writers: SnapshotWriters::default(),
         metrics: settings.metrics.clone(),
     }
 }
@@ -292,6 +294,7 @@ impl RunLoop {
             self.next_tick + self.tick
         };
         self.feed(Input::Tick)?;
+        *self.shared.status.stall.lock() = self.replica.stall();
         let stalled = self.replica.is_stalled();
         if stalled != self.stalled {
             self.stalled = stalled;

@@ -9,6 +9,7 @@ mod bootstrap;
 mod config_log;
 mod corruption;
 mod defragment;
+mod join;
 mod leaderless;
 mod limits;
 #[cfg(target_os = "linux")]

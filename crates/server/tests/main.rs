@@ -18,6 +18,7 @@ mod force_new_cluster;
 mod gateway;
 mod handover;
 mod http2_debug;
+mod hung_disks;
 mod incarnation;
 mod kv_paths;
 mod member;

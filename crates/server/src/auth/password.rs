@@ -1,7 +1,7 @@
 //! Password hashing: passwords are hashed before they are proposed, and verified by the member that receives the login.
 //!
 //! Invariants:
-//! - Hashing is slow by design. It never runs on the async threads, and at most one hash per processor runs at a time,
+//! - Hashing is slow by design. It never runs on the async threads, and at most `parallelism()` hashes run at a time,
 //!   so a flood of logins cannot starve other requests.
 //! - Users take turns: each has at most one login in the queue for a CPU.
 //! - Hashes are bcrypt's `$2a$`, as written by Go, so etcd and this server can verify each other's.
@@ -48,10 +48,9 @@ impl Passwords {
                 COST_DEFAULT
             }
         };
-        let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Passwords {
             cost,
-            permits: Arc::new(Semaphore::new(processors)),
+            permits: Arc::new(Semaphore::new(crate::config::parallelism())),
             turns: Mutex::default(),
         }
     }

@@ -5,7 +5,7 @@ const SHARED_CORES_MAX: usize = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ThreadLayout {
-    /// The replica has a thread of its own, and the connections have one per core.
+    /// The replica has a thread of its own, and the connections have several.
     Dedicated,
     /// One thread runs both. On few cores, switching threads for a request costs more than the request.
     Shared,

@@ -221,6 +221,7 @@ impl Member {
         if status.is_disk_full {
             errors.push(DISK_FULL.into());
         }
+        errors.extend(status.stall_error().map(String::from));
         StatusResponse {
             header: Some(self.header()),
             version: VERSION.into(),

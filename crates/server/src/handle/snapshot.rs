@@ -1,18 +1,36 @@
 //! Receives a snapshot from the leader into the snapshot directory.
+//!
+//! Invariant: a disk that hangs blocks at most [`WRITERS_MAX`] threads, however often the leader retries.
 
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use proto::raftpb::Message;
-use tokio::io::AsyncWriteExt as _;
+use replica::Stall;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::{Stream, StreamExt as _};
 
 use super::{Command, Error, Handle};
+use crate::metrics::Metrics;
+
+/// A new leader need not wait for the transfer of the previous one.
+const WRITERS_MAX: usize = 2;
+const CHUNKS_AHEAD: usize = 2;
+
+pub(crate) struct SnapshotWriters(Arc<Semaphore>);
+
+impl Default for SnapshotWriters {
+    fn default() -> SnapshotWriters {
+        SnapshotWriters(Arc::new(Semaphore::new(WRITERS_MAX)))
+    }
+}
 
 /// The chunks of a database file.
-pub type Database = Pin<Box<dyn Stream<Item = std::io::Result<Bytes>> + Send>>;
+pub type Database = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
 impl Handle {
     /// Saves a snapshot from the leader: `message` is its `MsgSnap`, `database` the file image that follows. Returns
@@ -47,32 +65,52 @@ impl Handle {
         if index == 0 {
             return Err(Error::Internal("the MsgSnap has no snapshot index".into()));
         }
-        let failed =
-            |doing: &str, error: std::io::Error| Error::Internal(format!("{doing} a received snapshot: {error}"));
+        let permit = self.shared.snapshot_writers.0.clone().try_acquire_owned().ok();
+        let Some(permit) = permit.filter(|_| self.status().stall != Some(Stall::Disk)) else {
+            return Err(Error::Internal(
+                "cannot save a snapshot: earlier writes have not finished".into(),
+            ));
+        };
+        let failed = |error: io::Error| Error::Internal(format!("saving a received snapshot: {error}"));
         // `tmp*` is purged from this directory at start, as in etcd, so a crash leaves no partial file behind.
         let name = format!("tmp-{:x}-{index:016x}", self.next_id());
-        let partial = PartialFile(self.shared.snapshot_dir.join(name));
-        let mut file = tokio::fs::File::create_new(&partial.0)
-            .await
-            .map_err(|error| failed("creating", error))?;
-        let mut size = 0;
-        while let Some(chunk) = database.next().await {
-            let chunk = chunk.map_err(|error| failed("reading", error))?;
-            size += chunk.len() as u64;
-            file.write_all(&chunk).await.map_err(|error| failed("writing", error))?;
+        let (path, metrics) = (self.shared.snapshot_dir.join(name), self.shared.metrics.clone());
+        let (chunks, queue) = mpsc::channel(CHUNKS_AHEAD);
+        let writer = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            write_file(path, queue, &metrics)
+        });
+        loop {
+            let chunk = database.next().await.transpose().map_err(failed)?;
+            let is_last = chunk.is_none();
+            if chunks.send(chunk).await.is_err() || is_last {
+                break;
+            }
         }
-        file.flush().await.map_err(|error| failed("writing", error))?;
-        let sync_started = Instant::now();
-        file.sync_all().await.map_err(|error| failed("syncing", error))?;
-        self.shared
-            .metrics
-            .snap_db_fsync
-            .observe_duration(sync_started.elapsed());
+        let (partial, size) = writer.await.map_err(io::Error::other).flatten().map_err(failed)?;
         let (message, path) = (Box::new(message), partial.persist());
         self.request(|reply| Command::SnapshotReceived { message, path, reply })
             .await?;
         Ok(size)
     }
+}
+
+/// Writes chunks until `None` marks the end of the file, and syncs it. Blocks.
+fn write_file(
+    path: PathBuf,
+    mut chunks: mpsc::Receiver<Option<Bytes>>,
+    metrics: &Metrics,
+) -> io::Result<(PartialFile, u64)> {
+    let mut file = std::fs::File::create_new(&path)?;
+    let (partial, mut size) = (PartialFile(path), 0);
+    while let Some(chunk) = chunks.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)? {
+        file.write_all(&chunk)?;
+        size += chunk.len() as u64;
+    }
+    let started = Instant::now();
+    file.sync_all()?;
+    metrics.snap_db_fsync.observe_duration(started.elapsed());
+    Ok((partial, size))
 }
 
 /// Deletes the file on drop unless it is persisted: every attempt uses a new name, so failed ones would fill the disk.

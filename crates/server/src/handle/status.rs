@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use proto::etcdserverpb::{AlarmMember, Member};
+use replica::Stall;
 
 /// A snapshot of the member's counters. They are read one by one, so they may be from slightly different instants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,6 +35,17 @@ pub struct Status {
     pub proposals_failed: u64,
     /// Writes wait because the disk is full.
     pub is_disk_full: bool,
+    pub stall: Option<Stall>,
+}
+
+impl Status {
+    /// Why writes do not complete, for `Status.errors` and health checks. Tools may match the text before the colon.
+    pub fn stall_error(&self) -> Option<&'static str> {
+        self.stall.map(|stall| match stall {
+            Stall::Disk => "the disk is stalled: writes to this member fail",
+            Stall::Quorum => "the quorum is stalled: too few members store new entries",
+        })
+    }
 }
 
 /// The atomics behind [`Status`]: written by the run loop, read by handles.
@@ -53,6 +66,7 @@ pub(crate) struct SharedStatus {
     pub proposals_failed: AtomicU64,
     /// How many worker threads wait for space on the disk.
     pub waiting_for_space: Arc<AtomicUsize>,
+    pub stall: Mutex<Option<Stall>>,
 }
 
 /// The current leader as this member knows it.

@@ -1,6 +1,7 @@
 //! `/health`, `/livez` and `/readyz` (etcd server/etcdserver/api/etcdhttp/health.go).
 //!
 //! Invariants: probes never write. A check that gets no response within the request timeout fails.
+//! The linearizable checks also fail while writes are stalled. In etcd a hung disk blocks their read; here it does not.
 
 use std::collections::BTreeSet;
 
@@ -59,6 +60,9 @@ const READYZ: &[Check] = &[
 ];
 
 async fn read(member: &Member, serializable: bool) -> Result<(), String> {
+    if !serializable && let Some(error) = member.handle.status().stall_error() {
+        return Err(error.into());
+    }
     member
         .check_readable(serializable)
         .await

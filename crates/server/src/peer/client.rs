@@ -18,6 +18,7 @@ use hyper_util::rt::TokioIo;
 use replica::Incarnation;
 use rustls_pki_types::ServerName;
 use tokio::io::BufReader;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
@@ -110,12 +111,25 @@ impl PeerClient {
         }
     }
 
+    /// A transfer of any size is aborted after this time without progress: 30 s by default.
+    pub(super) fn stall_timeout(&self) -> Duration {
+        6 * self.timeout
+    }
+
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
     /// Connects to a peer URL such as `https://10.0.0.7:2380`.
     pub async fn connect(&self, url: &str) -> io::Result<SendRequest<PeerBody>> {
+        Ok(self.connect_with_task(url).await?.0)
+    }
+
+    /// Also returns the connection's task. Only aborting it closes a connection whose peer has stopped reading.
+    pub(super) async fn connect_with_task(
+        &self,
+        url: &str,
+    ) -> io::Result<(SendRequest<PeerBody>, JoinHandle<hyper::Result<()>>)> {
         let parsed = parse_url(url)?;
         let connect = async || -> io::Result<_> {
             let stream = dial::open(&parsed, &self.proxies, self.timeout).await?;
@@ -137,8 +151,7 @@ impl PeerClient {
             .map_err(|_| timed_out("connecting to", url))??;
         let (sender, connection) = handshake(TokioIo::new(io)).await.map_err(io::Error::other)?;
         // The task ends when the sender is dropped or the peer closes the connection.
-        tokio::spawn(connection);
-        Ok(sender)
+        Ok((sender, tokio::spawn(connection)))
     }
 
     /// Builds a request to `url` + `path` with the headers that identify this member.

@@ -144,14 +144,16 @@ impl Link {
             };
             let statistics = state.statistics.clone();
             let body = snapshot::encode(outgoing, compresses, move |bytes| statistics.sent(bytes));
-            match pipeline::post(&state, path, "application/octet-stream", || Some(body)).await {
+            match pipeline::post(&state, path, "application/octet-stream", size, || Some(body)).await {
                 Ok(()) => {
                     tracing::info!(index, to, bytes = size, "sent database snapshot");
                     state.statistics.snapshot_sent(started.elapsed());
                     state.report_snapshot(true);
                 }
+                // The peer stays active. Otherwise its hung disk would make the leader reject the member that replaces it.
                 Err(error) => {
                     tracing::warn!(index, to, %error, "failed to send database snapshot");
+                    state.use_next_url();
                     state.statistics.snapshot_failed();
                     state.report_unreachable();
                     state.report_snapshot(false);

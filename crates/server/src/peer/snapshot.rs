@@ -9,7 +9,6 @@ use std::io;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use hyper::body::Incoming;
 use prost::Message as _;
 use proto::raftpb::{Message, MessageType};
 use tokio::sync::mpsc;
@@ -59,7 +58,7 @@ pub fn encode(outgoing: OutgoingSnapshot, compresses: bool, on_sent: impl Fn(u64
 }
 
 /// Reads the `MsgSnap` and returns it with the stream of the database. The error is the text of a 400.
-pub async fn decode(mut body: Incoming, is_compressed: bool) -> Result<(Message, Database), &'static str> {
+pub async fn decode(mut body: Database, is_compressed: bool) -> Result<(Message, Database), &'static str> {
     let mut buffer = BytesMut::new();
     read_until(&mut body, &mut buffer, 8).await?;
     let length = buffer.get_u64();
@@ -72,8 +71,7 @@ pub async fn decode(mut body: Incoming, is_compressed: bool) -> Result<(Message,
     if message.r#type() != MessageType::MsgSnap {
         return Err("wrong raft message type");
     }
-    let rest = body.into_data_stream().map(|chunk| chunk.map_err(io::Error::other));
-    let database = Box::pin(tokio_stream::once(Ok(buffer.freeze())).chain(rest));
+    let database = Box::pin(tokio_stream::once(Ok(buffer.freeze())).chain(body));
     Ok((message, if is_compressed { decompress(database) } else { database }))
 }
 
@@ -95,12 +93,10 @@ fn decompress(pieces: Database) -> Database {
 }
 
 /// Appends to `buffer` until it holds `length` bytes.
-async fn read_until(body: &mut Incoming, buffer: &mut BytesMut, length: usize) -> Result<(), &'static str> {
+async fn read_until(body: &mut Database, buffer: &mut BytesMut, length: usize) -> Result<(), &'static str> {
     while buffer.len() < length {
-        let frame = body.frame().await.ok_or("the body ends within the snapshot message")?;
-        if let Ok(data) = frame.map_err(|_| "error reading raft message")?.into_data() {
-            buffer.extend_from_slice(&data);
-        }
+        let chunk = body.next().await.ok_or("the body ends within the snapshot message")?;
+        buffer.extend_from_slice(&chunk.map_err(|_| "error reading raft message")?);
     }
     Ok(())
 }

@@ -33,7 +33,7 @@ struct Node {
     url: String,
     transport: Arc<Transport>,
     commands: mpsc::Receiver<Command>,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 struct FakeMember;
@@ -82,6 +82,10 @@ impl RequestHandler for FakeMember {
 }
 
 async fn start_node(id: u64) -> Node {
+    start_node_with(id, |client| client).await
+}
+
+async fn start_node_with(id: u64, configure: fn(PeerClient) -> PeerClient) -> Node {
     let cluster_id = 9;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -90,7 +94,7 @@ async fn start_node(id: u64) -> Node {
         adopted: false,
     };
     let client = PeerClient::new(vec![url.clone()], None).with_identity(id, cluster_id, incarnation);
-    let transport = Transport::new(client, Incarnations::default(), || {});
+    let transport = Transport::new(configure(client), Incarnations::default(), || {});
     let (sender, commands) = mpsc::channel();
     let dir = tempfile::tempdir().unwrap();
     let leadership = Leadership {
@@ -115,6 +119,7 @@ async fn start_node(id: u64) -> Node {
         refuses_clients: tokio::sync::watch::Sender::default(),
         withdrawals: handle::Withdrawals::default(),
         peers: transport.clone(),
+        snapshot_writers: handle::SnapshotWriters::default(),
         snapshot_dir: dir.path().to_owned(),
         metrics: Arc::new(crate::metrics::Metrics::new(false)),
     };
@@ -135,7 +140,7 @@ async fn start_node(id: u64) -> Node {
         url,
         transport,
         commands,
-        _dir: dir,
+        dir,
     }
 }
 
@@ -214,21 +219,7 @@ async fn peer_is_active_once_it_has_dialled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sends_a_snapshot_and_reports_success() {
     let (a, b) = start_pair().await;
-    let snapshot = Snapshot {
-        metadata: Some(SnapshotMetadata {
-            index: 5,
-            term: 1,
-            conf_state: None,
-        }),
-        data: Bytes::from_static(b"{}"),
-    };
-    let message = Message {
-        r#type: MessageType::MsgSnap.into(),
-        from: 1,
-        to: 2,
-        snapshot: Some(snapshot),
-        ..Message::default()
-    };
+    let message = snapshot_message();
     let chunks: Vec<_> = (0..100u8).map(|i| Ok(Bytes::from(vec![i; 32 * 1024]))).collect();
     let database: Vec<u8> = (0..100u8).flat_map(|i| vec![i; 32 * 1024]).collect();
     a.transport.send_snapshot(OutgoingSnapshot {
@@ -360,4 +351,72 @@ async fn cancelled_proposals_leave_the_queues() {
             other => panic!("expected proposals, got {other:?}"),
         }
     }
+}
+
+fn snapshot_message() -> Message {
+    let metadata = Some(SnapshotMetadata {
+        index: 5,
+        term: 1,
+        conf_state: None,
+    });
+    Message {
+        r#type: MessageType::MsgSnap.into(),
+        from: 1,
+        to: 2,
+        snapshot: Some(Snapshot {
+            metadata,
+            data: Bytes::from_static(b"{}"),
+        }),
+        ..Message::default()
+    }
+}
+
+fn impatient(client: PeerClient) -> PeerClient {
+    client.with_timeout(Duration::from_millis(200))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_fails_and_releases_its_database_if_the_receiver_hangs() {
+    let node = start_node_with(1, impatient).await;
+    let hung = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peer = Member {
+        id: 2,
+        peer_ur_ls: vec![format!("http://{}", hung.local_addr().unwrap())],
+        ..Member::default()
+    };
+    node.transport.set_peers(&[peer], &[]);
+    // The first database fits into the socket buffers, and the second does not.
+    for chunks in [1, 10_000] {
+        let chunk = Bytes::from(vec![0; 16 << 10]);
+        let database = Box::new(std::iter::repeat_n(chunk.clone(), chunks).map(Ok));
+        node.transport.send_snapshot(OutgoingSnapshot {
+            message: snapshot_message(),
+            size: 0,
+            database,
+        });
+        while !matches!(next_command(&node), Command::SnapshotSent { ok: false, .. }) {}
+        eventually("the database is released", async || chunk.is_unique()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partial_snapshot_is_removed_if_the_sender_hangs() {
+    let (a, b) = (start_node(1).await, start_node_with(2, impatient).await);
+    let peer = Member {
+        id: 2,
+        peer_ur_ls: vec![b.url.clone()],
+        ..Member::default()
+    };
+    a.transport.set_peers(&[peer], &[]);
+    let (_disk, chunks) = mpsc::channel();
+    a.transport.send_snapshot(OutgoingSnapshot {
+        message: snapshot_message(),
+        size: 0,
+        database: Box::new(chunks.into_iter()),
+    });
+    while !matches!(next_command(&a), Command::SnapshotSent { ok: false, .. }) {}
+    eventually("no file is left", async || {
+        b.dir.path().read_dir().unwrap().count() == 0
+    })
+    .await;
 }

@@ -13,21 +13,15 @@ use disk::RealDisk;
 use proto::etcdserverpb::Member as PbMember;
 use replica::state_machine::membership::Member as StoredMember;
 use replica::{Incarnation, Start, has_data, stored_incarnation};
-use tokio::time::Instant;
 
+use super::join::join;
 use super::{StartError, replica_config, resolve};
-use crate::config::{Config, Url, join_urls, parse_members, url_strings};
+use crate::config::{Config, Url, parse_members, url_strings};
 use crate::peer::PeerClient;
 
-/// Limit for each request for the members of a cluster to join.
-const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit for requests that check for lost data. Peers that start at the same time do not respond yet, and need not be
 /// waited for.
 const LOST_DATA_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a joining member retries. Where DNS names are published only once a process runs, as for pods of a headless
-/// Service, peers reject a certificate whose names do not resolve to the sender's address yet.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
-const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether the member resumes with its own data.
 pub(super) fn has_own_data(config: &Config) -> Result<bool, StartError> {
@@ -182,98 +176,4 @@ async fn check_incarnation(config: &Config, client: &PeerClient, others: &[&Vec<
         }
     }
     Ok(())
-}
-
-struct JoinedCluster {
-    cluster_id: u64,
-    member_id: u64,
-    members: Vec<StoredMember>,
-}
-
-/// Gets the IDs from the cluster to join. Members are matched by their peer URLs in `--initial-cluster`; those of this
-/// member were announced by `member add`, so `--initial-advertise-peer-urls` is not needed.
-async fn join(client: &PeerClient, own: &[Url], others: &[&Vec<Url>]) -> Result<JoinedCluster, StartError> {
-    let (cluster_id, members) = fetch_members(client, others).await?;
-    check_same_members(own, others, &members).await?;
-    let own_urls = resolve::with_addresses(own).await;
-    let mut member_id = None;
-    for member in &members {
-        if !own_urls.is_disjoint(&member_urls(member).await) {
-            member_id = Some(member.id);
-        }
-    }
-    let Some(member_id) = member_id else {
-        return Err(StartError::Bootstrap(format!(
-            "error validating peerURLs: no member of the cluster has the peer URLs {}: add it with 'etcdctl member add' first",
-            join_urls(own)
-        )));
-    };
-    let members = members.into_iter().map(|member| StoredMember {
-        id: member.id,
-        peer_urls: member.peer_ur_ls,
-        is_learner: member.is_learner,
-        name: member.name,
-        client_urls: member.client_ur_ls,
-    });
-    Ok(JoinedCluster {
-        cluster_id,
-        member_id,
-        members: members.collect(),
-    })
-}
-
-/// Fetches the members from the first member that responds.
-async fn fetch_members(client: &PeerClient, others: &[&Vec<Url>]) -> Result<(u64, Vec<PbMember>), StartError> {
-    let client = client.with_timeout(MEMBERS_TIMEOUT);
-    let deadline = Instant::now() + JOIN_TIMEOUT;
-    let mut last_error = "--initial-cluster contains no other member".to_owned();
-    loop {
-        for urls in others {
-            match client.fetch_members(&url_strings(urls)).await {
-                Ok(members) => return Ok(members),
-                Err(error) => last_error = error.to_string(),
-            }
-        }
-        if others.is_empty() || Instant::now() >= deadline {
-            return Err(StartError::Bootstrap(format!(
-                "cannot fetch cluster info from peer urls: {last_error}"
-            )));
-        }
-        tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
-    }
-}
-
-/// `--initial-cluster` must contain the members of the cluster, with the same URLs.
-async fn check_same_members(own: &[Url], others: &[&Vec<Url>], members: &[PbMember]) -> Result<(), StartError> {
-    if members.len() != others.len() + 1 {
-        return Err(StartError::Bootstrap(format!(
-            "error validating peerURLs: member count is unequal: the cluster has {} members, --initial-cluster has {}",
-            members.len(),
-            others.len() + 1
-        )));
-    }
-    for urls in others.iter().map(|urls| urls.as_slice()).chain([own]) {
-        let expected = resolve::with_addresses(urls).await;
-        let mut found = false;
-        for member in members {
-            found |= !expected.is_disjoint(&member_urls(member).await);
-        }
-        if !found {
-            return Err(StartError::Bootstrap(format!(
-                "error validating peerURLs: unmatched member while checking PeerURLs: no member of the cluster has {}; \
-                 --initial-cluster must contain the members that 'etcdctl member list' shows",
-                join_urls(urls)
-            )));
-        }
-    }
-    Ok(())
-}
-
-async fn member_urls(member: &PbMember) -> BTreeSet<String> {
-    let urls: Vec<Url> = member
-        .peer_ur_ls
-        .iter()
-        .filter_map(|url| Url::parse(url).ok())
-        .collect();
-    resolve::with_addresses(&urls).await
 }

@@ -37,6 +37,7 @@ fn fields(config: &Config, has_data: bool) -> Vec<(&'static str, Value)> {
             "max-cpu-available",
             json!(std::thread::available_parallelism().map_or(0, usize::from)),
         ),
+        ("max-cpu-set", json!(crate::config::parallelism())),
         ("thread-layout", json!(config.effective_thread_layout().name())),
         ("member-initialized", json!(has_data)),
         ("name", json!(config.name)),

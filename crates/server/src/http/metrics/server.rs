@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use replica::Stall;
+
 use super::Scrape;
 use crate::config::VERSION;
 use crate::metrics::{Kind, TextEncoder};
@@ -119,6 +121,14 @@ pub(super) fn write(text: &mut TextEncoder, scrape: &Scrape<'_>) {
             &[("cluster_version", minor)],
             1.0,
         );
+    }
+    let mut stalls = text.family(
+        "quorate_server_writes_stalled",
+        Kind::Gauge,
+        "1 while writes do not complete because of this member's disk, or for lack of a quorum that stores them.",
+    );
+    for (cause, stall) in [("disk", Stall::Disk), ("quorum", Stall::Quorum)] {
+        stalls.sample("", &[("cause", cause)], f64::from(status.stall == Some(stall)));
     }
     let mut features = text.family(
         "etcd_server_feature_enabled",

@@ -8,8 +8,10 @@ use prost::Message as _;
 use proto::raftpb::{Message, MessageType};
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::state::LinkState;
+use crate::peer::progress;
 use crate::peer::protocol::{PeerBody, full_body, set_header};
 
 const QUEUED_MESSAGES_MAX: usize = 64;
@@ -35,9 +37,10 @@ async fn run(state: Arc<LinkState>, messages: Arc<Mutex<mpsc::Receiver<Message>>
             size = bytes.len() as u64;
             Some(full_body(bytes))
         };
-        match post(&state, "/raft", "application/protobuf", body).await {
+        match post(&state, "/raft", "application/protobuf", 0, body).await {
             Ok(()) => state.statistics.sent(size),
-            Err(_) => {
+            Err(error) => {
+                state.set_inactive(&error);
                 state.statistics.send_failed();
                 state.report_unreachable();
                 if is_snapshot {
@@ -49,31 +52,20 @@ async fn run(state: Arc<LinkState>, messages: Arc<Mutex<mpsc::Receiver<Message>>
 }
 
 /// Makes one POST on a new connection, and returns when the peer has processed it. `body` is called once the connection
-/// exists, and returns `None` if there is nothing to send any more.
+/// exists, and returns `None` if there is nothing to send any more. The peer syncs `synced_bytes` before it responds.
 pub(super) async fn post(
     state: &LinkState,
     path: &str,
     content_type: &str,
-    body: impl FnOnce() -> Option<PeerBody>,
-) -> io::Result<()> {
-    let result = try_post(state, path, content_type, body).await;
-    match &result {
-        Ok(()) => state.set_active(),
-        Err(error) => state.set_inactive(error),
-    }
-    result
-}
-
-async fn try_post(
-    state: &LinkState,
-    path: &str,
-    content_type: &str,
+    synced_bytes: u64,
     body: impl FnOnce() -> Option<PeerBody>,
 ) -> io::Result<()> {
     let url = state.url().ok_or_else(|| io::Error::other("the peer has no URL"))?;
     let client = &state.shared.client;
-    let mut connection = client.connect(&url).await?;
+    let (mut connection, task) = client.connect_with_task(&url).await?;
+    let _task = AbortOnDropHandle::new(task);
     let Some(body) = body() else { return Ok(()) };
+    let (body, stall) = progress::track(body, synced_bytes, client.stall_timeout());
     let mut request = client.request(Method::POST, &url, path, body)?;
     set_header(request.headers_mut(), "content-type", content_type)?;
     state
@@ -81,11 +73,15 @@ async fn try_post(
         .incarnations
         .set_expected(state.peer_id, request.headers_mut())?;
     connection.ready().await.map_err(io::Error::other)?;
-    // No timeout: the response to a snapshot comes once a database of any size is durable. If the peer is gone, TCP
-    // keepalive ends the connection.
-    let response = connection.send_request(request).await.map_err(io::Error::other)?;
+    let response = tokio::select! {
+        response = connection.send_request(request) => response.map_err(io::Error::other)?,
+        error = stall => return Err(error),
+    };
     match response.status() {
-        StatusCode::NO_CONTENT | StatusCode::OK => Ok(()),
+        StatusCode::NO_CONTENT | StatusCode::OK => {
+            state.set_active();
+            Ok(())
+        }
         StatusCode::FORBIDDEN => {
             (state.shared.on_removed)();
             Err(super::removed_error())

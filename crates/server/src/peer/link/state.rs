@@ -69,6 +69,10 @@ impl LinkState {
         (!urls.is_empty()).then(|| urls[index % urls.len()].clone())
     }
 
+    pub fn use_next_url(&self) {
+        self.url_index.fetch_add(1, Ordering::Relaxed);
+    }
+
     pub fn urls(&self) -> Vec<String> {
         self.urls.read().to_vec()
     }
@@ -97,7 +101,7 @@ impl LinkState {
     pub fn set_inactive(&self, error: &io::Error) {
         let error = ::tls::describe(error);
         let url = self.url();
-        self.url_index.fetch_add(1, Ordering::Relaxed);
+        self.use_next_url();
         self.report_outage(url.as_deref(), &error);
         let since = self.active_since.lock().take();
         if since.is_some() {

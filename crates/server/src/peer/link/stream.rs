@@ -69,7 +69,7 @@ async fn dial(state: &LinkState, kind: StreamKind) -> io::Result<Incoming> {
             Err(super::removed_error())
         }
         status => {
-            let body = response.into_body().collect().await;
+            let body = timeout(READ_TIMEOUT, response.into_body().collect()).await?;
             let body = body.map(|body| body.to_bytes()).unwrap_or_default();
             let text = String::from_utf8_lossy(&body).trim().to_owned();
             if status == StatusCode::PRECONDITION_FAILED && incarnations::is_mismatch(&text) {

@@ -10,8 +10,8 @@ use super::response::{HttpError, Response, bad_request, empty, not_started, read
 use crate::handle::Error;
 use crate::peer::codec::StreamKind;
 use crate::peer::protocol::{TO_HEADER, header};
-use crate::peer::snapshot;
 use crate::peer::transport::Transport;
+use crate::peer::{progress, snapshot};
 
 /// Messages are split at 1 MiB, but a single entry can be as large as a client request.
 const MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
@@ -61,7 +61,8 @@ impl Transport {
         request: Request<Incoming>,
         is_compressed: bool,
     ) -> Result<Response, HttpError> {
-        let (message, database) = snapshot::decode(request.into_body(), is_compressed)
+        let body = progress::chunks(request.into_body(), self.client().stall_timeout());
+        let (message, database) = snapshot::decode(Box::pin(body), is_compressed)
             .await
             .map_err(bad_request)?;
         let (from, index) = (message.from, snapshot::index(&message));
@@ -70,6 +71,7 @@ impl Transport {
         let size = handle
             .deliver_snapshot(message, database)
             .await
+            .inspect_err(|error| tracing::warn!(index, %error, "failed to save incoming database snapshot"))
             .map_err(|error| not_delivered(&error))?;
         tracing::info!(
             from = format!("{from:x}"),
