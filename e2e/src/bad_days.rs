@@ -4,10 +4,12 @@
 //! Invariants:
 //! - Our server must lose no lease and cause no second holder. Only if an election has to time out may it do so where etcd does too.
 //! - A cancelled write may return only if the network has delayed it.
+//! - While a disk never returns, the healthy majority must write, and the other members must fail their health checks.
 //! - Failed calls and pauses are printed, never asserted.
 
 mod conditions;
 mod day;
+mod health;
 mod relay;
 mod users;
 
@@ -45,7 +47,8 @@ impl Row {
         let is_no_worse = is_harmless(|outcome| outcome.lost_leases)
             && is_harmless(|outcome| outcome.second_holders)
             && (self.quorate.returned_writes == 0 || self.condition.delays_messages())
-            && self.quorate.wrong_events == 0;
+            && self.quorate.wrong_events == 0
+            && !self.quorate.is_stuck;
         let details = format!("\n          etcd: {}\n       quorate: {}", self.etcd, self.quorate);
         report.check_that(self.condition.description(), is_no_worse, details);
     }
@@ -59,6 +62,7 @@ impl Row {
             pair(|outcome| outcome.returned_writes.to_string()),
             pair(|outcome| outcome.failed_calls.values().sum::<usize>().to_string()),
             pair(|outcome| format!("{:.1}", outcome.longest_pause_ms / 1000.0)),
+            pair(|outcome| outcome.misleading_seconds.to_string()),
         ];
         format!("| {} |", cells.join(" | "))
     }
@@ -94,9 +98,10 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         rows.push(row);
     }
     println!(
-        "\n| etcd / Quorate | Leases lost | Second holders | Cancelled writes that returned | Failed calls | Longest pause, s |"
+        "\n| etcd / Quorate | Leases lost | Second holders | Cancelled writes that returned | Failed calls | Longest pause, s \
+         | Healthy while writes fail, s |"
     );
-    println!("|---|---|---|---|---|---|");
+    println!("|---|---|---|---|---|---|---|");
     for row in &rows {
         println!("{}", row.to_markdown());
     }

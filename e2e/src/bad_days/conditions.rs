@@ -10,6 +10,9 @@ pub enum Condition {
     StalledLeaderDisk,
     StalledFollowerDisk,
     StalledDisks,
+    HungLeaderDisk,
+    HungFollowerDisk,
+    HungDisks,
     LongEntries,
     StarvedLeader,
     StarvedFollower,
@@ -29,6 +32,8 @@ pub enum Fault {
     /// Every sync takes this much longer, from the start.
     SlowDisk(Duration),
     StalledDisk,
+    /// The disk returns only after the clients have stopped, so that their results can be read.
+    HungDisk,
     LongEntries,
     /// The process runs for a tenth of the time, as with a CPU limit that is too low.
     Starved,
@@ -71,6 +76,9 @@ impl Condition {
             Condition::StalledLeaderDisk => ("The leader's disk stalls for 12 s", Fault::StalledDisk, Leader),
             Condition::StalledFollowerDisk => ("A follower's disk stalls for 12 s", Fault::StalledDisk, Follower),
             Condition::StalledDisks => ("All disks stall for 12 s", Fault::StalledDisk, All),
+            Condition::HungLeaderDisk => ("The leader's disk never returns", Fault::HungDisk, Leader),
+            Condition::HungFollowerDisk => ("A follower's disk never returns", Fault::HungDisk, Follower),
+            Condition::HungDisks => ("No disk ever returns", Fault::HungDisk, All),
             Condition::LongEntries => ("Long entries for 12 s", Fault::LongEntries, All),
             Condition::StarvedLeader => ("The leader runs for 50 of every 500 ms", Fault::Starved, Leader),
             Condition::StarvedFollower => ("A follower runs for 50 of every 500 ms", Fault::Starved, Follower),
@@ -119,6 +127,11 @@ impl Fault {
 
     /// A lasting fault takes two TTLs. An outage ends within the request timeout, so that the member still has the abandoned writes.
     pub fn duration(self) -> Duration {
-        Duration::from_secs(if self.makes_unreachable() { 5 } else { 12 })
+        Duration::from_secs(match self {
+            // Longer than every timeout of the servers.
+            Fault::HungDisk => 45,
+            _ if self.makes_unreachable() => 5,
+            _ => 12,
+        })
     }
 }

@@ -1,6 +1,7 @@
 //! One condition in a new cluster of three members with default timeouts.
 
 use super::conditions::{Condition, Fault};
+use super::health;
 use super::relay::{Links, Network};
 use super::users::{Outcome, Settings, Users};
 use crate::harness::hanging_disk::HangingDisk;
@@ -17,6 +18,10 @@ use tokio::time::sleep;
 const BEFORE: Duration = Duration::from_secs(2);
 /// They continue for a TTL after it, in which leases that were not renewed expire, and delayed writes arrive.
 const AFTER: Duration = Duration::from_secs(7);
+/// A hung disk returns this long after the clients have stopped.
+const HANG_MARGIN: Duration = Duration::from_secs(3);
+/// The last seconds of a hang, by which the cluster must have adapted to it.
+const FINAL_SAMPLES: usize = 10;
 
 /// The fields are dropped in this order.
 struct Day {
@@ -46,13 +51,13 @@ impl Day {
             fault: condition.fault(),
             victims: condition.victims().members(),
         };
-        // The victim has another layout in each round.
-        day.servers.first_thread_layout = seed as usize;
+        // The victim has another layout in each round and each condition.
+        day.servers.first_thread_layout = seed as usize + condition as usize;
         for (n, member) in day.servers.members.iter_mut().enumerate() {
             let is_victim = day.victims.contains(&n);
             match day.fault {
                 Fault::SlowDisk(delay) if is_victim => member.wrapper = slow_syncs(delay),
-                Fault::StalledDisk if is_victim => {
+                Fault::StalledDisk | Fault::HungDisk if is_victim => {
                     let mount_point = member.data.clone();
                     day.disks.push(HangingDisk::mount(&mount_point, 512).await?);
                     member.data = mount_point.join("data");
@@ -83,10 +88,29 @@ impl Day {
         sleep(BEFORE).await;
         self.make_first_member_lead().await?;
         users.toggle_bad_time().await?;
-        self.inject_fault().await?;
-        users.toggle_bad_time().await?;
-        sleep(AFTER).await;
-        users.finish().await
+        let access = self.servers.access();
+        let (samples, injected) = tokio::join!(health::sample(&access, self.fault.duration()), self.inject_fault());
+        injected?;
+        if self.fault != Fault::HungDisk {
+            users.toggle_bad_time().await?;
+            sleep(AFTER).await;
+        }
+        let mut outcome = users.finish().await?;
+        outcome.misleading_seconds = samples.iter().filter(|sample| sample.is_misleading).count();
+        if self.fault == Fault::HungDisk {
+            self.wait_for_disks().await?;
+            let healthy = 3 - self.victims.len();
+            let mut last = samples.iter().rev().take(FINAL_SAMPLES);
+            outcome.is_stuck = last.all(|sample| sample.is_misleading || sample.writable < healthy);
+        }
+        Ok(outcome)
+    }
+
+    async fn wait_for_disks(&mut self) -> anyhow::Result<()> {
+        for disk in &mut self.disks {
+            disk.wait_until_it_responds().await?;
+        }
+        Ok(())
     }
 
     async fn start_members(&mut self) -> anyhow::Result<()> {
@@ -119,16 +143,20 @@ impl Day {
         }
     }
 
-    /// Returns when the fault has ended.
+    /// Returns after the fault's duration.
     async fn inject_fault(&mut self) -> anyhow::Result<()> {
         let (duration, victim) = (self.fault.duration(), self.victims[0]);
         match self.fault {
             Fault::None | Fault::SlowDisk(_) | Fault::LongEntries => sleep(duration).await,
             Fault::StalledDisk => {
                 self.disks.iter_mut().try_for_each(|disk| disk.hang(duration))?;
-                for disk in &mut self.disks {
-                    disk.wait_until_it_responds().await?;
-                }
+                self.wait_for_disks().await?;
+            }
+            Fault::HungDisk => {
+                self.disks
+                    .iter_mut()
+                    .try_for_each(|disk| disk.hang(duration + HANG_MARGIN))?;
+                sleep(duration).await;
             }
             Fault::Starved => {
                 let end = Instant::now() + duration;

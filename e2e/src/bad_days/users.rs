@@ -19,6 +19,12 @@ pub struct Outcome {
     /// By gRPC code.
     pub failed_calls: BTreeMap<String, usize>,
     pub longest_pause_ms: f64,
+    /// Seconds in which a member passed a health check and failed a write.
+    #[serde(skip)]
+    pub misleading_seconds: usize,
+    /// At the end of a permanent fault, a healthy member still failed writes, or a check was still misleading.
+    #[serde(skip)]
+    pub is_stuck: bool,
 }
 
 impl Outcome {
@@ -27,6 +33,8 @@ impl Outcome {
         self.second_holders += round.second_holders;
         self.returned_writes += round.returned_writes;
         self.wrong_events += round.wrong_events;
+        self.misleading_seconds += round.misleading_seconds;
+        self.is_stuck |= round.is_stuck;
         for (code, calls) in round.failed_calls {
             *self.failed_calls.entry(code).or_default() += calls;
         }
@@ -41,6 +49,10 @@ impl fmt::Display for Outcome {
             "{} leases lost, {} second holders, {} writes returned, {} wrong events, longest pause {:.0} ms",
             self.lost_leases, self.second_holders, self.returned_writes, self.wrong_events, self.longest_pause_ms
         )?;
+        write!(f, ", healthy without writes for {} s", self.misleading_seconds)?;
+        if self.is_stuck {
+            f.write_str(", stuck until the end")?;
+        }
         self.failed_calls
             .iter()
             .try_for_each(|(code, calls)| write!(f, ", {calls} {code}"))
