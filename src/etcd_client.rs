@@ -191,6 +191,8 @@ struct State {
     open: BTreeMap<String, Member>,
     /// Expected names in the certificates of endpoints that are addresses.
     names: BTreeMap<String, String>,
+    /// When [`Connections::commit`] last succeeded.
+    committed: Option<clock::Instant>,
 }
 
 impl State {
@@ -232,6 +234,18 @@ impl Connections {
             dialer,
             state: Mutex::default(),
         })
+    }
+
+    /// Commits a log entry that changes nothing, through the member at `endpoint`.
+    pub async fn commit(&self, endpoint: &str) -> Result<(), Error> {
+        let member = self.member(endpoint).await?;
+        member.call("empty write", WRITE_TIMEOUT, member.calls.alarms()).await?;
+        self.state.lock().committed = Some(clock::now());
+        Ok(())
+    }
+
+    pub fn has_committed_within(&self, age: Duration) -> bool {
+        self.state.lock().committed.is_some_and(|at| clock::since(at) < age)
     }
 
     pub fn dialer(&self) -> &dyn Dialer {

@@ -26,6 +26,7 @@ pub mod access;
 pub mod backups;
 pub mod certificates;
 pub mod client_secret;
+mod commits;
 mod comparison;
 pub mod data_dir;
 pub mod etcd;

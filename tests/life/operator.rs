@@ -81,6 +81,7 @@ impl World {
                 scrubbed: None,
                 alarms: Vec::new(),
                 linearizable: true,
+                write_error: None,
                 members: list.clone(),
             });
             member

@@ -11,7 +11,7 @@ use super::status::Condition;
 use super::status::values::{ConditionReason, ConditionStatus, ConditionType};
 use super::verification::{self, Summary};
 use super::view::ClusterView;
-use super::{Journal, Next, backup, evictions, membership, migration, progress, replacement, rollout};
+use super::{Journal, Next, backup, commits, evictions, membership, migration, progress, replacement, rollout};
 use crate::prelude::*;
 use mutant::Bug;
 
@@ -199,8 +199,10 @@ fn needs_action(next: &Next) -> bool {
 /// All desired members serve, on volumes that will last. Maintenance of a healthy cluster does not change that.
 fn is_ready(view: &ClusterView<'_>) -> bool {
     let desired = view.desired_voters();
-    let serving =
-        view.quorate && view.verification.difference.is_none() && view.state.members.iter().any(|m| m.in_service);
+    let serving = view.quorate
+        && commits::failure(view).is_none()
+        && view.verification.difference.is_none()
+        && view.state.members.iter().any(|m| m.in_service);
     let is_losing_volume = view
         .state
         .members
@@ -241,7 +243,9 @@ fn available(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
     let kind = ConditionType::Available;
     let in_service = view.state.members.iter().any(|m| m.in_service);
     let on = (view.quorate && in_service) || mutant::planted(Bug::ReportAvailableWithoutQuorum);
-    if view.quorate && in_service {
+    if let Some(reason) = commits::failure(view) {
+        Draft::because(kind, false, &reason)
+    } else if view.quorate && in_service {
         Draft::new(kind, on, ConditionReason::QuorumConfirmsReads, healthy_count(view))
     } else if let Some(reason) = super::processes::reason_not_in_service(view) {
         Draft::because(kind, on, &reason)
@@ -298,6 +302,7 @@ fn degraded(view: &ClusterView<'_>, next: &Next, planned: Option<&Reason>, stuck
     let on = view.spec.replicas > 0
         && (needs_action(next)
             || stuck
+            || commits::failure(view).is_some()
             || view.verification.difference.is_some()
             || view.healthy_voters() < view.voters().count()
             || (view.cluster_id().is_some() && !view.quorate));

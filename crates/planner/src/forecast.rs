@@ -519,6 +519,7 @@ impl Expected<'_> {
                 alarms: known.map_or_else(Vec::new, |report| report.alarms),
                 scrubbed: None,
                 linearizable: true,
+                write_error: None,
                 members: self.list.clone(),
             });
             member.in_service = true;

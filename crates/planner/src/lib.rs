@@ -35,6 +35,7 @@ pub mod access;
 pub mod backup;
 mod bootstrap;
 pub mod cause;
+mod commits;
 mod conditions;
 pub mod continuous;
 mod denied;
@@ -308,6 +309,7 @@ fn decide(view: &view::ClusterView<'_>, selection: &program::SelectedProgram, jo
         .or_else(|| migration::wait_for_quorum(view))
         .or_else(|| recovery::decide(view, journal))
         .or_else(|| recovery::in_place::decide(view, journal))
+        .or_else(|| commits::wait(view))
         .or_else(|| selection.admit_new_member(view, journal))
         .or_else(|| migration::point_service(view, journal))
         .or_else(|| membership::decide(view, journal))

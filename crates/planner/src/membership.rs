@@ -4,8 +4,9 @@
 //! A dead voter is replaced by adding the new member first: it joins as a learner while the dead voter is still listed
 //! and may return, which cancels the replacement. Once the learner has caught up, the dead voter is removed and the
 //! learner is promoted immediately after. Learners do not count towards quorum, so this is never less safe than
-//! removing the dead voter first. Only if the learner has no room does the dead voter leave first ([`room`]). A healthy
-//! voter that has to leave its node or its volume is removed after the promotion.
+//! removing the dead voter first. The dead voter leaves first only if the learner has no room ([`room`]), or if it is a
+//! hung member of upstream etcd. A healthy voter that has to leave its node or its volume is removed after the
+//! promotion.
 //!
 //! Invariants:
 //! - Membership changes only if a quorum confirmed the member list in this observation.
@@ -28,6 +29,7 @@ use super::journal::Journal;
 use super::placement::Layout;
 use super::reason::{Cause, Reason, rounded};
 use super::replacement::{self, Stage};
+use super::spec::Engine;
 use super::state::{Data, ListedMember, Member, Origin, Process, Scheduling};
 use super::step::{CreateMode, StartMode, Step};
 use super::view::ClusterView;
@@ -53,6 +55,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
     None.or_else(|| depose_damaged_leader(view))
         .or_else(|| verification::disarm_wrong_alarm(view))
         .or_else(|| room::decide(view, journal, &voter_set))
+        .or_else(|| remove_hung_etcd_voter(view, &voter_set))
         .or_else(|| start_listed(view, &voter_set))
         .or_else(|| learner(view, journal, &voter_set))
         .or_else(|| migration::external_learner(view))
@@ -104,6 +107,18 @@ fn depose_damaged_leader(view: &ClusterView<'_>) -> Option<Next> {
         _ if view.learners().any(|learner| !is_damaged(learner)) => None,
         _ => Some(Next::Blocked { reason }),
     }
+}
+
+/// A new member of upstream etcd takes the member list from the first peer that answers, and exits if it is not in it. A voter
+/// whose disk hangs still answers, with an old list.
+fn remove_hung_etcd_voter(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
+    let (listed, cause) = voter_set.to_replace.first()?;
+    let member = view.member_for(listed)?;
+    let hangs = !member.healthy() && matches!(member.process, Process::Running { .. });
+    if view.spec.engine != Engine::Etcd || !hangs || cause.is_move() || voter_set.is_on_hold {
+        return None;
+    }
+    remove_voter(view, listed, replace(view, listed, cause)).filter(|next| matches!(next, Next::Take { .. }))
 }
 
 /// The voters to replace and those that remain.

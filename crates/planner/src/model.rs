@@ -103,6 +103,7 @@ struct SimMember {
     stalled: bool,
     /// Responds, but writes nothing.
     disk_full: bool,
+    disk_hangs: bool,
     server_version: MinorVersion,
     /// The version that its data is compatible with.
     data_version: MinorVersion,
@@ -309,7 +310,7 @@ impl World {
                     }
                     continue;
                 }
-                if slow || member.stalled || member.disk_full {
+                if slow || member.stalled || member.disk_full || member.disk_hangs {
                     continue;
                 }
                 own.log_length = disk.log_length;
@@ -404,7 +405,7 @@ impl World {
             let (lead, own) = (self.members[leader].disk.as_ref()?, member.disk.as_ref()?);
             (lead.cluster == own.cluster && lead.config.iter().any(|l| l.id == own.id)).then_some(())
         };
-        if member.running.is_some() && !member.disk_full && follows().is_some() {
+        if member.running.is_some() && !member.disk_full && !member.disk_hangs && follows().is_some() {
             HealthStatus::Healthy
         } else {
             HealthStatus::Unhealthy

@@ -320,6 +320,11 @@ pub enum Reason {
     VolumeTooSmall {
         member: String,
     },
+    /// A quorum confirms reads, but commits nothing.
+    WritesStalled {
+        error: String,
+        unhealthy: Vec<String>,
+    },
     /// A member cannot write.
     DiskFull {
         member: String,
@@ -644,6 +649,7 @@ impl Reason {
             Reason::VersionTooFar { .. } => ConditionReason::VersionTooFar,
             Reason::UpdateHeld(hold) => hold.code(),
             Reason::VolumeTooSmall { .. } => ConditionReason::VolumeTooSmall,
+            Reason::WritesStalled { .. } => ConditionReason::WritesStalled,
             Reason::DiskFull { .. } => ConditionReason::DiskFull,
             Reason::VolumeNotGrown { .. } => ConditionReason::VolumeNotGrown,
             Reason::QuotaTooSmall { .. } => ConditionReason::QuotaTooSmall,
@@ -886,6 +892,10 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             ),
             Reason::UpdateHeld(hold) => hold.fmt(f),
             Reason::VolumeTooSmall { member } => write!(f, "the volume of {member} is smaller than spec.storage.size"),
+            Reason::WritesStalled { error, unhealthy } => {
+                let members = if unhealthy.is_empty() { "the members".to_owned() } else { unhealthy.join(", ") };
+                write!(f, "writes do not commit ({error}): check the disks of {members}")
+            }
             Reason::DiskFull { member } => write!(
                 f,
                 "the disk of {member} is full, so it cannot write: raise spec.storage.size, or delete other files on \

@@ -395,6 +395,8 @@ pub struct MemberReport {
     pub alarms: Vec<Alarm>,
     /// The member list was read linearizably, so a quorum confirmed it.
     pub linearizable: bool,
+    /// Why the cluster commits nothing: a write through this member failed, or it leads and says so.
+    pub write_error: Option<String>,
     pub members: Vec<ListedMember>,
 }
 

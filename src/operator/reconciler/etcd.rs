@@ -2,19 +2,20 @@
 //!
 //! Invariant: a response is never reused. A member that does not respond now has no response.
 
-use super::exit_log;
 use super::runtime::Error;
+use super::{commits, exit_log};
 use crate::etcd_client::{self, Connections, Member, Status};
 use crate::planner::state::{Alarm, AlarmKind, HealthStatus, ListedMember, MemberReport, Process};
 use crate::planner::{self, MemberId, Timestamp};
 use std::sync::Arc;
 
-/// How a member reports that its disk is full (server's grpc/maintenance.rs).
+// How Quorate's server reports in its status that it responds, but writes nothing.
 const DISK_FULL: &str = "the disk is full";
+const DISK_STALLED: &str = "the disk is stalled";
+const QUORUM_STALLED: &str = "the quorum is stalled";
 
-/// Whether a member responds, but writes nothing.
-fn is_disk_full(status: &Status) -> bool {
-    status.errors.iter().any(|error| error.starts_with(DISK_FULL))
+fn reports(status: &Status, problem: &str) -> bool {
+    status.errors.iter().any(|error| error.starts_with(problem))
 }
 
 /// Observes a member at `at`: its report, and its health with the reason. Notes in `seen` whether its disk is full, and whether it denies
@@ -39,7 +40,10 @@ async fn observe(
             return (None, HealthStatus::Unknown, error.to_string());
         }
     };
-    seen.disk_full = is_disk_full(&status);
+    seen.disk_full = reports(&status, DISK_FULL);
+    let stall = [DISK_STALLED, QUORUM_STALLED]
+        .into_iter()
+        .find(|problem| reports(&status, problem));
     let mut report = MemberReport {
         at,
         member_id: MemberId(status.member_id),
@@ -59,6 +63,9 @@ async fn observe(
         scrubbed: status.scrubbed.map(Timestamp::from_seconds),
         alarms: Vec::new(),
         linearizable: false,
+        write_error: stall
+            .filter(|_| status.leader == status.member_id)
+            .map(|stall| format!("{}: {stall}", seen.name)),
         members: Vec::new(),
     };
     if status.leader == 0 {
@@ -91,6 +98,8 @@ async fn observe(
             report.linearizable = true;
             if seen.disk_full {
                 (Some(report), HealthStatus::Unhealthy, "its disk is full".to_owned())
+            } else if stall == Some(DISK_STALLED) {
+                (Some(report), HealthStatus::Unhealthy, "its disk hangs".to_owned())
             } else {
                 (Some(report), HealthStatus::Healthy, String::new())
             }
@@ -112,16 +121,17 @@ pub async fn observe_all(
             if let Process::Exited { message, .. } = &member.process {
                 member.disk_full = exit_log::is_disk_full(message);
             }
-            if let Some(endpoint) = endpoint {
+            if let Some(endpoint) = &endpoint {
                 (member.report, member.health.status, member.health.message) =
-                    observe(&connections, &endpoint, at, &mut member).await;
+                    observe(&connections, endpoint, at, &mut member).await;
             }
-            member
+            (member, endpoint)
         });
     }
     let mut members = queries.join_all().await;
-    members.sort_by(|a, b| a.name.cmp(&b.name));
-    members
+    members.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+    commits::check(connections, &mut members).await;
+    members.into_iter().map(|(member, _)| member).collect()
 }
 
 /// The leader among the members at `endpoints`, and its status.
@@ -146,7 +156,8 @@ pub async fn count_followers<'a>(
     statuses(connections, endpoints)
         .await
         .iter()
-        .filter(|(_, status)| status.leader != 0 && !is_disk_full(status) && ids.contains(&status.member_id))
+        .filter(|(_, status)| status.leader != 0 && ids.contains(&status.member_id))
+        .filter(|(_, status)| !reports(status, DISK_FULL) && !reports(status, DISK_STALLED))
         .count()
 }
 

@@ -6,7 +6,7 @@ use core::time::Duration;
 use crate::reason::Cause;
 use crate::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling, Topology};
 use crate::view::ClusterView;
-use crate::{rollout, update};
+use crate::{commits, rollout, update};
 
 /// Why a listed member must be replaced.
 pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cause> {
@@ -61,6 +61,9 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cau
         return None;
     }
     let unreachable = unreachable_for(view, member)?;
+    if matches!(member.process, Process::Running { .. }) && commits::have_just_resumed(view) {
+        return None;
+    }
     (unreachable >= view.spec.repair.after && !is_on_trial(view, member)).then_some(Cause::Unreachable(unreachable))
 }
 

@@ -126,6 +126,7 @@ impl World {
         let responds = m.running.is_some() && !m.partitioned && m.silent_until <= self.now;
         let d = m.disk.as_ref().filter(|_| responds)?;
         let follows = lead.filter(|l| l.cluster == d.cluster && l.config.iter().any(|listed| listed.id == d.id));
+        let stuck = self.members.iter().filter(|m| m.disk_hangs || m.disk_full).count();
         Some(MemberReport {
             at: self.now,
             member_id: d.id,
@@ -145,6 +146,7 @@ impl World {
             scrubbed: None,
             alarms: self.alarms.clone(),
             linearizable: follows.is_some(),
+            write_error: (2 * stuck > d.config.len()).then(|| "timed out".into()),
             members: follows.map_or(d.config.clone(), |l| l.config.clone()),
         })
     }

@@ -216,6 +216,8 @@ impl Script {
                 }
             }
             "disk-full" => self.each(rest, |w, i| w.members[i].disk_full = true)?,
+            "hang-disk" => self.each(rest, |w, i| w.members[i].disk_hangs = true)?,
+            "resume-disk" => self.each(rest, |w, i| w.members[i].disk_hangs = false)?,
             "free-space" => self.each(rest, |w, i| w.members[i].disk_full = false)?,
             "delete-node" => self.each(rest, |w, i| {
                 w.members[i].running = None;

@@ -154,6 +154,7 @@ impl World {
             salvage: None,
             stalled: self.stall_learners,
             disk_full: false,
+            disk_hangs: false,
             server_version: self.program.minor_version(),
             data_version: self.program.minor_version(),
             external: false,

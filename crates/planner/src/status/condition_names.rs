@@ -148,6 +148,7 @@ pub enum ConditionReason {
     VersionTooFar,
     VolumeTooSmall,
     DiskFull,
+    WritesStalled,
     VolumeNotGrown,
     QuotaTooSmall,
     NoSpace,

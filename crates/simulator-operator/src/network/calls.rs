@@ -348,7 +348,7 @@ fn downgrade(Context { state, data, .. }: &mut Context<'_>, request: pb::Downgra
 
 fn alarm_effect(_: &State, _: &str, message: &[u8]) -> Effect {
     match pb::AlarmRequest::decode(message) {
-        Ok(request) if request.action() == AlarmAction::Get => Effect::Read,
+        Ok(request) if request.action() == AlarmAction::Get => Effect::Nothing,
         _ => Effect::Write,
     }
 }
