@@ -98,8 +98,8 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         rows.push(row);
     }
     println!(
-        "\n| etcd / Quorate | Leases lost | Second holders | Cancelled writes that returned | Failed calls | Longest pause, s \
-         | Healthy while writes fail, s |"
+        "\n| etcd / Quorate | Leases lost | Second holders | Cancelled writes that returned | Failed calls \
+         | Longest pause, s | Healthy while writes fail, s |"
     );
     println!("|---|---|---|---|---|---|---|");
     for row in &rows {

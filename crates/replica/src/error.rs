@@ -99,7 +99,8 @@ pub enum OpenError {
     ForcedWithoutVote { member: u64 },
     #[error(
         "membership: too many learner members in cluster: the database lists {learners:x?}, and --max-learners is \
-         {max}; raise it if 'etcdctl member list' shows these learners on the other members, otherwise replace this member"
+         {max}; raise it if 'etcdctl member list' shows these learners on the other members, otherwise replace \
+         this member"
     )]
     TooManyLearners { learners: Vec<u64>, max: usize },
     #[error(

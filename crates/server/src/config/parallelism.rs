@@ -1,6 +1,6 @@
 //! How many cores a member sizes its connection threads, password hashing and malloc arenas for.
 //!
-//! Invariant: the number follows what the member was given, not the size of its node. Each thread and arena costs memory.
+//! Invariant: the number follows what the member was given, not the size of its node. Threads and arenas cost memory.
 
 /// For a member without a CPU limit. The replica, the log, the database and long reads have their own threads.
 const DEFAULT_MAX: usize = 4;

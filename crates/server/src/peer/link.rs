@@ -150,7 +150,7 @@ impl Link {
                     state.statistics.snapshot_sent(started.elapsed());
                     state.report_snapshot(true);
                 }
-                // The peer stays active. Otherwise its hung disk would make the leader reject the member that replaces it.
+                // The peer stays active. Otherwise its hung disk would make the leader reject its replacement.
                 Err(error) => {
                     tracing::warn!(index, to, %error, "failed to send database snapshot");
                     state.use_next_url();

@@ -17,7 +17,7 @@ use tokio_stream::{Stream, StreamExt};
 
 use super::protocol::PeerBody;
 
-/// The receiver of a snapshot responds after it has synced the file, which shows no progress. Its disk may be this slow.
+/// The receiver of a snapshot responds after syncing the file, which shows no progress. Its disk may be this slow.
 const SYNC_BYTES_PER_SECOND: u64 = 1 << 20;
 
 /// Tracks a request body, of which the receiver syncs `synced_bytes` before it responds. The future resolves once the
