@@ -489,7 +489,7 @@ pub async fn suite(options: &Options) -> anyhow::Result<bool> {
         };
         let nodes = zones.split(' ').count().to_string();
         let with_zones = k8s.clone().with_environment(&[("ZONES", zones)]);
-        with_zones.script(&["up", &nodes], Duration::from_secs(400)).await?;
+        with_zones.script(&["up", &nodes], Duration::from_secs(900)).await?;
         println!("    Kubernetes: {:.0} s", start.elapsed().as_secs_f64());
         for image in ["quorate.tar", "quorate-server.tar"] {
             let archive = options.images.join(image);
