@@ -110,6 +110,7 @@ pub struct JournalRecord {
     /// The replacement in progress, and recent moves.
     #[serde(
         skip_serializing_if = "Replacements::is_empty",
+        serialize_with = "resolver::as_json",
         deserialize_with = "resolver::or_default"
     )]
     #[schemars(skip)]
@@ -881,6 +882,10 @@ mod tests {
             Journal::from(&serde_json::from_str::<JournalRecord>(&json).expect("written by us"))
         };
         assert_eq!(reread(&journal), journal);
+        // Local directories store it as YAML.
+        let yaml = serde_yaml::to_string(&JournalRecord::from(&journal)).expect("a journal is YAML");
+        let from_yaml: JournalRecord = serde_yaml::from_str(&yaml).expect("written by us");
+        assert_eq!(Journal::from(&from_yaml), journal);
         let from = RecoverySource::Replacement(Replacement {
             data: Some(RestoreData::Backup(Box::default())),
             member: "m".into(),

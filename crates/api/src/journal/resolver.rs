@@ -32,6 +32,12 @@ pub struct ResolverRecord {
     survivor_index: Option<u64>,
 }
 
+/// Writes enums as maps. YAML would give them tags, which [`or_default`] cannot read.
+pub(super) fn as_json<S: serde::Serializer>(value: &impl Serialize, serializer: S) -> Result<S::Ok, S::Error> {
+    let value = serde_json::to_value(value).map_err(serde::ser::Error::custom)?;
+    value.serialize(serializer)
+}
+
 pub(super) fn or_default<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {

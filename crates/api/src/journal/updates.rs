@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::resolver::or_default;
+use super::resolver::{as_json, or_default};
 use super::{millis, moment};
 use planner::MemberSettings;
 use planner::update::{Candidate, Cause, Pending, Previous, Probation, Requested, Updates, Verdict};
@@ -31,6 +31,7 @@ pub struct UpdatesRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probation: Option<ProbationRecord>,
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
+    #[serde(serialize_with = "as_json")]
     #[schemars(skip)]
     pub settings: Option<SettingsRecord>,
 }
