@@ -31,6 +31,7 @@ use planner::{ClusterId, MemberId, Timestamp};
 pub struct JournalRecord {
     /// It is only in the record of a cluster, and never in its status.
     #[serde(skip_serializing_if = "ResolverRecord::is_empty")]
+    #[serde(serialize_with = "resolver::as_json")]
     #[schemars(skip)]
     pub resolver: ResolverRecord,
     /// The bootstrap decision.
