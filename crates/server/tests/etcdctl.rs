@@ -573,7 +573,7 @@ fn normalize(text: &str) -> String {
         }
         let mut out = String::new();
         let mut token = String::new();
-        for c in line.chars().chain([' ']) {
+        for (at, c) in line.char_indices().chain([(line.len(), ' ')]) {
             if c.is_alphanumeric() || c == '.' || c == 'µ' {
                 token.push(c);
                 continue;
@@ -596,7 +596,11 @@ fn normalize(text: &str) -> String {
                 .trim_end_matches('s')
                 .parse()
                 .is_ok_and(|left: u32| (900..=1000).contains(&left));
-            if hex || time || decimal || left {
+            // The size of a database, and its free share, depend on the time of its commits.
+            let size = token.parse().is_ok_and(|number: u32| {
+                (number > 0 && number.is_multiple_of(4096)) || line[at..].starts_with(" kB") || c == '%'
+            });
+            if hex || time || decimal || left || size {
                 out.push('N');
             } else {
                 out.push_str(token);
@@ -611,38 +615,16 @@ fn normalize(text: &str) -> String {
             .collect::<Vec<_>>()
             .join(" ")
     });
-    // Durations and IDs are replaced first, because their digits can contain one of the sizes.
-    let mut text = lines.collect::<Vec<_>>().join("\n");
-    // The size of a new database depends on the time of its commits. A member that is added twice within a second gets
-    // the same ID.
-    for (variable, replacement) in [
-        ("25 kB", "SIZE"),
-        ("20 kB", "SIZE"),
-        ("16 kB", "SIZE"),
-        ("12 kB", "SIZE"),
-        ("24576", "SIZE"),
-        ("20480", "SIZE"),
-        ("16384", "SIZE"),
-        ("12288", "SIZE"),
-        ("34%", "SHARE"),
-        ("33%", "SHARE"),
-        ("20%", "SHARE"),
-        ("40%", "SHARE"),
-        ("50%", "SHARE"),
-        ("17%", "SHARE"),
-        ("0%", "SHARE"),
-        ("member ID already exist", "Peer URLs already exists"),
-    ] {
-        text = text.replace(variable, replacement);
-    }
-    text
+    let text = lines.collect::<Vec<_>>().join("\n");
+    // A member that is added twice within a second gets the same ID.
+    text.replace("member ID already exist", "Peer URLs already exists")
 }
 
 #[test]
-fn sizes_inside_durations_and_ids_are_not_replaced() {
+fn durations_ids_and_sizes_are_normalized() {
     assert_eq!(
-        normalize("took = 4.163847ms, id 8e9e20480164694d, 16384 bytes"),
-        "took = N, id N, SIZE bytes"
+        normalize("took = 4.163847ms, id 8e9e20480164694d, 28672 bytes, 29 kB, 43%, revision 43"),
+        "took = N, id N, N bytes, N kB, N%, revision 43"
     );
 }
 
