@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
-use proto::etcdserverpb::MemberAddRequest;
 use proto::etcdserverpb::cluster_client::ClusterClient;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::{MemberAddRequest, StatusRequest};
 use test_support::{Identity, Process, eventually, initial_cluster};
 
 use crate::fixture::cluster::Cluster;
@@ -44,6 +45,13 @@ async fn hung_member_reports_its_disk_and_does_not_block_a_join() {
     assert!(ready.body.contains("the disk is stalled"), "{}", ready.body);
     let status = http(&address, "POST", "/v3/maintenance/status", "", "{}").await;
     assert!(status.body.contains("the disk is stalled"), "{}", status.body);
+    eventually("the gRPC status reports the disk", async || {
+        let status = MaintenanceClient::new(cluster.channel(0))
+            .status(StatusRequest {})
+            .await;
+        status.is_ok_and(|status| status.get_ref().errors.concat().contains("the disk is stalled"))
+    })
+    .await;
     for (path, code) in [
         ("/readyz", 503),
         ("/health", 503),

@@ -18,13 +18,17 @@ pub(super) async fn check(connections: &Connections, members: &mut [(Member, Opt
     if reports.any(|report| report.write_error.is_some()) || connections.has_committed_within(INTERVAL) {
         return;
     }
-    let mut voters: Vec<(&mut MemberReport, &str)> = members
+    let mut own: Vec<_> = members
         .iter_mut()
-        .filter(|(member, _)| member.external_url.is_none() && member.healthy())
+        .filter(|(member, _)| member.external_url.is_none())
+        .collect();
+    let leads = |report: &MemberReport| report.leader == Some(report.member_id);
+    own.sort_by_key(|(member, _)| (!member.healthy(), !member.report.as_ref().is_some_and(leads)));
+    let voters: Vec<(&mut MemberReport, &str)> = own
+        .into_iter()
         .filter_map(|(member, endpoint)| Some((member.report.as_mut()?, endpoint.as_deref()?)))
         .filter(|(report, _)| report.linearizable)
         .collect();
-    voters.sort_by_key(|(report, _)| report.leader != Some(report.member_id));
     let mut failure = None;
     for (report, endpoint) in voters.into_iter().take(ATTEMPTS) {
         match connections.commit(endpoint).await {

@@ -1,6 +1,6 @@
 //! Calls to running members: one observation for the planner, and the leader.
 //!
-//! Invariant: a response is never reused. A member that does not respond now has no response.
+//! Invariant: a member that does not respond now has no report. Only a successful commit counts for longer; see [`commits`].
 
 use super::runtime::Error;
 use super::{commits, exit_log};
@@ -13,6 +13,8 @@ use std::sync::Arc;
 const DISK_FULL: &str = "the disk is full";
 const DISK_STALLED: &str = "the disk is stalled";
 const QUORUM_STALLED: &str = "the quorum is stalled";
+
+const DISK_HANGS: &str = "its disk hangs";
 
 fn reports(status: &Status, problem: &str) -> bool {
     status.errors.iter().any(|error| error.starts_with(problem))
@@ -71,6 +73,10 @@ async fn observe(
     if status.leader == 0 {
         return (Some(report), HealthStatus::Unhealthy, "it has no leader".to_owned());
     }
+    // Such a follower refuses all further calls.
+    if stall == Some(DISK_STALLED) && status.leader != status.member_id {
+        return (Some(report), HealthStatus::Unhealthy, DISK_HANGS.to_owned());
+    }
     // A learner serves neither reads nor lists (etcd server/etcdserver/api/v3rpc/interceptor.go).
     if status.is_learner {
         return (Some(report), HealthStatus::Healthy, String::new());
@@ -99,7 +105,7 @@ async fn observe(
             if seen.disk_full {
                 (Some(report), HealthStatus::Unhealthy, "its disk is full".to_owned())
             } else if stall == Some(DISK_STALLED) {
-                (Some(report), HealthStatus::Unhealthy, "its disk hangs".to_owned())
+                (Some(report), HealthStatus::Unhealthy, DISK_HANGS.to_owned())
             } else {
                 (Some(report), HealthStatus::Healthy, String::new())
             }

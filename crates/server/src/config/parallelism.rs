@@ -5,10 +5,12 @@
 /// For a member without a CPU limit. The replica, the log, the database and long reads have their own threads.
 const DEFAULT_MAX: usize = 4;
 
-/// `GOMAXPROCS` as in etcd, or else the container's CPU limit, or else a default. Never more than the available cores.
+/// Tokio's or Go's variable, or else the container's CPU limit, or else a default. Never more than the available cores.
 pub fn parallelism() -> usize {
     let available = std::thread::available_parallelism().map_or(1, usize::from);
-    let requested = std::env::var("GOMAXPROCS").ok().and_then(|text| text.parse().ok());
+    let requested = ["TOKIO_WORKER_THREADS", "GOMAXPROCS"]
+        .into_iter()
+        .find_map(|name| std::env::var(name).ok()?.parse().ok());
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     choose(requested, available, allowed_cores(&status))
 }

@@ -6,6 +6,7 @@ use http2::RequestHead;
 use tokio::sync::watch;
 
 pub const KEEP_ALIVE_PATH: &[u8] = b"/etcdserverpb.Lease/LeaseKeepAlive";
+const STATUS_PATH: &[u8] = b"/etcdserverpb.Maintenance/Status";
 
 /// How long a new connection waits during [`Refusal::AllButRenewals`]. A client regards a server without a response to its preface as
 /// unavailable, so it uses its other endpoints meanwhile.
@@ -37,13 +38,13 @@ impl Refusal {
 }
 
 /// The log index that a member must have applied to serve a request. Only gRPC calls need the log, and a renewal needs only the entry
-/// that created its simple token.
+/// that created its simple token. So does the status, which reports why other calls are refused.
 pub(super) fn needed_index(head: &RequestHead) -> u64 {
     let kind = head.get("content-type");
     if !kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
         return 0;
     }
-    if head.path != KEEP_ALIVE_PATH {
+    if head.path != KEEP_ALIVE_PATH && head.path != STATUS_PATH {
         return u64::MAX;
     }
     let token = head.get("token").or_else(|| head.get("authorization"));
