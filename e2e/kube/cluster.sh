@@ -26,7 +26,7 @@
 #   APISERVERS       number of API servers (1), on ports 6443, 6444, ...; controllers and nodes use the first one
 #   APISERVER_FLAGS  further flags for them
 # Needs root and Debian's containerd runc containernetworking-plugins buildah nftables iptables ipset busybox-static
-# iproute2 gcc openssl.
+# iproute2 gcc openssl jq.
 #
 # Required in a container on a kernel with cgroup v1: failCgroupV1=false; restrict_oom_score_adj, without CAP_SYS_RESOURCE;
 # nsenter, because `ip netns exec` hides /sys/fs/cgroup; a bridge, because there are no dummy devices; and a Node object before
@@ -209,10 +209,15 @@ state = "$dir/state"
     snapshotter = "overlayfs"
   [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
     runtime_type = "io.containerd.runc.v2"
+    base_runtime_spec = "$dir/container.json"
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "/usr/lib/cni"
     conf_dir = "$dir/cni"
 T
+  # Members choose their thread layout by the number of cores. Every other node behaves like a large one, whatever this machine has.
+  local layouts=(shared dedicated)
+  ctr oci spec | jq --arg variable "ETCD_THREAD_LAYOUT=${layouts[${name#n} % 2]}" \
+    'del(.process.rlimits) | .process.env = [$variable]' > "$dir/container.json"
   cat > "$dir/kubelet.yaml" <<Y
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration

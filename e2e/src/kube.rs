@@ -24,6 +24,7 @@ mod engine_etcd;
 mod etcd_chart;
 mod failing_edits;
 mod gitops;
+mod hung_disks;
 mod inspection;
 mod install;
 mod invalid_specs;
@@ -190,6 +191,8 @@ enum Case {
     NamespaceDeleted,
     /// Every deletionPolicy
     DeletionPolicies,
+    /// The disk of each member hangs for good in turn, with both engines
+    HungDisks,
     /// Members of real etcd
     EngineEtcd,
     /// Members of real etcd are upgraded by a minor version
@@ -396,6 +399,7 @@ impl Suite {
             Case::Rebuild => rebuild::same_manifests(k8s).await,
             Case::Production => production::main_job(k8s).await,
             Case::DefaultDeny => production::default_deny(k8s).await,
+            Case::HungDisks => hung_disks::both_engines(k8s).await,
             Case::Zones => zones::outages(k8s).await,
             Case::Life => crate::life::run(k8s, &self.lives).await,
             Case::Soak => soak::run(k8s, self.lives.seed, self.soak_duration).await,

@@ -3,7 +3,7 @@
 #   packages.sh [FILE-OR-COMMAND:PACKAGE...]     further packages
 set -euo pipefail
 required=(containerd:containerd runc:runc /usr/lib/cni/bridge:containernetworking-plugins buildah:buildah nft:nftables ip:iproute2
-  iptables:iptables ipset:ipset
+  iptables:iptables ipset:ipset jq:jq
   curl:curl gcc:gcc make:make openssl:openssl strace:strace mkfs.ext4:e2fsprogs /usr/share/doc/busybox-static:busybox-static "$@")
 command -v chromium-browser google-chrome > /dev/null || required+=(chromium:chromium)
 missing=()

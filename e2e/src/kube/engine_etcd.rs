@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A small cluster of an etcd version whose image cluster.sh made.
-fn manifest(name: &str, version: &str) -> String {
+pub fn manifest(name: &str, version: &str) -> String {
     format!(
         "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {{name: {name}}}\nspec:\n  replicas: 3\n  \
          engine: etcd\n  version: {version}\n  image: localhost/etcd:{version}\n  imagePullPolicy: Never\n  \

@@ -46,6 +46,19 @@ pub fn names(pods: &[Pod]) -> Vec<&str> {
     pods.iter().map(|pod| pod.name.as_str()).collect()
 }
 
+/// The process of a member. All nodes share this machine's process table.
+pub fn pid_of(member: &Pod) -> anyhow::Result<i32> {
+    let flag = format!("--name={}", member.name);
+    crate::harness::process::other_pids()
+        .find(|pid| {
+            std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| {
+                line.split(|byte| *byte == 0)
+                    .any(|argument| argument == flag.as_bytes())
+            })
+        })
+        .with_context(|| format!("no process on this machine has the argument {flag}"))
+}
+
 pub async fn pod_deleted(cluster: &Cluster, load: &Load, n: usize) -> anyhow::Result<Repair> {
     let before = cluster.wait_settled(3, TIMEOUT).await?;
     let victim = before.get(n % 3).context("no pods")?;
@@ -75,15 +88,7 @@ pub async fn container_killed(cluster: &Cluster, load: &Load, n: usize) -> anyho
     let before = cluster.wait_settled(3, TIMEOUT).await?;
     // In turn, because the kubelet delays repeated restarts of a container.
     let victim = before.get(n % 3).context("no pods")?;
-    let flag = format!("--name={}", victim.name);
-    let pid = crate::harness::process::other_pids()
-        .find(|pid| {
-            std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| {
-                line.split(|byte| *byte == 0)
-                    .any(|argument| argument == flag.as_bytes())
-            })
-        })
-        .with_context(|| format!("no process on this machine has the argument {flag}"))?;
+    let pid = pid_of(victim)?;
     load.reset();
     let start = Instant::now();
     kill(Pid::from_raw(pid), Signal::SIGKILL)?;
