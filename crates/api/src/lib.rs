@@ -4,6 +4,8 @@
 //! - [`convert`] repeats every CEL rule of the API server, with a message that names field and remedy: the local
 //!   runtime has no API server, and no webhook is needed.
 //! - The operator never writes a spec.
+//!
+//! A release may add optional fields, as Kubernetes does. End struct literals with `..Default::default()`.
 
 pub mod clients;
 pub mod cloud_storage;

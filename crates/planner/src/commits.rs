@@ -18,7 +18,7 @@ const GRACE: Duration = Duration::from_secs(30);
 
 /// Why writes fail although there is a quorum.
 pub(super) fn failure(view: &ClusterView<'_>) -> Option<Reason> {
-    let voters = || view.voters().filter_map(|listed| view.member_for(listed));
+    let voters = || view.voter_members();
     let error = voters()
         .find_map(|member| member.report.as_ref()?.write_error.clone())
         .filter(|_| view.quorate)?;
@@ -44,9 +44,9 @@ pub(super) fn wait(view: &ClusterView<'_>) -> Option<Next> {
     })
 }
 
-/// Whether a quorum has only just become healthy. A replacement that has begun continues regardless.
+/// Whether a quorum became healthy less than [`GRACE`] ago. False while a learner exists, so that its replacement continues.
 pub(super) fn have_just_resumed(view: &ClusterView<'_>) -> bool {
-    let voters = view.voters().filter_map(|listed| view.member_for(listed));
+    let voters = view.voter_members();
     let mut healthy_for: Vec<Duration> = voters
         .filter(|member| member.healthy())
         .map(|member| member.health_for(view.now))

@@ -77,7 +77,7 @@ fn working_members(view: &ClusterView<'_>) -> usize {
 }
 
 fn replaces_before_eviction(view: &ClusterView<'_>) -> bool {
-    let voters = || view.voters().filter_map(|listed| view.member_for(listed));
+    let voters = || view.voter_members();
     let would_move =
         replacement::may_move_voters(view) && !view.spec.paused && voters().any(|member| may_lose_data(view, member));
     let is_draining = voters().any(|member| replacement::must_leave_node(view, member));
@@ -87,7 +87,7 @@ fn replaces_before_eviction(view: &ClusterView<'_>) -> bool {
 
 /// Why the drain of a member's node has to wait, and how to let it proceed.
 pub(super) fn waiting_drain(view: &ClusterView<'_>, journal: &Journal) -> Option<(ConditionReason, String)> {
-    let voters = || view.voters().filter_map(|listed| view.member_for(listed));
+    let voters = || view.voter_members();
     // Kubernetes evicts a pending pod regardless of its budget.
     let has_started = |member: &Member| member.may_run() && !matches!(member.process, Process::Pending { .. });
     let member = voters().find(|member| replacement::must_leave_node(view, member) && has_started(member))?;

@@ -296,6 +296,8 @@ pub struct Defragmentation {
 pub struct DatabaseContent {
     pub revision: i64,
     pub in_use_bytes: u64,
+    #[serde(default)]
+    pub file_bytes: u64,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -174,10 +174,13 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     })
 }
 
-/// Whether another defragmentation could have another result: keys were written, or a compaction has freed space.
+/// Whether another defragmentation could have another result: keys were written, the file has grown, or a compaction has freed
+/// space.
 fn has_changed(last: &Defragmentation, report: &MemberReport) -> bool {
     last.content.is_none_or(|before| {
-        before.revision != report.revision || report.db_in_use_bytes < before.in_use_bytes - before.in_use_bytes / 100
+        before.revision != report.revision
+            || report.db_bytes > before.file_bytes + before.file_bytes / 100
+            || report.db_in_use_bytes < before.in_use_bytes - before.in_use_bytes / 100
     })
 }
 
@@ -395,6 +398,7 @@ fn defragment_member(view: &ClusterView<'_>, member: &Member, reason: Reason, se
             member: view.member_ref(member),
             token,
             content: member.report.as_ref().map(|report| DatabaseContent {
+                file_bytes: report.db_bytes,
                 revision: report.revision,
                 in_use_bytes: report.db_in_use_bytes,
             }),

@@ -425,7 +425,7 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<Migrat
     let (own, external) = sides(view);
     let has_members = view.state.members.iter().any(|m| m.external_url.is_none());
     let replicas = joined_voters(view);
-    let mut learners = view.learners().filter_map(|listed| view.member_for(listed));
+    let mut learners = view.learner_members();
     let has_learner = learners.any(|learner| safety::reason_not_caught_up(view, learner).is_none());
     let adopts = view.spec.adopts();
     let leave = if adopts {

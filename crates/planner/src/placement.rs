@@ -33,7 +33,7 @@ pub(super) struct Layout<'a> {
 
 impl<'a> Layout<'a> {
     pub fn of(view: &ClusterView<'a>) -> Layout<'a> {
-        let voters = view.voters().filter_map(|listed| view.member_for(listed));
+        let voters = view.voter_members();
         Layout {
             voters: voters.filter(|member| !member.node.name.is_empty()).collect(),
         }

@@ -60,7 +60,7 @@ pub(super) fn hibernate(view: &ClusterView<'_>) -> Option<Next> {
     if view.spec.replicas > 0 {
         return None;
     }
-    let voters = view.voters().filter_map(|listed| view.member_for(listed));
+    let voters = view.voter_members();
     let last_users = voters.filter(|member| member.volume.deleted && member.may_run());
     let members: Vec<String> = last_users.map(|member| member.name.clone()).collect();
     if !members.is_empty() && view.voters().count() - members.len() < view.quorum() {
@@ -116,11 +116,7 @@ pub(super) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     }
     // A process that has lost its files and does not respond cannot recover; while it runs, it only hides the loss.
     // One that keeps exiting holds room on its node, which a voter may need to restore the quorum.
-    let needs_room = !view.quorate
-        && view
-            .voters()
-            .filter_map(|listed| view.member_for(listed))
-            .any(|member| member.awaits_node_since().is_some());
+    let needs_room = !view.quorate && view.voter_members().any(|member| member.awaits_node_since().is_some());
     let is_in_the_way = |m: &Member| match m.process {
         Process::Running { .. } => true,
         Process::Exited { .. } => needs_room,

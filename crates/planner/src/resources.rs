@@ -102,7 +102,7 @@ pub(super) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
         Ensure::PeerService,
     ];
     if view.quorate {
-        let learners = view.learners().filter_map(|listed| view.member_for(listed));
+        let learners = view.learner_members();
         let joining = learners.filter(|m| m.external_url.is_none() && m.data == Data::Unknown && m.may_run());
         all.extend(joining.map(|member| Ensure::InitialCluster {
             member: member.name.clone(),

@@ -395,7 +395,7 @@ pub struct MemberReport {
     pub alarms: Vec<Alarm>,
     /// The member list was read linearizably, so a quorum confirmed it.
     pub linearizable: bool,
-    /// Why the cluster commits nothing: a write through this member failed, or it leads and says so.
+    /// The error of a write through this member, or the stall that it reports as the leader.
     pub write_error: Option<String>,
     pub members: Vec<ListedMember>,
 }

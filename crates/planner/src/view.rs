@@ -136,6 +136,15 @@ impl<'a> ClusterView<'a> {
         self.list.iter().filter(|l| !l.learner)
     }
 
+    /// The observed members that vote. A listed voter without a pod or a volume is left out.
+    pub fn voter_members(&self) -> impl Iterator<Item = &'a Member> {
+        self.voters().filter_map(|listed| self.member_for(listed))
+    }
+
+    pub fn learner_members(&self) -> impl Iterator<Item = &'a Member> {
+        self.learners().filter_map(|listed| self.member_for(listed))
+    }
+
     pub fn learners(&self) -> impl Iterator<Item = &ListedMember> {
         self.list.iter().filter(|l| l.learner)
     }

@@ -201,7 +201,7 @@ impl Candidate {
             };
             had_time && member.has(working) && does_not_start(view, member)
         };
-        let mut learners = view.learners().filter_map(|listed| view.member_for(listed));
+        let mut learners = view.learner_members();
         let blocks_learner = learners.any(fails_with_working);
         let Some(failure) = &mut self.attempt.failure else {
             if blocks_learner {
