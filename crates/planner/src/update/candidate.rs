@@ -36,6 +36,9 @@ pub struct Candidate {
     pub scope: Scope,
     /// The cluster had no problem that these settings may be meant to cure.
     pub was_healthy: bool,
+    /// All voters have served with it, so the user may have removed the nodes that the working settings need.
+    #[serde(default)]
+    pub was_complete: bool,
     /// The size of the largest database at the start.
     pub db_bytes: u64,
     /// The members that may have been started with it.
@@ -180,6 +183,7 @@ impl Candidate {
             origin,
             scope: Scope::Restarts,
             was_healthy: true,
+            was_complete: false,
             db_bytes: sizes.max().unwrap_or(0),
             retries: 0,
             swaps: 0,
@@ -218,6 +222,15 @@ impl Candidate {
                 crashed.or_else(|| listed_members(view).find_map(|member| self.failure_of(view, member)));
             return;
         };
+        let has_no_way_back = |member: &Member| {
+            member.has(working) && member.awaits_node_since().is_some() && does_not_start(view, member)
+        };
+        if self.was_complete && failure.evidence != Evidence::Confirmed && voters(view).any(has_no_way_back) {
+            (self.was_complete, self.was_healthy) = (false, false);
+            self.scope = Scope::Everything;
+            self.attempt = Attempt::new(view.now);
+            return;
+        }
         let has_recovered = view
             .member(&failure.member)
             .is_some_and(|member| member.has(working) && serves(member));

@@ -221,6 +221,7 @@ impl Updates {
                     failure: Some(failure),
                     ..previous.successor
                 },
+                was_complete: true,
                 ..Candidate::new(view, failed, previous.origin)
             });
         }
