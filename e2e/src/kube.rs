@@ -307,7 +307,7 @@ impl Suite {
                 Target::Fixed(access),
                 // An earlier run may have written to the same cluster.
                 &format!("e2e/{}/", std::process::id()),
-                Duration::from_millis(10),
+                Duration::from_millis(50),
                 Duration::from_secs(3),
             )?;
             load.wait_for_write(Duration::from_secs(30))
