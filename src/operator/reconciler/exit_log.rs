@@ -71,6 +71,11 @@ fn cause(line: &str) -> String {
 
 /// Whether a member that resumed from its data found none.
 pub fn found_no_data(lines: &str) -> bool {
+    reached_no_peer(lines)
+}
+
+/// Whether a member without data got no member list from its peers.
+pub fn reached_no_peer(lines: &str) -> bool {
     lines.contains("cannot fetch cluster info from peer urls")
 }
 

@@ -2,8 +2,9 @@
 //!
 //! A member's readiness probe makes a linearizable read, so a pod that stays ready belongs to a cluster with quorum.
 
+use crate::operator::reconciler::exit_log;
 use crate::planner::Timestamp;
-use crate::planner::state::{Member, NodeState, Process, Rejected};
+use crate::planner::state::{Data, Member, NodeState, Process, Rejected};
 use std::time::Duration;
 
 /// The readiness probe of a member that hangs has failed after this long.
@@ -29,6 +30,8 @@ pub(super) fn mark_blocked_connections(members: &mut [Member], now: Timestamp) {
 /// Running members that reach each other have a leader well before this.
 const ELECTION_TIME: Duration = Duration::from_secs(60);
 
+const REMEDY: &str = "If the namespace denies egress, set spec.networkPolicy.egress.enabled: see docs/network.md";
+
 /// The problem to report if enough members for a quorum have been running, and none of them has a leader.
 pub(super) fn isolated_members(members: &[Member], now: Timestamp) -> Option<String> {
     let has_leader = |member: &Member| member.report.as_ref().is_some_and(|report| report.leader.is_some());
@@ -46,11 +49,19 @@ pub(super) fn isolated_members(members: &[Member], now: Timestamp) -> Option<Str
     };
     let count = members.iter().filter(waits).count();
     (count > 1 && count > members.len() / 2).then(|| {
-        format!(
-            "{count} members are running without a leader, so they may not reach DNS or each other. If the namespace \
-             denies egress, set spec.networkPolicy.egress.enabled: see docs/network.md"
-        )
+        format!("{count} members are running without a leader, so they may not reach DNS or each other. {REMEDY}")
     })
+}
+
+/// The problem to report if a new member keeps exiting because no peer responds, although the operator reaches one.
+pub(super) fn isolated_joiner(members: &[Member]) -> Option<String> {
+    let finds_no_peer = |member: &&Member| {
+        matches!(member.data, Data::Fresh | Data::Unknown)
+            && matches!(&member.process, Process::Exited { restarts: 1.., message, .. } if exit_log::reached_no_peer(message))
+    };
+    let joiner = members.iter().find(finds_no_peer)?;
+    let problem = || format!("{} does not reach DNS or the other members. {REMEDY}", joiner.name);
+    members.iter().any(Member::healthy).then(problem)
 }
 
 #[cfg(test)]
@@ -68,6 +79,22 @@ mod tests {
         let mut members = [0, 1, 2].map(member);
         mark_blocked_connections(&mut members, Timestamp::from_seconds(seconds));
         members.iter().filter(|member| member.access_denied.is_some()).count()
+    }
+
+    #[test]
+    fn joiner_is_isolated_only_beside_a_healthy_member() {
+        let mut members = vec![Member::new("m", "", "", Origin::Joiner, Timestamp(0)); 2];
+        members[0].process = Process::Exited {
+            at: Timestamp(0),
+            restarts: 2,
+            message: "cannot fetch cluster info from peer urls: timed out".into(),
+            restarts_automatically: true,
+            was_killed: false,
+        };
+        assert_eq!(isolated_joiner(&members), None);
+        members[1].process = Process::Running { since: Timestamp(0) };
+        members[1].health.status = crate::planner::state::HealthStatus::Healthy;
+        assert!(isolated_joiner(&members).unwrap().ends_with("docs/network.md"));
     }
 
     #[test]

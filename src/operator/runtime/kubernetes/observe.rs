@@ -141,6 +141,7 @@ impl KubernetesObserver {
         complaints.extend(self.nodes.error.as_ref().map(ToString::to_string));
 
         complaints.extend(super::blocked::isolated_members(&members, at));
+        complaints.extend(super::blocked::isolated_joiner(&members));
         complaints.extend(version_mismatch(
             &restrained(&render.desired, &record.journal),
             &members,
