@@ -36,7 +36,7 @@ pub struct Candidate {
     pub scope: Scope,
     /// The cluster had no problem that these settings may be meant to cure.
     pub was_healthy: bool,
-    /// All voters have served with it, so the user may have removed the nodes that the working settings need.
+    /// All voters have served with it, so the user may have removed what the working settings need.
     #[serde(default)]
     pub was_complete: bool,
     /// The size of the largest database at the start.

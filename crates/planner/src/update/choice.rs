@@ -29,8 +29,14 @@ impl Updates {
     }
 
     pub(crate) fn settings_for(&self, view: &ClusterView<'_>, member: &Member) -> &MemberSettings {
+        // Admission may refuse either set, so every fourth attempt to create the pod uses the other one.
+        let refusal = view.state.journal.start_failure(&member.name);
+        let uses_other = refusal.is_some_and(|refusal| refusal.count % 4 == 3);
         let Some(candidate) = self.active_candidate() else {
-            return &self.working;
+            return match self.failed_candidate() {
+                Some(failed) if failed.was_complete && uses_other => &failed.settings,
+                Some(_) | None => &self.working,
+            };
         };
         let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
         if !is_learner && member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Excluded {
@@ -51,12 +57,10 @@ impl Updates {
         if is_on_trial || joins_with_it {
             return &candidate.settings;
         }
-        // Admission may refuse either set, so every fourth attempt to create the pod uses the other one.
-        let default = self.default_settings(view);
-        match view.state.journal.start_failure(&member.name) {
-            Some(refusal) if refusal.count % 4 == 3 && *default == self.working => &candidate.settings,
-            Some(refusal) if refusal.count % 4 == 3 => &self.working,
-            Some(_) | None => default,
+        match self.default_settings(view) {
+            default if !uses_other => default,
+            default if *default == self.working => &candidate.settings,
+            _ => &self.working,
         }
     }
 }
