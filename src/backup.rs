@@ -126,6 +126,7 @@ impl Error {
             Error::Store(store::Error::Locked { until, .. }) => {
                 Some(until.unwrap_or_else(|| Timestamp::now() + LOCK_CHECK_INTERVAL))
             }
+            Error::Store(store::Error::Retained { .. }) => Some(Timestamp::now() + LOCK_CHECK_INTERVAL),
             _ => None,
         }
     }
@@ -135,6 +136,7 @@ impl Error {
         match self {
             Error::Damaged { .. } | Error::Manifest { .. } => Some(ConditionReason::Damaged.name()),
             Error::Missing { .. } | Error::Search(_) => Some(ConditionReason::Missing.name()),
+            Error::Store(store::Error::Inaccessible { .. }) => Some(ConditionReason::Inaccessible.name()),
             Error::Replaced { .. } => Some(ConditionReason::Replaced.name()),
             Error::Sealed { .. }
             | Error::Store(store::Error::Secret {

@@ -5,24 +5,29 @@
 //! routes      the objects that lead to a target          inventory   the answer to a question
 //! predecessor the backups of an earlier cluster that a new one does not descend from
 //! retention   the snapshots that a policy can rely on, and the segments that have expired
+//! latest      the end of a branch                        thinning    leaves out the segments that others contain
 //! ```
 //! Invariants:
 //! 1. An object that cannot be read costs only the points that need it.
 //! 2. With a key, the latest state does not rest on unencrypted data if its directory has an encrypted snapshot.
+//! 3. Revisions order the objects of a branch. A time only names a revision, or raises a doubt.
 
 mod branches;
 mod inventory;
+mod latest;
 mod predecessor;
 mod retention;
 mod routes;
 mod scope;
+mod thinning;
 
 pub use branches::Marker;
 pub use inventory::{Draft, inventory};
 pub use predecessor::predecessor;
 pub use retention::RecordedCluster;
-pub use routes::Lookups;
+pub use routes::{Lookups, Unread};
 pub use scope::{Place, exclude_unencrypted};
+pub use thinning::Thinning;
 
 use super::Manifest;
 use crate::planner::backup::Parent;
@@ -35,11 +40,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The end of the name of the empty object in which earlier releases recorded the parent of a timeline.
 const PARENT_SUFFIX: &str = ".parent";
+/// The end of the name of the object with which a policy tests its store.
+pub const PROBE_SUFFIX: &str = ".probe";
 
 /// The objects below one prefix of a store.
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
     pub keys: BTreeSet<String>,
+    /// Those of the keys that were deleted, and are read from their last versions.
+    pub hidden: BTreeSet<String>,
     /// By the key of their artifact.
     pub manifests: BTreeMap<String, Manifest>,
     /// Keys of the artifacts whose manifests cannot be read.
@@ -50,10 +59,12 @@ pub struct Contents {
     pub key_ids: Vec<String>,
 }
 
-/// A backup whose manifest is damaged.
+/// A backup whose manifest is damaged or inaccessible.
 #[derive(Clone, Debug)]
 pub struct Unreadable {
     pub cause: String,
+    /// Only its owner can make it readable, so it is not requested again.
+    pub is_inaccessible: bool,
     /// The modification time of the snapshot, or of the manifest if the snapshot is missing. `None` if it could not be read.
     pub stored: Option<Timestamp>,
 }
@@ -69,6 +80,7 @@ fn base(manifest: &Manifest) -> Base {
         revision: manifest.current_revision(),
         started: manifest.started_at.map_or(0, milliseconds),
         taken: milliseconds(manifest.taken_at),
+        may_reuse_revisions: manifest.cluster_uid.is_none() && manifest.parent.is_none(),
     }
 }
 
@@ -102,19 +114,20 @@ impl Contents {
                 let directory = timeline.directory.clone();
                 timeline.exclude(|segment| self.defects.contains_key(&format!("{directory}{}", segment.name())));
             }
+            Timeline::find_rewinds(&mut timelines);
         }
         timelines
     }
 
-    /// The usable snapshots that `accepts`, oldest first.
+    /// The usable snapshots that `accepts`, by revision.
     pub fn bases(&self, accepts: impl Fn(&Manifest) -> bool) -> Vec<Base> {
         let is_usable = |manifest: &&Manifest| {
             self.keys.contains(&manifest.artifact) && !self.defects.contains_key(&manifest.artifact)
         };
         let usable = self.manifests.values().filter(is_usable);
-        let mut bases: Vec<Base> = usable.filter(|manifest| accepts(manifest)).map(base).collect();
-        bases.sort_by_key(|base| base.taken);
-        bases
+        let mut accepted: Vec<&Manifest> = usable.filter(|manifest| accepts(manifest)).collect();
+        accepted.sort_by_key(|manifest| manifest.position());
+        accepted.into_iter().map(base).collect()
     }
 
     /// Whether the snapshot is verified, and can be decrypted.
@@ -174,7 +187,13 @@ impl Contents {
             let windows = timeline.windows(bases);
             all.extend(windows.iter().map(|window| self.window(timeline, window)));
         }
-        all.sort_by_key(|window| (window.from, window.first));
+        // Every restore by the operator raises the revision. Only times can order the histories of a restore by hand.
+        let is_rewound = timelines.iter().any(|timeline| timeline.rewound_at.is_some());
+        if !is_rewound && !bases.iter().any(|base| base.may_reuse_revisions) {
+            all.sort_by_key(|window| window.first);
+        } else {
+            all.sort_by_key(|window| (window.from, window.first));
+        }
         all
     }
 

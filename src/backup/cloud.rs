@@ -25,7 +25,7 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
-use super::store::{Error, PART, Reader, abort_upload, in_time, read_part};
+use super::store::{Error, Found, PART, Reader, abort_upload, in_time, read_part};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Service {
@@ -131,24 +131,22 @@ impl Container {
         }
     }
 
-    /// All keys with a prefix, sorted.
-    pub async fn list(&self, prefix: &str) -> Result<Vec<String>, Error> {
+    pub async fn list(&self, prefix: &str, found: Found<'_>) -> Result<(), Error> {
         // The store lists whole directories.
         let directory = prefix
             .rsplit_once('/')
             .map(|(directory, _)| path(directory))
             .transpose()?;
         let mut objects = self.store.list(directory.as_ref());
-        let mut keys = Vec::new();
+
         while let Some(object) = objects.next().await {
             let object = object.map_err(|error| self.error("listing", prefix, &error))?;
             let key = object.location.to_string();
             if key.starts_with(prefix) {
-                keys.push(key);
+                found(key);
             }
         }
-        keys.sort();
-        Ok(keys)
+        Ok(())
     }
 }
 

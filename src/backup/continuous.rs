@@ -1,17 +1,20 @@
 //! The archive of a continuous backup in a store. The crate `archive` has its format and its logic.
 //!
 //! ```text
-//! recorder   watches a member and uploads segments     maintenance   verifies, merges, deletes and proves them
+//! recorder   watches a member and uploads segments     maintenance   verifies, merges and deletes them
 //! report     what the recorder tells the operator      replay        restores a revision or a time
 //! query      reads the history of some keys            backlog       the segments that wait for the store
+//! proof      compares a replay with a snapshot         clock         notices jumps of the time of day
 //! ```
 //! Invariants:
 //! - No byte of a segment is interpreted before its checksum was compared.
 //! - A store that cannot be read proves nothing: only a segment that was read and found wrong counts as damaged.
 
 pub mod backlog;
+mod clock;
 mod difference;
 mod maintenance;
+mod proof;
 pub mod query;
 pub mod recorder;
 pub mod replay;
@@ -109,7 +112,7 @@ fn spool_segment(
 async fn upload(location: &StoreLocation, key: &str, file: &Path) -> Result<(), Error> {
     // A recorder has no deadline. Its uploads fail only if they stall.
     match location.store.put_file(key, file, std::time::Duration::MAX).await {
-        Ok(()) | Err(store::Error::Exists { .. }) => Ok(()),
+        Ok(()) | Err(store::Error::Exists { .. } | store::Error::Retained { .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }

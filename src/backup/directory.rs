@@ -11,7 +11,7 @@ use tokio::fs;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
 use super::progress::Watched;
-use super::store::{CLEANUP_TIMEOUT, Error, Reader, STALL_TIMEOUT, Stalled, in_time};
+use super::store::{CLEANUP_TIMEOUT, Error, Found, Reader, STALL_TIMEOUT, Stalled, in_time};
 
 const CHUNK: usize = 256 * 1024;
 /// A file is first synced after this many bytes, which a link of 1 Mbit/s moves within [`STALL_TIMEOUT`].
@@ -145,8 +145,7 @@ pub async fn remove(root: &Path, key: &str) -> Result<(), Error> {
 }
 
 /// Reads only the directories that can hold keys with the prefix.
-pub async fn list(root: &Path, prefix: &str) -> Result<Vec<String>, Error> {
-    let mut keys = Vec::new();
+pub async fn list(root: &Path, prefix: &str, found: Found<'_>) -> Result<(), Error> {
     let mut pending = vec![match prefix.rsplit_once('/') {
         Some((directory, _)) => locate(root, directory)?,
         None => root.to_owned(),
@@ -169,14 +168,13 @@ pub async fn list(root: &Path, prefix: &str) -> Result<Vec<String>, Error> {
             };
             match step(entry.file_type()).await {
                 Ok(kind) if kind.is_dir() => pending.push(path),
-                Ok(_) => keys.push(key.to_owned()),
+                Ok(_) => found(key.to_owned()),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(failed(error)),
             }
         }
     }
-    keys.sort();
-    Ok(keys)
+    Ok(())
 }
 
 /// Whether a directory belongs to the file system or the file server, as `.snapshot`, `#recycle` and `@eaDir` do. No cluster has such

@@ -65,7 +65,8 @@ pub(super) async fn expected_manifest(
             expected: expected.to_string(),
         }),
         (Ok(manifest), _) => Ok(Some(manifest)),
-        (Err(Error::Missing { .. }), _) | (Err(Error::Manifest { .. }), Some(_)) => Ok(None),
+        (Err(Error::Missing { .. }), _)
+        | (Err(Error::Manifest { .. } | Error::Store(store::Error::Inaccessible { .. })), Some(_)) => Ok(None),
         // The artifact can be verified without it. If the credentials are at fault, the request for the artifact shows that.
         (Err(error), _) if error.cause() == Some(store::Cause::Undisclosed) => {
             tracing::warn!(%error, "continuing without the manifest, which is missing or may not be read");

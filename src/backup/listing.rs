@@ -2,10 +2,10 @@
 //!
 //! Invariant: a store that cannot be read is an error, and never an empty store.
 
-use super::catalog::{self, Contents, Unreadable};
+use super::catalog::{self, Contents, Thinning, Unreadable};
 use super::location::StoreLocation;
 use super::manifest::SUFFIX;
-use super::store::Cause;
+use super::store::{self, Cause, Store};
 use super::{Error, fetch};
 use crate::planner::Timestamp;
 use futures_util::StreamExt;
@@ -20,6 +20,10 @@ pub struct Listing {
     pub prefix: String,
     pub contents: Contents,
     pub incomplete: Option<Incomplete>,
+    /// The archive in which the reader deletes the segments that others contain. A large listing leaves them out elsewhere.
+    pub garbage_prefix: Option<String>,
+    /// The number of visible objects, including those that were left out.
+    pub objects: u64,
 }
 
 /// Why the store has not returned some manifests. They may be intact, and newer than all others.
@@ -43,6 +47,8 @@ impl Listing {
             prefix,
             contents,
             incomplete: None,
+            garbage_prefix: None,
+            objects: 0,
         }
     }
 
@@ -54,27 +60,65 @@ impl Listing {
         Ok(listing)
     }
 
+    async fn list(&mut self) -> Result<(), Error> {
+        let store = &self.location.store;
+        let (mut keys, mut objects) = (Thinning::new(&self.contents, self.garbage_prefix.clone()), 0_u64);
+        let mut add = |key| {
+            keys.add(key);
+            objects += 1;
+            if objects.is_multiple_of(100_000) {
+                tracing::info!("listed {objects} objects");
+            }
+        };
+        store.list_each(&self.prefix, &mut add).await?;
+        (self.incomplete, self.objects) = (None, objects);
+        if let Store::S3(bucket) = store
+            && bucket.shows_hidden
+            && let Err(error) = bucket.list_hidden(&self.prefix, &mut keys).await
+        {
+            self.incomplete = Some(Incomplete {
+                why: error.to_string(),
+                is_lasting: !error.retryable(),
+            });
+        }
+        keys.finish(&mut self.contents);
+        Ok(())
+    }
+
     /// Lists the store. Manifests never change, so only new ones are read.
     pub async fn refresh(&mut self) -> Result<(), Error> {
+        self.list().await?;
         let (store, contents) = (&self.location.store, &mut self.contents);
-        contents.keys = store.list(&self.prefix).await?.into_iter().collect();
-        self.incomplete = None;
         let keys = &contents.keys;
         contents
             .manifests
             .retain(|artifact, _| keys.contains(&format!("{artifact}{SUFFIX}")));
         contents.defects.retain(|key, _| keys.contains(key));
-        contents.unreadable.clear();
+        contents
+            .unreadable
+            .retain(|artifact, known| known.is_inaccessible && keys.contains(&format!("{artifact}{SUFFIX}")));
         let mut reads = Vec::new();
         for artifact in keys.iter().filter_map(|key| key.strip_suffix(SUFFIX)) {
-            if !contents.manifests.contains_key(artifact) {
-                let artifact = artifact.to_owned();
-                reads.push(async move { (fetch::read_manifest(store, &artifact).await, artifact) });
+            if !contents.manifests.contains_key(artifact) && !contents.unreadable.contains_key(artifact) {
+                reads.push(artifact.to_owned());
             }
         }
-        let mut results = futures_util::stream::iter(reads).buffer_unordered(CONCURRENCY);
+        let read = |artifact: String| async move {
+            let result = fetch::read_manifest(store, &artifact).await;
+            let mut stored = None;
+            if result.as_ref().is_err_and(|error| error.defect().is_some()) {
+                // Whatever has damaged the manifest may have changed its time, so that of the snapshot is preferred.
+                let manifest = format!("{artifact}{SUFFIX}");
+                let time = store.modified(keys.get(&artifact).unwrap_or(&manifest)).await;
+                stored = time.ok().flatten().map(|time| Timestamp(catalog::milliseconds(time)));
+            }
+            (result, artifact, stored)
+        };
+        let mut results = futures_util::stream::iter(reads)
+            .map(read)
+            .buffer_unordered(CONCURRENCY);
         let (mut failure, mut absent) = (None, Vec::new());
-        while let Some((result, artifact)) = results.next().await {
+        while let Some((result, artifact, stored)) = results.next().await {
             match result {
                 Ok(manifest) => drop(contents.manifests.insert(artifact, manifest)),
                 Err(Error::Missing { .. }) => absent.push(format!("{artifact}{SUFFIX}")),
@@ -86,8 +130,16 @@ impl Listing {
                             is_lasting: error.is_lasting(),
                         });
                     } else {
-                        let (cause, stored) = (error.to_string(), None);
-                        contents.unreadable.insert(artifact, Unreadable { cause, stored });
+                        let cause = error.to_string();
+                        let is_inaccessible = matches!(error, Error::Store(store::Error::Inaccessible { .. }));
+                        contents.unreadable.insert(
+                            artifact,
+                            Unreadable {
+                                cause,
+                                is_inaccessible,
+                                stored,
+                            },
+                        );
                     }
                     if error.defect().is_none() {
                         failure = Some(error);
@@ -100,17 +152,15 @@ impl Listing {
             }
         }
         drop(results);
-        for (artifact, unreadable) in &mut contents.unreadable {
-            // Whatever has damaged the manifest may have changed its time, so that of the snapshot is preferred.
-            let manifest = format!("{artifact}{SUFFIX}");
-            let key = contents.keys.get(artifact).unwrap_or(&manifest);
-            let Ok(time) = store.modified(key).await else { break };
-            unreadable.stored = time.map(|time| Timestamp(catalog::milliseconds(time)));
-        }
         // Only a second listing shows that they were deleted after the first one.
         if !absent.is_empty() && failure.is_none() {
-            let listed = store.list(&self.prefix).await?;
-            absent.retain(|key| listed.binary_search(key).is_ok());
+            let mut listed = Vec::new();
+            store
+                .list_each(&self.prefix, &mut |key| {
+                    listed.extend(absent.contains(&key).then_some(key))
+                })
+                .await?;
+            absent = listed;
         }
         if let Some(key) = absent.first() {
             self.incomplete.get_or_insert_with(|| Incomplete {
@@ -124,7 +174,7 @@ impl Listing {
         match failure {
             Some(error) if contents.manifests.is_empty() => Err(error),
             // A store that fails to list as well is down, which says nothing about single objects.
-            Some(_) => Ok(store.list(&self.prefix).await.map(drop)?),
+            Some(_) => Ok(store.list_each(&self.prefix, &mut drop).await?),
             None => Ok(()),
         }
     }

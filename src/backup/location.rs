@@ -131,6 +131,15 @@ impl StoreLocation {
             .collect()
     }
 
+    /// This location for a restore, which also reads the objects that were deleted from a bucket with versioning.
+    pub fn with_hidden(&self) -> StoreLocation {
+        let mut location = self.clone();
+        if let Store::S3(bucket) = &mut location.store {
+            bucket.shows_hidden = true;
+        }
+        location
+    }
+
     /// The common start of all keys in this location.
     pub fn below(&self) -> String {
         match (&self.key, self.prefix.as_str()) {

@@ -121,6 +121,11 @@ impl Manifest {
         self.revision.max(self.compact_revision).max(1)
     }
 
+    /// Orders the snapshots of one cluster id. Users and leases change the raft index, but not the revision.
+    pub fn position(&self) -> (i64, Option<u64>, Timestamp) {
+        (self.current_revision(), self.raft_index, self.taken_at)
+    }
+
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint {
             cluster_id: Some(self.cluster_id),

@@ -4,6 +4,7 @@
 //! - A probe uses the requests of a restore, in the directory of the cluster's backups.
 //! - It writes one small object with a fixed name, so credentials that may not delete leave no more than that.
 
+use super::catalog::PROBE_SUFFIX;
 use super::listing::{Incomplete, Listing};
 use super::location::StoreLocation;
 use super::store::{self, CLEANUP_TIMEOUT, Cause, Store};
@@ -41,11 +42,26 @@ impl Failure {
 }
 
 /// Writes an object beside the backups of `cluster`, finds it and their manifests, reads it, opens the newest snapshot
-/// and a segment, and deletes the object.
-pub(super) async fn probe(location: &StoreLocation, cluster: &str, policy: &str, spool: &Path) -> Result<(), Failure> {
-    let (store, key) = (&location.store, format!("{}{cluster}/{policy}.probe", location.below()));
+/// and a segment, and deletes the object. On S3, it returns whether deleted backups could be restored.
+pub(super) async fn probe(
+    location: &StoreLocation,
+    cluster: &str,
+    policy: &str,
+    spool: &Path,
+) -> Result<Option<&'static str>, Failure> {
+    let (store, key) = (
+        &location.store,
+        format!("{}{cluster}/{policy}{PROBE_SUFFIX}", location.below()),
+    );
     write(store, &key, spool).await.map_err(Failure::Write)?;
-    let result = find_and_read(location, &key).await;
+    let result = match (find_and_read(location, &key).await, store) {
+        (Ok(()), Store::S3(bucket)) => Ok(Some(
+            Box::pin(bucket.protection(&key))
+                .await
+                .unwrap_or("versions could not be tested"),
+        )),
+        (result, _) => result.map(|()| None),
+    };
     // A restore deletes nothing, and retention reports its own failures.
     if let Ok(Err(error)) = tokio::time::timeout(CLEANUP_TIMEOUT, store.delete(&key)).await {
         tracing::info!(%error, "the test object stays in the store");
@@ -58,7 +74,7 @@ async fn write(store: &Store, key: &str, spool: &Path) -> Result<(), Error> {
     let file = file.map_err(Error::unwritable(spool))?;
     std::fs::write(&file, CONTENT).map_err(Error::unwritable(spool))?;
     match store.put_file(key, file.path(), Duration::MAX).await {
-        Ok(()) | Err(store::Error::Exists { .. }) => Ok(()),
+        Ok(()) | Err(store::Error::Exists { .. } | store::Error::Retained { .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
@@ -71,9 +87,7 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), Failur
         hashing.update(CONTENT);
         hashing.finish().sha256
     };
-    fetch::read(store, key, Some(&sha256), None)
-        .await
-        .map_err(Failure::Read)?;
+    unless_archived(fetch::read(store, key, Some(&sha256), None).await)?;
     let listing = Listing::read(location, Some(key)).await.map_err(Failure::Read)?;
     // Snapshots may have another KMS key or storage class than small objects. The daily check reads them completely.
     let manifests = listing.contents.manifests.iter();
@@ -87,7 +101,7 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), Failur
     // A merge may have replaced the segment since the listing, so only a refusal counts.
     let is_segment = |key: &&String| archive::Segment::from_key(key).is_some();
     if let Some(segment) = listing.contents.keys.iter().rfind(is_segment) {
-        store.get(segment).await.map_err(|error| Failure::Read(error.into()))?;
+        unless_archived(store.get(segment).await.map(drop).map_err(Error::from))?;
     }
     match listing.incomplete {
         Some(incomplete) => Err(Failure::Incomplete(incomplete)),
@@ -95,10 +109,20 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), Failur
     }
 }
 
+/// A left-over object may be old enough for an archive class, which says nothing about the current backups.
+fn unless_archived(result: Result<(), Error>) -> Result<(), Failure> {
+    match result {
+        Err(Error::Store(store::Error::Inaccessible { .. })) => Ok(()),
+        result => result.map_err(Failure::Read),
+    }
+}
+
 /// Fails unless the listing of `prefix` has an object that is known to exist.
 pub(super) async fn find(store: &Store, prefix: &str, key: &str) -> Result<(), Failure> {
-    let keys = store.list(prefix).await.map_err(|error| Failure::List(error.into()))?;
-    if keys.iter().any(|listed| listed == key) {
+    let mut is_listed = false;
+    let result = store.list_each(prefix, &mut |listed| is_listed |= listed == key).await;
+    result.map_err(|error| Failure::List(error.into()))?;
+    if is_listed {
         return Ok(());
     }
     let known = match store {

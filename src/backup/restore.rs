@@ -58,7 +58,7 @@ pub async fn execute(
     plan: &RestorePlan,
     into: &Path,
 ) -> Result<Result<Fetched, Defect>, Error> {
-    let route = &plan.route;
+    let (route, location) = (&plan.route, &location.with_hidden());
     let (source, verified_revision) = if route.timeline.is_some() {
         let mut replay = Replay::open(location, route).await?;
         let written = replay.write(route, into).await;

@@ -169,10 +169,17 @@ pub async fn probe(policy: &EtcdBackup, location: Result<StoreLocation, store::E
         Ok(location) => probe::probe(&location, cluster, name, spool).await,
         Err(error) => return Outcome::not_opened(&error),
     };
-    result.err().map_or_else(Outcome::default, |failure| Outcome {
-        defect: failure.reason().map(|reason| reason.to_string()),
-        ..Outcome::failure(&failure.to_string(), true)
-    })
+    match result {
+        Ok(protection) => {
+            let mut outcome = Outcome::default();
+            outcome.status.message = protection.map(str::to_owned);
+            outcome
+        }
+        Err(failure) => Outcome {
+            defect: failure.reason().map(|reason| reason.to_string()),
+            ..Outcome::failure(&failure.to_string(), true)
+        },
+    }
 }
 
 /// Whether a restore of the latest state would find a stored backup. `None` if the user has chosen its key, and restores it by that.

@@ -24,13 +24,16 @@ use base64::prelude::BASE64_STANDARD;
 use md5::{Digest, Md5};
 use tokio::io::AsyncRead;
 
-use super::store::{Cause, Error, IncompleteListing, PART, Reader, STALL_TIMEOUT, abort_upload, in_time, read_part};
+use super::store::{
+    Cause, Error, Found, IncompleteListing, PART, Reader, STALL_TIMEOUT, abort_upload, in_time, read_part,
+};
 use super::transport::Transport;
 use super::transport::sdk::NoRetryAfterStall;
 use crate::system::address;
 use crate::system::proxy::Proxies;
 
 mod errors;
+mod hidden;
 pub(super) mod location;
 pub(super) mod profile;
 mod versions;
@@ -131,6 +134,8 @@ pub struct Bucket {
     kms_key_id: Option<String>,
     credentials_origin: &'static str,
     endpoint_has_path: bool,
+    /// Deleted objects are read from their last versions.
+    pub(super) shows_hidden: bool,
 }
 
 impl Bucket {
@@ -170,6 +175,7 @@ impl Bucket {
             kms_key_id: location.kms_key_id.clone(),
             credentials_origin: location.credentials_origin,
             endpoint_has_path: location.endpoint.as_deref().is_some_and(has_path),
+            shows_hidden: false,
         })
     }
 
@@ -294,28 +300,34 @@ impl Bucket {
     pub async fn get(&self, key: &str) -> Result<Option<Reader>, Error> {
         match self.client.get_object().bucket(&self.name).key(key).send().await {
             Ok(object) => Ok(Some(Box::pin(object.body.into_async_read()))),
-            Err(error) if error.as_service_error().is_some_and(|error| error.is_no_such_key()) => Ok(None),
+            Err(error) if error.as_service_error().is_some_and(|error| error.is_no_such_key()) => {
+                Box::pin(self.get_hidden(key)).await
+            }
             Err(error) => Err(self.error("reading", key, error)),
         }
     }
 
     pub async fn modified(&self, key: &str) -> Result<Option<jiff::Timestamp>, Error> {
         let head = self.client.head_object().bucket(&self.name).key(key).send().await;
-        let head = head.map_err(|error| self.error("reading", key, error))?;
-        Ok(head
-            .last_modified
-            .and_then(|time| jiff::Timestamp::from_second(time.secs()).ok()))
+        let time = match head.map_err(|error| self.error("reading", key, error)) {
+            Ok(head) => head.last_modified,
+            Err(error) => self.hidden_version(key).await?.ok_or(error)?.last_modified,
+        };
+        Ok(time.and_then(|time| jiff::Timestamp::from_second(time.secs()).ok()))
     }
 
-    /// All keys with a prefix, sorted.
-    pub async fn list(&self, prefix: &str) -> Result<Vec<String>, Error> {
-        let (mut keys, mut token) = (Vec::new(), None);
+    pub async fn list(&self, prefix: &str, found: Found<'_>) -> Result<(), Error> {
+        let mut token = None;
         // The SDK's paginator takes a page without a token for the last one, even if it is truncated.
         loop {
             let request = self.client.list_objects_v2().bucket(&self.name).prefix(prefix);
             let page = request.set_continuation_token(token.clone()).send().await;
             let page = page.map_err(|error| self.error(errors::LISTING, prefix, error))?;
-            keys.extend(page.contents.into_iter().flatten().filter_map(|object| object.key));
+            page.contents
+                .into_iter()
+                .flatten()
+                .filter_map(|object| object.key)
+                .for_each(&mut *found);
             let next = page.next_continuation_token.filter(|next| !next.is_empty());
             match (page.is_truncated, next) {
                 (Some(false), _) | (None, None) => break,
@@ -332,8 +344,7 @@ impl Bucket {
                 }
             }
         }
-        keys.sort();
-        Ok(keys)
+        Ok(())
     }
 
     /// The field and the remedy if a listing lacks an object that exists.

@@ -28,6 +28,9 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(55);
 /// Time limit for removing what a failed transfer has left. The store may be the reason for the failure.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Receives the keys of a listing.
+pub type Found<'a> = &'a mut (dyn FnMut(String) + Send);
+
 pub type Reader = Pin<Box<dyn AsyncRead + Send>>;
 
 /// The destination of backups, made from `spec.destination` of an `EtcdBackup` and its Secrets.
@@ -60,6 +63,12 @@ pub enum Error {
         reason: String,
         remedy: &'static str,
     },
+    /// The object is intact as far as is known, but only its owner can make it readable.
+    #[error("{uri} {why}")]
+    Inaccessible { uri: String, why: &'static str },
+    /// A lock keeps the object in place and visible.
+    #[error("{uri} is protected by a retention policy or a hold")]
+    Retained { uri: String },
     /// The object is hidden, but its data cannot be deleted yet.
     #[error("{uri} is protected by Object Lock{}", until_text(.until))]
     Locked {
@@ -102,6 +111,8 @@ pub enum Cause {
 }
 
 pub(super) const NETWORK_REMEDY: &str = "check the store, and the network and proxies on the way to it";
+const ARCHIVED: &str =
+    "is in an archive class: restore or rehydrate it, and exempt the backups from lifecycle transitions";
 pub(super) const TRUST_REMEDY: &str = "name a Secret whose ca.crt has the store's CA or its self-signed certificate, and use a host name of that certificate";
 
 #[derive(Debug, thiserror::Error)]
@@ -155,11 +166,29 @@ fn until_text(until: &Option<Timestamp>) -> String {
 }
 
 impl Error {
+    /// The error for a code of S3, Google or Azure that concerns only one object.
+    pub(super) fn of_object(code: &str, uri: String) -> Option<Error> {
+        match code {
+            "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated" => {
+                Some(Error::Inaccessible { uri, why: ARCHIVED })
+            }
+            "RetentionPolicyNotMet"
+            | "ObjectUnderActiveHold"
+            | "BlobImmutableDueToPolicy"
+            | "BlobImmutableDueToLegalHold" => Some(Error::Retained { uri }),
+            _ => None,
+        }
+    }
+
     /// Whether a retry may succeed without manual action.
     pub fn retryable(&self) -> bool {
         match self {
-            Error::Key { .. } | Error::Invalid { .. } | Error::Exists { .. } => false,
-            Error::File { .. } | Error::Locked { .. } | Error::Late { .. } | Error::Secret { .. } => true,
+            Error::Key { .. } | Error::Invalid { .. } | Error::Exists { .. } | Error::Inaccessible { .. } => false,
+            Error::File { .. }
+            | Error::Locked { .. }
+            | Error::Retained { .. }
+            | Error::Late { .. }
+            | Error::Secret { .. } => true,
             Error::Remote { cause, .. } => matches!(
                 cause,
                 Cause::Untrusted | Cause::Unreachable | Cause::Stalled | Cause::Unavailable
@@ -286,10 +315,18 @@ impl Store {
 
     /// All keys with a prefix, sorted.
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, Error> {
+        let mut keys = Vec::new();
+        self.list_each(prefix, &mut |key| keys.push(key)).await?;
+        keys.sort();
+        Ok(keys)
+    }
+
+    /// Passes on the keys with a prefix in any order, without collecting them.
+    pub async fn list_each(&self, prefix: &str, found: Found<'_>) -> Result<(), Error> {
         match self {
-            Store::S3(bucket) => Box::pin(bucket.list(prefix)).await,
-            Store::Cloud(container) => Box::pin(container.list(prefix)).await,
-            Store::Directory(root) => directory::list(root, prefix).await,
+            Store::S3(bucket) => Box::pin(bucket.list(prefix, found)).await,
+            Store::Cloud(container) => Box::pin(container.list(prefix, found)).await,
+            Store::Directory(root) => directory::list(root, prefix, found).await,
         }
     }
 

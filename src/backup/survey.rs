@@ -6,7 +6,7 @@
 
 pub mod message;
 
-use super::catalog::{self, Contents, Lookups, Marker, Place};
+use super::catalog::{self, Contents, Lookups, Marker, Place, Unread};
 use super::continuous::{revision_at, upload_empty};
 use super::listing::{Incomplete, Listing};
 use super::location::StoreLocation;
@@ -53,6 +53,12 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
         };
     }
     let question = &question;
+    // The status does not count on deleted backups, because their versions expire.
+    let location = &if question.records_links {
+        location.clone()
+    } else {
+        location.with_hidden()
+    };
     let mut listing = read(location, &place, question).await?;
     let mut unrecorded = None;
     if let (true, Subject::Known(identity)) = (question.records_links, &question.subject) {
@@ -75,10 +81,16 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
             &lookups,
             SystemEnvironment.timestamp(),
         );
-        if let (Some(Target::Time(time)), false) = (question.request.target(), draft.unread.is_empty()) {
-            for (key, timeline, segment) in draft.unread {
+        if !draft.unread.is_empty() {
+            for Unread {
+                key,
+                timeline,
+                segment,
+                time,
+            } in draft.unread
+            {
                 match revision_at(location, &key, timeline, &segment, time).await {
-                    Ok(revision) => drop(lookups.insert(key, revision)),
+                    Ok(revision) => drop(lookups.insert((key, time), revision)),
                     // A merge may have replaced it since the listing.
                     Err(error) => {
                         listing.note_defect(&key, error)?;
@@ -109,6 +121,11 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
 /// Lists the store. If that is denied, the snapshots whose keys are known are read instead.
 async fn read(location: &StoreLocation, place: &Place, question: &Question) -> Result<Listing, Error> {
     let mut listing = Listing::new(location.clone(), place.directory(question));
+    let defects = question.defects.iter().cloned();
+    listing
+        .contents
+        .defects
+        .extend(defects.map(|defect| (defect.key, defect.cause)));
     let mut keys: Vec<&str> = question.known_keys.iter().map(String::as_str).collect();
     match &question.request {
         // Only a manifest connects a file to a lineage, so the surroundings of other files are not listed.
@@ -207,8 +224,9 @@ pub fn missing_markers(contents: &Contents, identity: &Identity, now: Timestamp)
     // A clone looks like the successor of a cluster that has stored nothing since, until that cluster shows that it is alive.
     let branches = contents.branches();
     let graph = Graph::new(branches.iter().map(|branch| (0, branch)), Some(identity));
-    if graph.is_replaced(identity.cluster_id) {
-        markers.push(marker(identity.cluster_id, now, None));
+    if let Some(start) = graph.replaced_at(identity.cluster_id) {
+        // The clone's clock may be ahead of this one.
+        markers.push(marker(identity.cluster_id, now.max(Timestamp(start.0 + 1)), None));
     }
     markers
 }

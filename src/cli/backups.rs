@@ -74,13 +74,15 @@ struct ListedSnapshot {
     verified: bool,
     /// Only its manifest is in the store.
     missing: bool,
+    /// It was deleted, but the bucket keeps its last version.
+    hidden: bool,
 }
 
 pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
     let location = pod::open_source(&options.location, &options.secrets, Path::new(pod::VOLUME))?;
     let Listing {
         contents, incomplete, ..
-    } = Listing::read(&location, None).await?;
+    } = Listing::read(&location.with_hidden(), None).await?;
     let place = Place {
         prefix: location.below(),
         ..Place::default()
@@ -148,6 +150,7 @@ fn list_branches(contents: &Contents) -> BTreeMap<ClusterId, ListedBranch> {
             size_bytes: manifest.artifact_bytes,
             encrypted: manifest.encryption.is_some(),
             verified: manifest.verified.is_some(),
+            hidden: contents.hidden.contains(&manifest.artifact),
             missing: !contents.keys.contains(&manifest.artifact),
         });
     }
@@ -254,6 +257,8 @@ fn text(listed: &Listed) -> String {
                     if snapshot.verified { "" } else { ", not verified" },
                     if snapshot.missing {
                         ", MISSING from the store"
+                    } else if snapshot.hidden {
+                        ", deleted but restorable"
                     } else {
                         ""
                     },

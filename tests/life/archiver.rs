@@ -15,6 +15,7 @@ pub struct Archiver {
     directory: String,
     recorder: Option<Recorder>,
     spool: Vec<Cut>,
+    pub has_clock_jumped: bool,
 }
 
 impl Archiver {
@@ -23,6 +24,7 @@ impl Archiver {
             directory,
             recorder: None,
             spool: Vec::new(),
+            has_clock_jumped: false,
         }
     }
 
@@ -48,8 +50,13 @@ impl Archiver {
         {
             self.end_timeline();
         }
+        if std::mem::take(&mut self.has_clock_jumped)
+            && let Some(recorder) = &mut self.recorder
+        {
+            recorder.set_clock(now).unwrap();
+        }
         if self.recorder.is_none() && cloud.is_up(access) {
-            let resumed = self.resume(id, cloud, access);
+            let resumed = self.resume(id, probe.revision, cloud, access);
             self.recorder = Some(resumed.unwrap_or_else(|| Recorder::start(id, probe)));
         }
         let Some(recorder) = &mut self.recorder else { return };
@@ -75,9 +82,12 @@ impl Archiver {
         self.upload(cloud, access);
     }
 
-    fn resume(&self, id: ClusterId, cloud: &Cloud, access: &Access) -> Option<Recorder> {
+    fn resume(&self, id: ClusterId, revision: i64, cloud: &Cloud, access: &Access) -> Option<Recorder> {
         let timelines = self.timelines(&cloud.contents(access));
-        let timeline = timelines.iter().rfind(|timeline| timeline.id.cluster_id == id)?;
+        let timeline = Timeline::current(
+            timelines.iter().filter(|timeline| timeline.id.cluster_id == id),
+            revision,
+        )?;
         let tip = timeline.tip()?;
         let file = cloud.segment(access, &timeline.key(tip)).unwrap();
         let (header, _) = segment::open(file, timeline.id, tip).unwrap();
@@ -150,7 +160,7 @@ impl Archiver {
             let expired = contents.expired(timeline, bases, cluster, horizon);
             count += expired.len();
             for key in timeline.redundant(|_| true).into_iter().chain(expired) {
-                cloud.objects_mut(access).remove(&key);
+                cloud.delete(access, &key);
             }
         }
         count

@@ -31,6 +31,7 @@ pub enum Rule {
     RestoreIsRecorded,
     NoSilentReturn,
     BackupReadyIsTrue,
+    ObjectsAreBounded,
 }
 
 #[derive(Debug)]
@@ -74,7 +75,8 @@ impl Promise {
 }
 
 /// Every revision of a window, its ends, and the times on both sides of each write. Each has the time of its state.
-pub fn targets(model: &Model, window: &Window) -> Vec<(Target, Position, u64)> {
+pub fn targets(world: &World, window: &Window) -> Vec<(Target, Position, u64)> {
+    let model = &world.cluster.model;
     let (mut targets, mut times) = (Vec::new(), vec![window.from.0, window.to.0]);
     let id = window.cluster_id.unwrap().0;
     for revision in window.first..=window.last {
@@ -82,7 +84,7 @@ pub fn targets(model: &Model, window: &Window) -> Vec<(Target, Position, u64)> {
         targets.push((Target::Revision(revision), (id, revision), time));
         times.extend([time.saturating_sub(1), time]);
     }
-    times.retain(|time| window.contains(Target::Time(Timestamp(*time))));
+    times.retain(|time| window.contains(Target::Time(Timestamp(*time))) && world.clocks.were_right_at(*time));
     let position = |time| model.at_time(time).unwrap().position;
     targets.extend(
         times
@@ -207,6 +209,11 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// What a rebuild with this target would get.
+pub fn restore(world: &World, target: Target) -> Result<Restored, String> {
+    Reader::new(world, true).restore(&Subject::default(), target)
+}
+
 fn anchored(id: u64) -> Subject {
     Subject::New {
         anchor: Some(ClusterId(id)),
@@ -293,6 +300,8 @@ pub fn all(world: &World, is_thorough: bool) -> Result<BTreeMap<(String, &'stati
     };
     let mut promises = BTreeMap::new();
     for policy in &world.cluster.policies {
+        let backups = policy.backups.len();
+        Rule::ObjectsAreBounded.require(backups <= 40, || format!("{} has {backups} EtcdBackups", policy.name))?;
         let contents = world.cloud.contents(&world.access(policy));
         for window in world.windows(policy) {
             let id = window.cluster_id.unwrap().0;
@@ -302,7 +311,7 @@ pub fn all(world: &World, is_thorough: bool) -> Result<BTreeMap<(String, &'stati
             let mut manifests = contents.manifests.values();
             let base = manifests.find(|manifest| manifest.backup == window.base && manifest.cluster_id.0 == id);
             let taken = base.unwrap().taken_at.as_millisecond() as u64;
-            for (target, position, time) in targets(model, &window) {
+            for (target, position, time) in targets(world, &window) {
                 let index = (format!("{target:?}"), policy.name);
                 let restored = match world.promises.get(&index) {
                     Some(known) if !is_due() => known.restored.clone(),
@@ -326,7 +335,11 @@ pub fn all(world: &World, is_thorough: bool) -> Result<BTreeMap<(String, &'stati
         }
     }
     // A rebuild may have left these behind, so their cluster id is named.
-    for (index, promise) in world.promises.iter().filter(|(_, promise)| promise.until >= world.now) {
+    let holds = |promise: &Promise| {
+        promise.until >= world.now + 2 * world.clocks.error_max
+            && !matches!(promise.target, Target::Time(time) if !world.clocks.were_right_at(time.0))
+    };
+    for (index, promise) in world.promises.iter().filter(|(_, promise)| holds(promise)) {
         if !promises.contains_key(index) {
             let mut promise = promise.clone();
             if is_due() {
@@ -346,7 +359,7 @@ pub fn all(world: &World, is_thorough: bool) -> Result<BTreeMap<(String, &'stati
         let own = windows
             .iter()
             .filter(|window| model.branch(window.cluster_id.unwrap().0).next().is_some());
-        for (target, position, _) in own.flat_map(|window| targets(model, window)) {
+        for (target, position, _) in own.flat_map(|window| targets(world, window)) {
             if !is_thorough && is_due() {
                 restore(&anchored(position.0), target, position, Rule::AdvertisedPointRestores)?;
             }

@@ -6,15 +6,18 @@
 //! policy     snapshots and retention       archiver   feeds a recorder, and maintains its archive
 //! operator   runs the real planner         restores   rollbacks, recoveries, rebuilds and drills
 //! restore    the jobs that read a store    check      the rules after every step
-//! scale      the cost of a large store
+//! scale      the cost of a large store     clocks     a clock for each process
+//! ageing     lifecycle rules and deletion  times      examples with wrong clocks
 //! ```
 //! The planner with its resolver, the catalog, the recorder and the segment format are the real ones. Members, the asynchronous loops,
 //! snapshot files and encryption are simulated. Damage is noticed at once.
 //!
 //! QUORATE_SEED sets the first seed, and QUORATE_SEEDS their number.
 
+mod ageing;
 mod archiver;
 mod check;
+mod clocks;
 mod model;
 mod operator;
 mod policy;
@@ -23,6 +26,7 @@ mod restores;
 mod scale;
 mod steps;
 mod store;
+mod times;
 mod world;
 
 use check::{Rule, Violation};
@@ -158,4 +162,14 @@ fn finds_restore_that_is_reported_but_not_recorded() {
 #[test]
 fn finds_manifest_that_goes_back_silently() {
     assert_found(Bug::BootstrapIgnoresOwnStores, Rule::NoSilentReturn, 8);
+}
+
+#[test]
+fn finds_snapshots_that_are_ordered_by_time() {
+    assert_found(Bug::OrderByTime, Rule::LatestIsCurrent, 0);
+}
+
+#[test]
+fn finds_rebuild_that_ignores_hidden_versions() {
+    assert_found(Bug::IgnoreHidden, Rule::LatestIsCurrent, 0);
 }

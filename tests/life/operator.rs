@@ -1,6 +1,7 @@
 //! Runs the real planner against simulated members and jobs. It decides on every bootstrap, rollback and recovery.
 
 use super::check::{Rule, Violation};
+use super::clocks;
 use super::model::Position;
 use super::restore::{self, Restored};
 use super::world::{Bug, World};
@@ -171,7 +172,12 @@ impl World {
             .has(Bug::RestoreIsNotRecorded)
             .then(|| self.cloud.objects(&access).clone());
         if !self.has(Bug::NoParentLink) {
-            restore::record_links(&mut self.cloud, &access, &job.question, self.now);
+            restore::record_links(
+                &mut self.cloud,
+                &access,
+                &job.question,
+                self.clocks.read(clocks::Process::Survey, self.now),
+            );
         }
         let outcome = Outcome::Read(restore::through_pod(
             self.inventory(&access, &job.question),

@@ -78,7 +78,12 @@ impl Policy {
                 backup.artifact_key().unwrap(),
             );
             let objects = &cloud.buckets[bucket].objects;
-            if objects[key].is_damaged || objects[&format!("{key}{SUFFIX}")].is_damaged {
+            let is_lost = |key: &str| {
+                objects
+                    .get(key)
+                    .is_none_or(|object| object.is_damaged || object.is_hidden)
+            };
+            if is_lost(key) || is_lost(&format!("{key}{SUFFIX}")) {
                 let status = backup.status.as_mut().unwrap();
                 (status.phase, status.message) = (Some(BackupPhase::Unusable), Some("it is damaged".to_owned()));
             }
@@ -95,7 +100,8 @@ impl Policy {
                 return true;
             };
             let key = backup.artifact_key().unwrap();
-            cloud.objects_mut(&access).retain(|known, _| !known.starts_with(key));
+            cloud.delete(&access, &format!("{key}{SUFFIX}"));
+            cloud.delete(&access, key);
             false
         });
     }
@@ -106,15 +112,22 @@ impl Policy {
         mut backup: EtcdBackup,
         cloud: &mut Cloud,
         (state, uid, parent): (&Commit, &str, Option<&Parent>),
-        now: u64,
+        (now, job_time): (u64, u64),
     ) {
         let Some(access) = cloud.open(&backup.spec.destination) else {
             return;
         };
         let name = backup.metadata.name.clone().unwrap();
+        if self
+            .backups
+            .iter()
+            .any(|known| known.metadata.name == backup.metadata.name)
+        {
+            return;
+        }
         backup.metadata.creation_timestamp = serde_json::from_value(json!(rfc3339(Timestamp(now)))).unwrap();
         let key = format!("{CLUSTER}/{name}-{now:x}.db.zst");
-        let mut manifest = manifest(&name, &key, state.position, now);
+        let mut manifest = manifest(&name, &key, state.position, job_time);
         manifest.cluster_uid = Some(uid.to_owned());
         manifest.parent = parent.map(Parent::encode);
         manifest.encryption = access.key_ids.first().map(|id| Encryption {
@@ -129,7 +142,7 @@ impl Policy {
             .chain([("key", &key)]);
         backup.status = Some(EtcdBackupStatus {
             phase: Some(BackupPhase::Completed),
-            completed_at: Some(rfc3339(Timestamp(now))),
+            completed_at: Some(rfc3339(Timestamp(job_time))),
             artifact: Some(Artifact {
                 checksum: manifest.artifact_sha256.clone(),
                 revision: manifest.revision,

@@ -4,10 +4,9 @@ use super::model::{Data, Position};
 use super::store::{Access, Body, Cloud};
 use archive::replay::{Cursor, RevisionAt};
 use archive::{Change, segment};
-use quorate::backup::catalog::{self, Contents, Lookups, Place};
+use quorate::backup::catalog::{self, Contents, Lookups, Place, Unread};
 use quorate::backup::survey::{message, missing_markers};
 use quorate::planner::Timestamp;
-use quorate::planner::continuous::Target;
 use quorate::planner::resolver::{Inventory, Question, RestorePlan, Subject};
 
 #[derive(Clone, Debug)]
@@ -54,16 +53,22 @@ pub fn inventory((cloud, access): (&Cloud, &Access), contents: &Contents, questi
     let mut lookups = Lookups::new();
     loop {
         let draft = catalog::inventory(contents, &Place::default(), question, &lookups, Timestamp(now));
-        let (Some(Target::Time(Timestamp(time))), false) = (question.request.target(), draft.unread.is_empty()) else {
+        if draft.unread.is_empty() {
             return draft.inventory;
-        };
-        for (key, timeline, segment) in draft.unread {
+        }
+        for Unread {
+            key,
+            timeline,
+            segment,
+            time,
+        } in draft.unread
+        {
             let mut found = RevisionAt {
-                time,
+                time: time.0,
                 revision: segment.after,
             };
             segment::read(cloud.segment(access, &key).unwrap(), timeline, &segment, &mut found).unwrap();
-            lookups.insert(key, found.revision);
+            lookups.insert((key, time), found.revision);
         }
     }
 }

@@ -31,9 +31,7 @@ impl World {
         let policies = self.cluster.policies.iter();
         let policies = policies.filter(|policy| self.cloud.open(&policy.object.spec.destination).is_some());
         let windows: Vec<_> = policies.flat_map(|policy| self.windows(policy)).collect();
-        let targets = windows
-            .iter()
-            .flat_map(|window| check::targets(&self.cluster.model, window));
+        let targets = windows.iter().flat_map(|window| check::targets(self, window));
         choose(targets.map(|(target, position, _)| (target, position)).collect(), pick)
     }
 

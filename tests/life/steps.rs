@@ -1,7 +1,9 @@
 //! The steps of a life. They do not depend on the state, so any subset of them is a life too.
 
+use super::clocks::Process;
 use super::operator::User;
 use super::restores::Manifests;
+use super::store::Deletion;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -70,6 +72,18 @@ pub enum Action {
     Damage {
         pick: usize,
     },
+    /// The clock of a process jumps, and is then this far ahead.
+    SetClock {
+        process: Process,
+        seconds: i64,
+    },
+    /// Changes what a deletion does in the first policy's bucket.
+    Protect(Deletion),
+    Lifecycle {
+        hours: u64,
+        archives: bool,
+    },
+    DeleteEverything,
     RestartRecorders {
         graceful: bool,
     },
@@ -96,7 +110,58 @@ pub fn generate(seed: u64) -> Vec<Step> {
     let first = random
         .random::<bool>()
         .then_some(Step(second, Background::RecordersAndOperator));
-    first.into_iter().chain((0..STEPS).map(|_| step(&mut random))).collect()
+    let mut steps = Vec::from_iter(first.into_iter().chain((0..STEPS).map(|_| step(&mut random))));
+    if random.random() {
+        add_wrong_clocks(&mut steps, &mut random);
+    }
+    if random.random() {
+        add_ageing(&mut steps, &mut random);
+    }
+    if seed % 100 == 29 {
+        let year = [
+            Action::Protect(Deletion::Removes),
+            Action::Wait { hours: 365 * 24 },
+            Action::Rebuild {
+                hours: 1,
+                manifests: Manifests::Latest,
+            },
+        ];
+        steps.extend(year.map(|action| Step(action, Background::RecordersAndOperator)));
+    }
+    steps
+}
+
+/// Most errors are corrected some steps later.
+fn add_wrong_clocks(steps: &mut Vec<Step>, random: &mut StdRng) {
+    for _ in 0..3 {
+        let process = match random.random_range(0..8) {
+            index @ 0..3 => Process::Recorder(index / 2),
+            3..6 => Process::BackupJob,
+            6 => Process::Survey,
+            _ => Process::Operator,
+        };
+        let seconds = [45, 600, 7200, 100_000][random.random_range(0..4)] * if random.random() { 1 } else { -1 };
+        let set = |seconds| Step(Action::SetClock { process, seconds }, Background::Recorders);
+        let start = random.random_range(0..steps.len());
+        steps.insert(start, set(seconds));
+        let end = start + random.random_range(1..10);
+        if end < steps.len() {
+            steps.insert(end, set(0));
+        }
+    }
+}
+
+fn add_ageing(steps: &mut Vec<Step>, random: &mut StdRng) {
+    let deletion = [Deletion::Removes, Deletion::Hides, Deletion::Hides, Deletion::Keeps][random.random_range(0..4)];
+    let lifecycle = Action::Lifecycle {
+        hours: [40, 100][random.random_range(0..2)],
+        archives: random.random(),
+    };
+    for action in [lifecycle, Action::DeleteEverything] {
+        let at = random.random_range(STEPS / 2..steps.len());
+        steps.insert(at, Step(action, Background::RecordersAndOperator));
+    }
+    steps.insert(0, Step(Action::Protect(deletion), Background::Nothing));
 }
 
 fn step(random: &mut StdRng) -> Step {

@@ -3,7 +3,7 @@
 use super::model::{Data, Position};
 use quorate::api::parts::Store;
 use quorate::backup::Manifest;
-use quorate::backup::catalog::{Contents, Unreadable};
+use quorate::backup::catalog::{Contents, Thinning, Unreadable};
 use quorate::backup::manifest::SUFFIX;
 use quorate::planner::Timestamp;
 use std::collections::BTreeMap;
@@ -24,7 +24,20 @@ pub struct Object {
     /// The newest state that it describes, and the time of that state. Only the checks use them.
     pub position: Position,
     pub time: u64,
+    /// It is damaged, or in an archive class.
     pub is_damaged: bool,
+    pub is_hidden: bool,
+}
+
+/// What a deletion does to an object.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum Deletion {
+    #[default]
+    Removes,
+    /// S3 with Object Lock.
+    Hides,
+    /// A replica, or the lock of another cloud.
+    Keeps,
 }
 
 #[derive(Clone, Default)]
@@ -34,6 +47,7 @@ pub struct Bucket {
     pub credentials: String,
     /// The number of steps for which all requests fail.
     pub outage: u8,
+    pub deletion: Deletion,
 }
 
 /// An opened destination.
@@ -51,6 +65,8 @@ pub struct Cloud {
     pub keys: Vec<String>,
     /// Objects that were not stored with the newest key.
     pub wrongly_encrypted: Vec<String>,
+    /// Somebody else has deleted objects.
+    pub has_lost_objects: bool,
 }
 
 impl Cloud {
@@ -79,10 +95,12 @@ impl Cloud {
     }
 
     pub fn has_damage(&self) -> bool {
-        self.buckets
-            .values()
-            .flat_map(|bucket| bucket.objects.values())
-            .any(|object| object.is_damaged)
+        self.has_lost_objects
+            || self
+                .buckets
+                .values()
+                .flat_map(|bucket| bucket.objects.values())
+                .any(|object| object.is_damaged)
     }
 
     pub fn objects(&self, access: &Access) -> &BTreeMap<String, Object> {
@@ -105,8 +123,18 @@ impl Cloud {
             position,
             time,
             is_damaged: false,
+            is_hidden: false,
         };
-        self.objects_mut(access).entry(key).or_insert(object);
+        self.objects_mut(access).entry(key).or_insert(object).is_hidden = false;
+    }
+
+    pub fn delete(&mut self, access: &Access, key: &str) {
+        let bucket = self.buckets.get_mut(&access.bucket).unwrap();
+        match (bucket.deletion, bucket.objects.get_mut(key)) {
+            (Deletion::Removes, _) => drop(bucket.objects.remove(key)),
+            (Deletion::Hides, Some(object)) => object.is_hidden = true,
+            (Deletion::Hides | Deletion::Keeps, _) => {}
+        }
     }
 
     pub fn get(&self, access: &Access, key: &str) -> Result<&Body, String> {
@@ -128,15 +156,22 @@ impl Cloud {
 
     /// What a reader knows after it has tried to read every object.
     pub fn contents(&self, access: &Access) -> Contents {
-        self.contents_below(access, "db/")
+        self.list(access, "db/", false)
     }
 
+    /// The same for a restore.
     pub fn contents_below(&self, access: &Access, prefix: &str) -> Contents {
+        self.list(access, prefix, true)
+    }
+
+    fn list(&self, access: &Access, prefix: &str, shows_hidden: bool) -> Contents {
+        let objects = self.objects(access).iter();
+        let objects = objects.filter(|(key, object)| key.starts_with(prefix) && (shows_hidden || !object.is_hidden));
         let mut contents = Contents {
             key_ids: access.key_ids.clone(),
             ..Contents::default()
         };
-        for (key, object) in self.objects(access).iter().filter(|(key, _)| key.starts_with(prefix)) {
+        for (key, object) in objects.clone() {
             contents.keys.insert(key.clone());
             match (self.get(access, key), key.strip_suffix(SUFFIX)) {
                 (Ok(Body::Manifest(manifest)), Some(artifact)) => {
@@ -144,13 +179,29 @@ impl Cloud {
                 }
                 (Err(cause), Some(artifact)) => {
                     let stored = Some(Timestamp(object.time));
-                    contents
-                        .unreadable
-                        .insert(artifact.to_owned(), Unreadable { cause, stored });
+                    contents.unreadable.insert(
+                        artifact.to_owned(),
+                        Unreadable {
+                            cause,
+                            is_inaccessible: false,
+                            stored,
+                        },
+                    );
                 }
                 (Err(why), None) => drop(contents.defects.insert(key.clone(), why)),
                 (Ok(_), _) => {}
             }
+        }
+        if objects.clone().any(|(_, object)| object.is_hidden) {
+            let mut keys = Thinning::new(&contents, None);
+            for (key, object) in objects {
+                if object.is_hidden {
+                    keys.add_hidden(key.clone())
+                } else {
+                    keys.add(key.clone())
+                }
+            }
+            keys.finish(&mut contents);
         }
         contents
     }

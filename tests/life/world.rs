@@ -2,6 +2,7 @@
 //! during an outage, is skipped.
 
 use super::check::{self, Promise, Violation};
+use super::clocks::{Clocks, Process};
 use super::model::{Data, Model, Position};
 use super::operator::REPAIR_AFTER;
 use super::policy::{CLUSTER, HOUR, Policy};
@@ -29,7 +30,10 @@ pub const PAUSE: u64 = 70_000;
 const HOP: u64 = 17 * HOUR;
 
 /// Each of these must happen in a sample.
-pub const EVENTS: [&str; 16] = [
+pub const EVENTS: [&str; 19] = [
+    "clock jumps",
+    "emptied buckets",
+    "objects that a lifecycle rule has taken",
     "rollbacks",
     "rollbacks without quorum",
     "rollbacks to a backup",
@@ -73,6 +77,10 @@ pub enum Bug {
     RestoreIsNotRecorded,
     /// A bootstrap does not know which stores are those of its own policies.
     BootstrapIgnoresOwnStores,
+    /// The snapshot with the latest time supersedes the objects with earlier times.
+    OrderByTime,
+    /// A restore lists only the visible objects.
+    IgnoreHidden,
 }
 
 /// An EtcdCluster with its data.
@@ -134,6 +142,7 @@ impl Cluster {
 pub struct World {
     bug: Option<Bug>,
     pub now: u64,
+    pub clocks: Clocks,
     pub cloud: Cloud,
     pub cluster: Cluster,
     /// A second cluster from the same manifests. Later edits do not reach it.
@@ -168,6 +177,7 @@ impl World {
         let mut world = World {
             bug,
             now: START,
+            clocks: Clocks::default(),
             cloud: Cloud::default(),
             cluster: Cluster::new(Model::default(), START),
             drill: None,
@@ -295,9 +305,30 @@ impl World {
                 self.cloud.buckets.get_mut(bucket).unwrap().outage = steps + 1;
             }
             Action::Damage { pick } => self.damage(pick)?,
+            Action::SetClock { process, seconds } => self.set_clock(process, seconds),
+            Action::Protect(deletion) => self.first_bucket().deletion = deletion,
+            Action::Lifecycle { hours, archives } => self.apply_lifecycle(hours, archives),
+            Action::DeleteEverything => self.delete_everything()?,
             Action::RestartRecorders { graceful } => self.stop_recorders(graceful),
         }
         Ok(())
+    }
+
+    fn set_clock(&mut self, process: Process, seconds: i64) {
+        self.clocks.set(process, seconds * 1000, self.now);
+        // Two incarnations may now seem to have run at once.
+        self.may_have_forked = true;
+        self.count("clock jumps", 1);
+        let Process::Recorder(index) = process else { return };
+        for cluster in self.drill.iter_mut().chain([&mut self.cluster]) {
+            if let Some(archiver) = cluster
+                .policies
+                .get_mut(index)
+                .and_then(|policy| policy.archiver.as_mut())
+            {
+                archiver.has_clock_jumped = true;
+            }
+        }
     }
 
     pub fn count(&mut self, event: &'static str, number: usize) {
@@ -443,15 +474,22 @@ impl World {
     }
 
     fn record(&mut self, background: Background, flush: bool) {
-        for policy in self
+        for (index, policy) in self
             .cluster
             .policies
             .iter_mut()
+            .enumerate()
             .filter(|_| background >= Background::Recorders)
         {
             let access = self.cloud.access(&policy.object.spec.destination).unwrap();
             if let Some(archiver) = &mut policy.archiver {
-                archiver.record(&self.cluster.model, &mut self.cloud, &access, self.now, flush);
+                archiver.record(
+                    &self.cluster.model,
+                    &mut self.cloud,
+                    &access,
+                    self.clocks.read(Process::Recorder(index), self.now),
+                    flush,
+                );
             }
         }
     }
@@ -486,7 +524,13 @@ impl World {
 
     /// What the status of a policy advertises.
     pub fn windows(&self, policy: &Policy) -> Vec<Window> {
-        let (contents, timelines, bases) = self.archive(policy);
+        let (contents, mut timelines, bases) = self.archive(policy);
+        // A real recorder deletes the parts of a merge in the same round.
+        for timeline in &mut timelines {
+            let parts = archive::timeline::contained(timeline.segments(), |_| true);
+            let parts = BTreeSet::from_iter(parts.into_iter().map(|(part, _)| part.clone()));
+            timeline.exclude(|segment| parts.contains(segment));
+        }
         contents
             .own_windows(&timelines, &bases, Some(&self.cluster.identity()))
             .1
@@ -495,20 +539,22 @@ impl World {
     /// One round of a recorder's maintenance, and one of the operator.
     fn reconcile(&mut self, index: usize) {
         let policy = &self.cluster.policies[index];
-        let (access, identity, now) = (self.access(policy), self.cluster.identity(), Timestamp(self.now));
+        let (access, identity) = (self.access(policy), self.cluster.identity());
+        let now = Timestamp(self.clocks.read(Process::Operator, self.now));
+        let recorder_time = self.clocks.read(Process::Recorder(index), self.now);
         let ((contents, timelines, bases), windows) = (self.archive(policy), self.windows(policy));
         let mut needs_snapshot = false;
         if let Some(archiver) = policy.archiver.as_ref().filter(|_| self.cloud.is_up(&access)) {
             let (current, revision) = archiver.stored().unwrap();
             let current = timelines.iter().find(|timeline| timeline.id == current).unwrap();
             needs_snapshot = contents.missing_base(current, &bases, revision).is_some();
-            let merges = archiver.merge(&mut self.cloud, &access, &timelines, now.0);
+            let merges = archiver.merge(&mut self.cloud, &access, &timelines, recorder_time);
             let archive = (&contents, &timelines[..], &bases[..]);
             let cluster = &RecordedCluster {
                 id: identity.cluster_id,
                 uid: identity.uid.clone(),
             };
-            let horizon = now.0 - policy.max_age;
+            let horizon = now.0.min(recorder_time) - policy.max_age;
             let expired = archiver.delete_garbage((&mut self.cloud, &access), archive, cluster, horizon);
             self.count("merges", merges);
             self.count("expired archive objects", expired);
@@ -548,7 +594,12 @@ impl World {
             self.cluster.object.metadata.uid.as_deref().unwrap(),
             parent.as_ref(),
         );
-        self.cluster.policies[index].take(backup, &mut self.cloud, cluster, self.now);
+        self.cluster.policies[index].take(
+            backup,
+            &mut self.cloud,
+            cluster,
+            (self.now, self.clocks.read(Process::BackupJob, self.now)),
+        );
     }
 
     /// Takes a backup that no retention deletes.
@@ -566,7 +617,22 @@ impl World {
     }
 
     pub fn contents_for_restore(&self, access: &Access) -> Contents {
-        let mut contents = self.cloud.contents(access);
+        if self.has(Bug::IgnoreHidden) {
+            return self.cloud.contents(access);
+        }
+        let mut contents = self.cloud.contents_below(access, "db/");
+        if self.has(Bug::OrderByTime)
+            && let Some(newest) = contents.bases(|_| true).iter().max_by_key(|base| base.taken)
+        {
+            let is_current = |key: &String| {
+                let Object { position, time, .. } = self.cloud.objects(access)[key];
+                position.1 <= newest.revision || time >= newest.taken
+            };
+            contents.keys.retain(is_current);
+            contents
+                .manifests
+                .retain(|key, _| self.cloud.objects(access).contains_key(key) && is_current(key));
+        }
         if self.has(Bug::IgnoreTimelineWithoutSnapshot) {
             let bases = contents.bases(|_| true);
             for timeline in contents
@@ -582,11 +648,21 @@ impl World {
     }
 
     pub fn inventory(&self, access: &Access, question: &Question) -> Inventory {
-        self.inventory_of(access, &self.contents_for_restore(access), question)
+        let contents = if question.records_links {
+            self.cloud.contents(access)
+        } else {
+            self.contents_for_restore(access)
+        };
+        self.inventory_of(access, &contents, question)
     }
 
     pub fn inventory_of(&self, access: &Access, contents: &Contents, question: &Question) -> Inventory {
-        let mut inventory = restore::inventory((&self.cloud, access), contents, question, self.now);
+        let mut inventory = restore::inventory(
+            (&self.cloud, access),
+            contents,
+            question,
+            self.clocks.read(Process::Survey, self.now),
+        );
         if let (true, Subject::Known(identity)) = (self.has(Bug::NameMeansOwnership), &question.subject) {
             for branch in &mut inventory.branches {
                 branch.uid.clone_from(&identity.uid);

@@ -121,11 +121,26 @@ impl Backend {
         Server::start(Command::new(tool("versitygw")), &arguments).with_s3_bucket()
     }
 
+    pub fn locked_versitygw() -> Backend {
+        let arguments = format!(
+            "--access {ACCESS_KEY} --secret {SECRET_KEY} --port 127.0.0.1:PORT0 posix --versioning-dir ../versions objects"
+        );
+        Server::start(Command::new(tool("versitygw")), &arguments).with_locked_bucket()
+    }
+
     pub fn minio() -> Backend {
+        Backend::start_minio().with_s3_bucket()
+    }
+
+    pub fn locked_minio() -> Backend {
+        Backend::start_minio().with_locked_bucket()
+    }
+
+    fn start_minio() -> Server {
         let mut minio = Command::new(tool("minio"));
         minio.envs([("MINIO_ROOT_USER", ACCESS_KEY), ("MINIO_ROOT_PASSWORD", SECRET_KEY)]);
         minio.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]);
-        Server::start(minio, "server objects --address 127.0.0.1:PORT0 --certs-dir certs").with_s3_bucket()
+        Server::start(minio, "server objects --address 127.0.0.1:PORT0 --certs-dir certs")
     }
 
     pub fn seaweedfs() -> Backend {
@@ -175,7 +190,9 @@ impl Server {
             std::array::from_fn(|_| ReservedPort::new()),
             tempfile::tempdir().unwrap(),
         );
-        std::fs::create_dir(directory.path().join("objects")).unwrap();
+        for name in ["objects", "versions"] {
+            std::fs::create_dir(directory.path().join(name)).unwrap();
+        }
         let arguments = ports
             .iter()
             .enumerate()
@@ -197,6 +214,30 @@ impl Server {
     }
 
     fn with_s3_bucket(mut self) -> Backend {
+        self.put_bucket("", &[]);
+        Backend::new(Protocol::S3, self.address(), self)
+    }
+
+    /// Nobody can delete a version for a day.
+    fn with_locked_bucket(mut self) -> Backend {
+        let rule = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
+            <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+        self.put_bucket("", &["-H", "x-amz-bucket-object-lock-enabled: true"]);
+        self.put_bucket(
+            "?object-lock=",
+            &[
+                "-d",
+                rule,
+                "-H",
+                "Content-Type: text/xml",
+                "-H",
+                "Content-MD5: bAtV4GhRHjlhyrqo+OfhYg==",
+            ],
+        );
+        Backend::new(Protocol::S3, self.address(), self)
+    }
+
+    fn put_bucket(&mut self, query: &str, arguments: &[&str]) {
         let mut curl = Command::new(tool("curl"));
         curl.args([
             "--silent",
@@ -214,9 +255,9 @@ impl Server {
             "--user",
             &format!("{ACCESS_KEY}:{SECRET_KEY}"),
         ]);
-        curl.arg(format!("http://{}/{BUCKET}", self.address()));
+        curl.args(arguments)
+            .arg(format!("http://{}/{BUCKET}{query}", self.address()));
         self.process
             .wait_for("the bucket is created", || try_run(&mut curl, ""));
-        Backend::new(Protocol::S3, self.address(), self)
     }
 }

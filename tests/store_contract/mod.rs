@@ -3,6 +3,7 @@
 //! `make store-contract` also runs the module `nightly`, whose servers take long to install.
 
 mod backends;
+mod locked;
 mod policy;
 mod proxy;
 
@@ -271,6 +272,12 @@ mod nightly {
     #[ignore = "needs minio and curl"]
     async fn minio() {
         whole_contract(Backend::minio()).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs minio and curl"]
+    async fn minio_with_object_lock() {
+        locked::deleted_backups_come_back(Backend::locked_minio()).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

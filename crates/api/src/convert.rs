@@ -35,7 +35,7 @@ pub use cluster::{
     REPLACE_ANNOTATION, RESTART_ANNOTATION, RESTORE_ANNOTATION, check_cluster, cluster_spec, defrag_tick,
     lineage_start, pod_settings, schedule_problem,
 };
-pub use continuous::{continuous, restore_target};
+pub use continuous::{continuous, restore_target, verify_interval};
 pub(super) use options::{EXTRA_ARGS_MESSAGE, EXTRA_ARGS_RULE};
 pub use update::update_stage;
 

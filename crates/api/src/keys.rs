@@ -70,6 +70,8 @@ keys! {
     UPDATE_STAGE = "quorate.dev/update-stage", Request Label on "EtcdCluster";
     /// `TOKEN`: checks the stored backup, or a policy's store, once for each new token.
     CHECK = "quorate.dev/check", Request Annotation on "EtcdBackup";
+    /// `DURATION`: how often a recorder reads its whole archive again. The default is `24h`, and the minimum `1h`.
+    VERIFY_INTERVAL = "quorate.dev/verify-interval", Request Annotation on "EtcdBackup";
 
     /// The name of the cluster.
     CLUSTER = "quorate.dev/cluster", Published Label on "the objects of a cluster";

@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! - A revision is recorded completely or not at all, and no revision is skipped.
+//! - No segment spans a jump of the clock, so a wrong clock affects only the segments that were recorded with it.
 //! - A watch resumes at the last recorded revision, not after it. That shows whether the cluster still has the same history. It
 //!   also keeps the first new revision from being the compaction revision, whose deletions older etcd versions drop.
 
@@ -19,6 +20,8 @@ use std::collections::VecDeque;
 pub const HEARTBEAT: u64 = 300_000;
 /// A change is late if its commit may be more than this many milliseconds before its arrival.
 pub const TOLERANCE: u64 = 5_000;
+/// A smaller step of the clock is ignored, in milliseconds.
+pub const CLOCK_STEP: u64 = 1_000;
 /// A segment ends early at this compressed size.
 const SEGMENT_BYTES: usize = 8 << 20;
 
@@ -141,8 +144,21 @@ impl Recorder {
             let compacted = probe.compacted;
             return Err(Break::Compacted { compacted, recorded });
         }
+        // The previous recorder may have had another clock.
+        if probe.time + CLOCK_STEP < self.open.to {
+            self.set_clock(probe.time)?;
+        }
         self.probe(probe)?;
         Ok(recorded)
+    }
+
+    /// Continues with a clock that has jumped to `now`. Call [`Recorder::connect`] next.
+    pub fn set_clock(&mut self, now: u64) -> Result<(), Error> {
+        self.flush()?;
+        self.open.clock = self.open.clock.saturating_add(1);
+        (self.open.from, self.open.to) = (now, now);
+        (self.confirmed, self.due, self.was_idle) = (0, 0, false);
+        Ok(())
     }
 
     pub fn probe(&mut self, probe: Probe) -> Result<(), Break> {
@@ -231,18 +247,17 @@ impl Recorder {
         self.newest.as_ref().map_or(self.anchor_after, Change::anchor)
     }
 
-    /// Whether the open segment has changes, and must end now. `interval` is in milliseconds.
-    pub fn has_due_changes(&self, now: u64, interval: u64) -> bool {
+    /// Whether the open segment has changes, and must end now.
+    pub fn has_due_changes(&self, now: u64) -> bool {
         // A late segment ends as soon as the recorder has caught up, so that later times are exact.
         let has_caught_up = self.open.kind == Kind::Late && now.saturating_sub(self.confirmed) <= TOLERANCE / 2;
-        let is_clock_set_back = now + interval < self.due;
-        self.newest.is_some() && (now >= self.due || is_clock_set_back || self.was_idle || has_caught_up)
+        self.newest.is_some() && (now >= self.due || self.was_idle || has_caught_up)
     }
 
     /// Ends the open segment if it is due. `interval` is in milliseconds.
     pub fn tick(&mut self, now: u64, interval: u64) -> Result<(), Error> {
         if self.newest.is_some() {
-            if self.has_due_changes(now, interval) {
+            if self.has_due_changes(now) {
                 self.due = now + interval;
                 return self.cut();
             }
@@ -296,6 +311,7 @@ impl Recorder {
 fn successor(before: &Segment) -> Segment {
     Segment {
         after: before.last,
+        clock: before.clock,
         from: before.to,
         last: before.last,
         to: before.to,

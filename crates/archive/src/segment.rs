@@ -8,6 +8,7 @@
 //! ```
 //! The name describes the segment, so that one listing shows what can be restored. The header repeats it, so that a renamed
 //! segment is detected. Encryption is applied to the whole file by the caller.
+//! The top 16 bits of AUTH are the segment's clock. To earlier releases, a new clock looks like a change of users.
 //!
 //! Invariant: [`read`] succeeds only if it has yielded every revision of the name.
 
@@ -23,6 +24,7 @@ const MAGIC: &[u8] = b"QRSEG1\n";
 const BLOCK_BYTES: usize = 1 << 20;
 /// Larger blocks are rejected. This limits the size of one value.
 const BLOCK_BYTES_MAX: u64 = 200 << 20;
+const AUTH_BITS: u32 = 48;
 const NOT_ENCRYPTED: &str = "plain";
 
 /// One history of a cluster, recorded without a break.
@@ -63,6 +65,8 @@ pub enum Kind {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Segment {
     pub after: i64,
+    /// Counts the jumps of the recorder's clock. Times can be compared only between segments with the same number.
+    pub clock: u16,
     pub from: u64,
     pub last: i64,
     pub to: u64,
@@ -85,6 +89,19 @@ impl Segment {
         format!("{}_{}_{key}_{:016x}.seg", self.content(), self.bytes, self.checksum)
     }
 
+    /// Orders the segments of a timeline by their ends.
+    pub fn end(&self) -> (i64, u16, u64) {
+        (self.last, self.clock, self.to)
+    }
+
+    /// Whether this segment has everything that `inner` has.
+    pub fn contains(&self, inner: &Segment) -> bool {
+        (self.after <= inner.after && inner.last <= self.last)
+            && (self.from <= inner.from && inner.to <= self.to)
+            && (self.auth, self.clock) == (inner.auth, inner.clock)
+            && (self.kind != Kind::Late || inner.kind == Kind::Late)
+    }
+
     /// The part of the name that does not depend on how the segment is stored.
     fn content(&self) -> String {
         let kind = match self.kind {
@@ -94,7 +111,12 @@ impl Segment {
         };
         format!(
             "{:012}_{:012}_{}_{}_{kind}_{}_{}",
-            self.after, self.last, self.from, self.to, self.auth, self.compacted
+            self.after,
+            self.last,
+            self.from,
+            self.to,
+            u64::from(self.clock) << AUTH_BITS | self.auth,
+            self.compacted
         )
     }
 
@@ -108,7 +130,9 @@ impl Segment {
         let [after, last, from, to, kind, auth, compacted, bytes, key, checksum] = fields[..] else {
             return None;
         };
+        let auth: u64 = auth.parse().ok()?;
         let segment = Segment {
+            clock: (auth >> AUTH_BITS) as u16,
             after: after.parse().ok()?,
             from: from.parse().ok()?,
             last: last.parse().ok()?,
@@ -119,7 +143,7 @@ impl Segment {
                 "late" => Kind::Late,
                 _ => return None,
             },
-            auth: auth.parse().ok()?,
+            auth: auth % (1 << AUTH_BITS),
             compacted: compacted.parse().ok()?,
             bytes: bytes.parse().ok()?,
             key_id: (key != NOT_ENCRYPTED).then(|| key.to_owned()),

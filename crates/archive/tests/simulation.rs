@@ -95,6 +95,7 @@ impl World {
             revision,
             started: self.now,
             taken: self.now,
+            may_reuse_revisions: false,
         });
     }
 

@@ -4,16 +4,21 @@
 //! - A tick creates at most one backup: the name is derived from policy and tick, and creating an existing name fails. Only the
 //!   replacement of a backup that has not started has another name.
 //! - A policy has at most one backup in progress.
-//! - Retention never deletes the last verified backup, the last one with keys, or a backup of an earlier cluster.
+//! - Retention never deletes the last verified backup, the last one with keys, or a backup of an earlier cluster. Revisions
+//!   decide which one is the last.
 
 use super::continuous::Continuous;
 use crate::LineageLabel;
 use crate::prelude::*;
+use core::cmp::Reverse;
 use core::time::Duration;
 
 use super::spec::{ClusterSpec, DeletionPolicy};
 use super::state::ClusterState;
 use super::{ClusterId, Timestamp};
+
+/// The failed backups that a policy keeps for their messages.
+const FAILED_MAX: usize = 10;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
@@ -81,6 +86,16 @@ pub struct Run {
 }
 
 impl Run {
+    /// The time from which its age counts. A job with a slow clock cannot make it expire early.
+    pub(crate) fn taken(&self) -> Timestamp {
+        self.completed.unwrap_or_default().max(self.scheduled)
+    }
+
+    /// Whether a clock that was ahead has scheduled it. A request may be for the next minute, to get an unused name.
+    pub(crate) fn is_from_the_future(&self, now: Timestamp) -> bool {
+        self.scheduled.since(now) > Duration::from_secs(60)
+    }
+
     /// It is stored, but the members could not decide whether its data is right.
     fn is_disputed(&self) -> bool {
         self.phase == Phase::Completed && !self.verified && self.problem.is_some()
@@ -183,6 +198,12 @@ pub struct Parent {
 }
 
 impl Parent {
+    /// The highest revision that the stores had of the lineage at the restore. The branch started a margin above it.
+    pub fn known_revision(&self) -> i64 {
+        self.revision
+            .max(self.start.saturating_sub(crate::resolver::REVISION_MARGIN))
+    }
+
     /// The form in manifests, object names and arguments.
     pub fn encode(&self) -> String {
         let cluster_id = self.cluster_id.unwrap_or(ClusterId::UNKNOWN);
@@ -334,7 +355,7 @@ pub fn plan(policy: &Policy, runs: &[Run], cluster_created: Option<Timestamp>, n
         .iter()
         .filter(|run| run.policy.as_deref() == Some(&policy.name))
         .collect();
-    mine.sort_by(|a, b| b.scheduled.cmp(&a.scheduled).then_with(|| b.name.cmp(&a.name)));
+    mine.sort_by_key(|run| (run.is_from_the_future(now), Reverse((run.scheduled, &run.name))));
     let is_stored = |run: &&&Run| matches!(run.phase, Phase::Completed | Phase::Unusable);
     let newest = mine
         .iter()
@@ -362,7 +383,10 @@ fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleStat
         return ScheduleState::Suspended;
     }
     let mine = || runs.iter().filter(|run| run.policy.as_deref() == Some(&policy.name));
-    let newest_done = mine().map(|run| run.scheduled).max();
+    let newest_done = mine()
+        .filter(|run| !run.is_from_the_future(now))
+        .map(|run| run.scheduled)
+        .max();
     let immediate = policy.immediate.then_some(policy.created);
     let tick = policy
         .ticks
@@ -387,34 +411,42 @@ fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleStat
 }
 
 /// Names of the backups that retention no longer keeps, oldest first; `runs` has the newest first. An unusable or disputed backup
-/// takes no place and expires like others, because it may turn out to be good. Failed backups are deleted once they are older than every kept one.
+/// may turn out to be good, so as many of them are kept, and they displace no good one. Failed backups are deleted once they are
+/// older than every kept one.
 fn prune(policy: &Policy, runs: &[&Run], now: Timestamp) -> Vec<String> {
-    let verified = || runs.iter().filter(|run| run.phase == Phase::Completed && run.verified);
+    let mut stored = runs.to_vec();
+    stored.retain(|run| matches!(run.phase, Phase::Completed | Phase::Unusable));
+    stored.sort_by_key(|run| Reverse(run.stored.revision));
+    let verified = || {
+        stored
+            .iter()
+            .filter(|run| run.phase == Phase::Completed && run.verified)
+    };
     // The newest one records that its tick was handled.
     let protected = [runs.first(), verified().next(), verified().find(|run| run.keys > 0)];
     let mut protected: Vec<&Run> = protected.into_iter().flatten().copied().collect();
     if let Some(continuous) = &policy.continuous {
         protected.extend(continuous.bases(&verified().copied().collect::<Vec<_>>(), now));
     }
-    let (retention, mut newer, mut oldest_kept, mut gone) = (&policy.retention, 0, None, Vec::new());
-    for run in runs
-        .iter()
-        .filter(|run| matches!(run.phase, Phase::Completed | Phase::Unusable))
-    {
-        let young = retention
-            .max_age
-            .is_none_or(|age| now.since(run.completed.unwrap_or(run.scheduled)) <= age);
+    let (retention, mut oldest_kept, mut gone) = (&policy.retention, None, Vec::new());
+    let (mut good, mut doubtful) = (0, 0);
+    for run in &stored {
+        let is_good = run.phase == Phase::Completed && !run.is_disputed();
+        let newer = if is_good { good } else { good.max(doubtful) };
+        let young = retention.max_age.is_none_or(|age| now.since(run.taken()) <= age);
         if protected.contains(run) || newer < retention.min_keep || (newer < retention.keep_last && young) {
             oldest_kept = Some(run.scheduled)
         } else {
             gone.push(run)
         }
-        newer += u32::from(run.phase == Phase::Completed && !run.is_disputed());
+        good += u32::from(is_good);
+        doubtful += u32::from(!is_good);
     }
-    gone.extend(
-        runs.iter()
-            .filter(|run| run.phase == Phase::Failed && Some(run.scheduled) < oldest_kept),
-    );
+    for (newer, run) in runs.iter().filter(|run| run.phase == Phase::Failed).enumerate() {
+        if !protected.contains(run) && (newer >= FAILED_MAX || Some(run.scheduled) < oldest_kept) {
+            gone.push(run);
+        }
+    }
     gone.sort_by_key(|run| (run.scheduled, &run.name));
     gone.into_iter().map(|run| run.name.clone()).collect()
 }
@@ -563,6 +595,24 @@ mod tests {
         assert!(plan(&policy(&[]), &state.backups, None, at(7 * HOUR)).prune.is_empty());
         let next = one_since(&policy(&[]), &state, at(4 * HOUR), at(7 * HOUR));
         assert_eq!(next.map(|request| request.scheduled), Some(at(5 * HOUR + MINUTE)));
+    }
+
+    #[test]
+    fn unusable_and_failed_backups_do_not_pile_up() {
+        for (phase, kept) in [(Phase::Unusable, 2), (Phase::Failed, FAILED_MAX)] {
+            let runs = Vec::from_iter((1..=100).map(|hour| run(hour * HOUR, phase, true)));
+            assert_eq!(plan(&policy(&[]), &runs, None, at(100 * HOUR)).prune.len(), 100 - kept);
+        }
+    }
+
+    #[test]
+    fn backup_from_a_fast_clock_stops_neither_the_schedule_nor_retention() {
+        let runs = [stored(900, 1, 5, 9), stored(2, 1, 6, 9), stored(3, 1, 7, 9)];
+        let due = plan(&policy(&[4 * HOUR]), &runs, None, at(4 * HOUR));
+        assert_eq!(
+            (due.state, due.prune),
+            (ScheduleState::Due(at(4 * HOUR)), vec![runs[0].name.clone()])
+        );
     }
 
     #[test]

@@ -135,13 +135,10 @@ impl Window {
 impl Continuous {
     /// The backups that retention must keep. `runs` are the completed ones, newest first.
     pub(super) fn bases<'a>(&self, runs: &[&'a Run], now: Timestamp) -> Vec<&'a Run> {
-        let taken = |run: &Run| run.completed.unwrap_or(run.scheduled);
         let length = u64::try_from(self.retention.as_millis()).unwrap_or(u64::MAX);
-        let slot = |run: &Run| taken(run).0 / (length / SLOTS).max(1);
-        let inside = runs
-            .iter()
-            .take_while(|run| now.since(taken(run)) < self.retention)
-            .count();
+        let slot = |run: &Run| run.taken().0 / (length / SLOTS).max(1);
+        let oldest_inside = runs.iter().rposition(|run| now.since(run.taken()) < self.retention);
+        let inside = oldest_inside.map_or(0, |index| index + 1);
         let needed = |(index, run): &(usize, &&Run)| {
             let is_first_of_slot = runs.get(index + 1).is_none_or(|older| slot(older) != slot(run));
             *index == inside || is_first_of_slot || self.windows.iter().any(|window| window.base == run.name)
@@ -167,11 +164,11 @@ pub fn extra_snapshot(policy: &Policy, runs: &[Run], restored: Option<ClusterId>
     let recent = runs
         .iter()
         .filter(counts)
-        .filter(|run| now.since(run.scheduled) < PAUSE_MAX);
+        .filter(|run| !run.is_from_the_future(now) && now.since(run.scheduled) < PAUSE_MAX);
     let pause = PAUSE * 2_u32.pow(recent.clone().count().min(9) as u32);
     let must_wait = recent
         .into_iter()
-        .any(|run| now.since(run.completed.unwrap_or(run.scheduled)) < pause)
+        .any(|run| now.since(run.completed.filter(|at| *at <= now).unwrap_or(run.scheduled)) < pause)
         || runs.iter().any(|run| run.phase.open());
     (!must_wait).then(|| Request {
         policy: policy.name.clone(),

@@ -123,10 +123,23 @@ impl Offer<'_> {
             *revision,
             notes.is_empty(),
             snapshot.revision,
+            snapshot.raft_index,
             snapshot.taken,
             Reverse(self.source),
         )
     }
+}
+
+/// Refuses a time for which clocks have recorded different states.
+fn check_clocks(offers: &[Offer<'_>], target: Target) -> Result<(), Cause> {
+    let ranges = || offers.iter().filter_map(|offer| offer.route.around);
+    if ranges().map(|(earliest, _)| earliest).max() <= ranges().map(|(_, latest)| latest).min() {
+        return Ok(());
+    }
+    let mut revisions: Vec<i64> = offers.iter().map(|offer| offer.route.revision).collect();
+    revisions.sort_unstable();
+    revisions.dedup();
+    Err(Cause::AmbiguousTime { target, revisions })
 }
 
 struct Resolver<'a> {
@@ -244,9 +257,10 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Lists incarnations for a user to choose from, the most recently written one first.
+    /// Lists incarnations for a user to choose from, with those of the cluster's name and the most recently written ones first.
     fn describe(&self, mut tips: Vec<&Node<'a>>) -> Vec<String> {
-        tips.sort_by_key(|tip| Reverse(tip.end_time()));
+        let name = self.sources.first().map(|source| source.store.cluster.as_str());
+        tips.sort_by_key(|tip| Reverse((tip.directory() == name, tip.end_time())));
         let describe = |tip: &Node<'a>| {
             let entries = || self.graph.incarnation(tip).flat_map(|node| &node.entries);
             let name = entries().next_back().map_or("", |(_, branch)| &branch.cluster);
@@ -324,9 +338,12 @@ impl<'a> Resolver<'a> {
     }
 
     /// The best route to a time or a revision in what belongs to the cluster of `head`.
-    fn owned_offer(&self, head: &Node<'a>, target: Target) -> Option<Offer<'_>> {
-        self.graph.shares(head).iter().rev().find_map(|share| {
-            let node = self.graph.node(share.id)?;
+    fn owned_offer(&self, head: &Node<'a>, target: Target) -> Result<Option<Offer<'_>>, Cause> {
+        let (mut best, mut all) = (None, Vec::new());
+        for share in self.graph.shares(head) {
+            let Some(node) = self.graph.node(share.id) else {
+                continue;
+            };
             let is_valid = |offer: &Offer<'_>| {
                 // An idle cluster is assumed to have stayed idle, unless any source shows that it has not.
                 let is_assumed = offer.route.notes.iter().any(|note| matches!(note, Note::IdleSince(_)));
@@ -335,8 +352,11 @@ impl<'a> Resolver<'a> {
                     && !matches!(target, Target::Time(time) if time > share.until)
                     && !(is_assumed && is_refuted)
             };
-            self.offers(node).filter(is_valid).max_by_key(Offer::merit)
-        })
+            all.extend(self.offers(node).filter(is_valid));
+            best = self.offers(node).filter(is_valid).max_by_key(Offer::merit).or(best);
+        }
+        check_clocks(&all, target)?;
+        Ok(best)
     }
 
     /// The route to a target in an incarnation that the lineage has left behind. A cluster with a record never gets such data.
@@ -362,14 +382,18 @@ impl<'a> Resolver<'a> {
         // The anchor's own data is unambiguous even if its successors have forked.
         let anchor = self.anchor()?.map(|anchor| self.graph.head(anchor));
         if let Some(anchor) = anchor
-            && let Some(offer) = self.owned_offer(anchor, target)
+            && let Some(offer) = self.owned_offer(anchor, target)?
         {
             return Ok(self.fixed(offer, self.head().unwrap_or(anchor)));
         }
         let head = self.head()?;
-        let mut offer = self.owned_offer(head, target);
+        let mut offer = self.owned_offer(head, target)?;
         if offer.is_none() && anchor.is_none() {
             offer = self.abandoned_offer(head, target);
+            check_clocks(
+                &Vec::from_iter(offer.iter().flat_map(|offer| self.offers(offer.node))),
+                target,
+            )?;
         }
         match offer {
             Some(offer) => Ok(self.fixed(offer, head)),
@@ -445,6 +469,9 @@ impl<'a> Resolver<'a> {
                 name: backup.to_string(),
                 choices: offers.iter().take(CHOICES_MAX).map(describe).collect(),
             });
+        }
+        if let Some(target) = replay {
+            check_clocks(&offers, target)?;
         }
         if let (Subject::Known(_), Some(current)) = (self.subject, self.anchor().ok().flatten()) {
             let mut resolution = self.fixed(offer, current);

@@ -263,7 +263,13 @@ impl Inquiry {
         let mut question = self.question(view, store);
         question.known_keys.clear();
         let news = match (self.purpose, &self.subject) {
-            (Purpose::Status, _) => store.backups.last().map(|backup| backup.snapshot.taken.0.cast_signed()),
+            (Purpose::Status, _) => {
+                let current = view.state.journal.cluster_id;
+                let backups = store.backups.iter();
+                let newest = backups
+                    .max_by_key(|backup| (Some(backup.cluster_id) == current).then_some(backup.snapshot.revision));
+                newest.map(|backup| backup.snapshot.taken.0.cast_signed())
+            }
             // A recorder uploads its last segment after the members are gone.
             (Purpose::Recovery, Subject::Known(identity)) => store.claimed_revision(identity.cluster_id),
             (Purpose::Recovery | Purpose::Rollback, _) => None,

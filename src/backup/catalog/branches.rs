@@ -84,12 +84,17 @@ impl Contents {
     pub fn branches(&self) -> Vec<Branch> {
         let mut found: BTreeMap<ClusterId, Branch> = BTreeMap::new();
         let mut manifests: Vec<&Manifest> = self.manifests.values().collect();
-        manifests.sort_by_key(|manifest| manifest.taken_at);
+        manifests.sort_by_key(|manifest| manifest.position());
         for manifest in manifests {
             let base = base(manifest);
             // A large snapshot may be complete only after the cluster was restored.
             let time = if base.started > 0 { base.started } else { base.taken };
+            let start = found.get(&base.cluster_id).map(|branch| branch.from);
             let branch = extend(&mut found, base.cluster_id, &base.name, (time, time));
+            // A wrong time between the first and the last snapshot must not make the branch overlap with another one.
+            if !base.may_reuse_revisions {
+                (branch.from, branch.to) = (start.unwrap_or(branch.from), Timestamp(time));
+            }
             branch.cluster.clone_from(&manifest.cluster);
             branch.last_revision = branch.last_revision.max(base.revision);
             branch.has_snapshots = true;
@@ -115,11 +120,7 @@ impl Contents {
         }
         for timeline in self.stored_timelines() {
             let Some(tip) = timeline.tip() else { continue };
-            let from = timeline
-                .segments()
-                .iter()
-                .map(|segment| segment.from)
-                .fold(tip.from, u64::min);
+            let from = timeline.segments().first().unwrap_or(tip).from;
             let branch = extend(&mut found, timeline.id.cluster_id, &timeline.key(tip), (from, tip.to));
             branch.last_revision = branch.last_revision.max(tip.last);
             branch.parent = branch.parent.take().or_else(|| self.parent(&timeline));

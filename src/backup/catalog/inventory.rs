@@ -2,8 +2,8 @@
 //!
 //! Invariant: every branch is described in the same way. Which of them is restored is for the resolver to decide.
 
-use super::routes::{BranchObjects, Exact, Lookups};
-use super::{Contents, Place, home};
+use super::routes::{BranchObjects, Lookups, Unread};
+use super::{Contents, PROBE_SUFFIX, Place, home};
 use crate::backup::Manifest;
 use crate::planner::cause::abridge;
 use crate::planner::continuous::Target;
@@ -11,7 +11,7 @@ use crate::planner::resolver::{
     BackupRef, Branch, DamagedManifest, Defect, Inventory, Question, Request, Route, Snapshot, Subject,
 };
 use crate::planner::{ClusterId, Timestamp};
-use archive::{Base, Segment, TimelineId};
+use archive::Base;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Of remarks, and of damaged manifests.
@@ -22,7 +22,7 @@ const CAUSE_BYTES_MAX: usize = 400;
 pub struct Draft {
     pub inventory: Inventory,
     /// The inventory lacks the routes through these segments. They must be read to find the revision of the requested time.
-    pub unread: Vec<(String, TimelineId, Segment)>,
+    pub unread: Vec<Unread>,
     /// A recorder is about to upload the target.
     pub is_upload_due: bool,
 }
@@ -51,14 +51,24 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
     }
     draft.inventory.has_objects = match place.named_key(question) {
         Some(key) => contents.keys.contains(key) || contents.manifests.contains_key(key),
-        None => !contents.keys.is_empty(),
+        None => contents
+            .keys
+            .iter()
+            .any(|key| !key.ends_with(PROBE_SUFFIX) && !key.ends_with('/')),
     };
+    if contents.manifests.is_empty() && !contents.hidden.is_empty() {
+        let remark = "the bucket keeps deleted objects of this cluster: to start empty, remove bootstrap.restore or use another prefix";
+        draft.inventory.remarks.push(remark.to_owned());
+    }
     contents.drop_other_names(place, question);
     let mut encrypted_only = BTreeSet::new();
     if question.request == Request::LATEST && !question.lists_parts {
         (encrypted_only, draft.inventory.unencrypted_revision) = contents.drop_unencrypted();
     }
     let mut branches = contents.branches();
+    if question.subject == Subject::default() {
+        contents.drop_deleted_rivals(&mut branches);
+    }
     let mut cuts: BTreeMap<ClusterId, BTreeSet<i64>> = BTreeMap::new();
     let recorded = match &question.subject {
         Subject::Known(identity) => identity.links.as_slice(),
@@ -85,7 +95,7 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
                 let cuts = cuts.get(&branch.id).into_iter().flatten();
                 branch
                     .routes
-                    .extend(cuts.filter_map(|revision| objects.closest(*revision)));
+                    .extend(cuts.filter_map(|revision| objects.closest(&objects.bases, *revision)));
                 branch.routes.dedup();
             }
             Request::State(target) => add_route_to_target(
@@ -159,9 +169,8 @@ fn add_route_to_target(
         now,
     } = wanted;
     match objects.exact(bases, target, lookups, now) {
-        Exact::Route(route) => branch.routes.push(*route),
-        Exact::Unread(key, timeline, segment) => draft.unread.push((key, timeline, segment)),
-        Exact::Missing => {}
+        Ok(routes) => branch.routes.extend(routes),
+        Err(unread) => draft.unread.push(*unread),
     }
     branch.nearest = objects.nearest(bases, target);
     let may_be_current = match &question.subject {

@@ -4,10 +4,10 @@
 //! - A window rests only on snapshots of its own policy. Others can expire at any time.
 //! - The timelines of an earlier cluster with the same name are never deleted.
 
-use super::{Contents, parent_key};
+use super::{Contents, Marker, parent_key};
 use crate::backup::Manifest;
-use crate::planner::ClusterId;
-use crate::planner::backup::is_created_by;
+use crate::planner::backup::{Parent, is_created_by};
+use crate::planner::{ClusterId, LineageLabel};
 use archive::{Base, Timeline};
 
 /// The cluster that a recorder watches.
@@ -30,7 +30,7 @@ impl Contents {
     pub fn missing_base(&self, timeline: &Timeline, bases: &[Base], revision: i64) -> Option<&'static str> {
         let id = timeline.id;
         let is_ahead =
-            |base: &&Base| base.cluster_id == id.cluster_id && base.taken >= id.start && base.revision > revision;
+            |base: &&Base| base.cluster_id == id.cluster_id && !timeline.may_precede(base) && base.revision > revision;
         let leads_there = |base: &&Base| timeline.reach(base.revision) >= revision;
         let own = timeline.bases(bases);
         let Some(newest) = bases.iter().rfind(is_ahead).or(own.iter().copied().rfind(leads_there)) else {
@@ -47,7 +47,8 @@ impl Contents {
         if encryption.is_none() && !self.key_ids.is_empty() {
             return Some("encryption was turned on");
         }
-        (timeline.auth_changed(revision) > Some(newest.started)).then_some("users or roles have changed")
+        (timeline.auth_changed(revision) > Some((newest.revision, newest.started)))
+            .then_some("users or roles have changed")
     }
 
     /// Keys of a timeline that no restore of a time after `horizon` needs.
@@ -59,7 +60,22 @@ impl Contents {
             };
             manifest.cluster_id == timeline.id.cluster_id && !is_own
         };
-        if self.manifests.values().any(is_foreign) {
+        // A manifest that cannot be read may be the one that names another owner.
+        let is_owner_known = || {
+            let id = timeline.id.cluster_id;
+            let is_own = |marker: Marker| {
+                let is_rollback = |parent: Parent| {
+                    parent.cluster_id == Some(id)
+                        && Some(parent.lineage) == cluster.uid.as_deref().map(LineageLabel::of_object)
+                };
+                marker.uid == cluster.uid && (marker.cluster_id == id || marker.parent.is_some_and(is_rollback))
+            };
+            self.unreadable.is_empty()
+                || id == cluster.id
+                || self.manifests.values().any(|manifest| manifest.cluster_id == id)
+                || self.markers().any(|(_, marker)| is_own(marker))
+        };
+        if self.manifests.values().any(is_foreign) || !is_owner_known() {
             return Vec::new();
         }
         let mut keys = timeline.expired(bases, horizon);

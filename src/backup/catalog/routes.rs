@@ -2,7 +2,7 @@
 
 use super::{Contents, base};
 use crate::planner::continuous::{Target, Window};
-use crate::planner::resolver::{Doubt, Note, Part, Route};
+use crate::planner::resolver::{Note, Part, Route};
 use crate::planner::{ClusterId, Timestamp};
 use archive::recorder::{HEARTBEAT, TOLERANCE};
 use archive::segment::Kind;
@@ -10,8 +10,17 @@ use archive::timeline::Lookup;
 use archive::{Base, Segment, Timeline, TimelineId};
 use std::collections::BTreeMap;
 
-/// The revision of the last change up to the requested time, by the key of the segment in which it was found.
-pub type Lookups = BTreeMap<String, i64>;
+/// The revision of the last change up to a time, by the key of the segment in which it was found and that time.
+pub type Lookups = BTreeMap<(String, Timestamp), i64>;
+
+/// A segment that must be read to find the revision of a time.
+#[derive(Debug)]
+pub struct Unread {
+    pub key: String,
+    pub timeline: TimelineId,
+    pub segment: Segment,
+    pub time: Timestamp,
+}
 
 /// The snapshot from which a replay starts.
 struct Start<'a> {
@@ -30,10 +39,10 @@ impl<'a> Start<'a> {
         let base = *own.iter().rfind(leads_there)?;
         let changed = timeline
             .auth_changed_before(revision)
-            .filter(|changed| *changed > base.started);
+            .filter(|changed| *changed > (base.revision, base.started));
         Some(Start {
             base,
-            note: changed.map(|changed| Note::UsersChangedAt(Timestamp(changed))),
+            note: changed.map(|(_, time)| Note::UsersChangedAt(Timestamp(time))),
         })
     }
 
@@ -47,7 +56,7 @@ impl<'a> Start<'a> {
         let (earlier, later): (Vec<&Base>, Vec<&Base>) = timeline
             .bases(bases)
             .into_iter()
-            .partition(|base| read_at(base) <= time);
+            .partition(|base| base.revision < revision || read_at(base) <= time);
         let earlier = Start::among(timeline, &earlier, revision);
         let is_outdated = |start: &Start<'_>| timeline.auth_changed_between(read_at(start.base), time);
         if earlier.as_ref().is_some_and(|start| !is_outdated(start)) {
@@ -65,23 +74,16 @@ impl<'a> Start<'a> {
     }
 }
 
-pub(super) enum Exact {
-    Route(Box<Route>),
-    /// The revision is in the segment with this key.
-    Unread(String, TimelineId, Segment),
-    Missing,
-}
-
 /// The objects of one cluster id.
 pub(super) struct BranchObjects<'a> {
-    contents: &'a Contents,
-    /// The verified snapshots that can be used, oldest first.
+    pub contents: &'a Contents,
+    /// The verified snapshots that can be used, by revision.
     pub bases: Vec<Base>,
     /// Oldest first, without unusable segments.
-    timelines: Vec<Timeline>,
+    pub timelines: Vec<Timeline>,
     /// The same, including what is unusable.
-    stored_bases: Vec<Base>,
-    stored_timelines: Vec<Timeline>,
+    pub stored_bases: Vec<Base>,
+    pub stored_timelines: Vec<Timeline>,
 }
 
 impl<'a> BranchObjects<'a> {
@@ -122,45 +124,40 @@ impl<'a> BranchObjects<'a> {
     }
 
     fn route(&self, timeline: &Timeline, start: Start<'_>, revision: i64) -> Route {
+        let mut notes = Vec::from_iter(start.note);
+        let hidden = &self.contents.hidden;
+        let is_hidden = |segment: &&Segment| segment.after < revision && hidden.contains(&timeline.key(segment));
+        if !hidden.is_empty()
+            && (hidden.contains(&start.base.name) || timeline.chain(start.base.revision).iter().any(is_hidden))
+        {
+            notes.push(Note::Hidden);
+        }
         Route {
             timeline: (revision > start.base.revision).then(|| timeline.directory.clone()),
             revision,
-            notes: Vec::from_iter(start.note),
+            notes,
             ..self.snapshot_route(start.base)
         }
     }
 
     fn snapshot_route(&self, base: &Base) -> Route {
-        Route::to_snapshot(self.contents.snapshot(base))
+        Route {
+            notes: Vec::from_iter(self.contents.hidden.contains(&base.name).then_some(Note::Hidden)),
+            ..Route::to_snapshot(self.contents.snapshot(base))
+        }
     }
 
-    /// The last state that the newest of these snapshots leads to.
-    pub fn end(&self, bases: &[Base]) -> Option<Route> {
-        let newest = bases.last()?;
-        let owners = self
-            .timelines
-            .iter()
-            .filter(|timeline| timeline.bases(bases).contains(&newest));
-        let replayed = owners
-            .max_by_key(|timeline| timeline.reach(newest.revision))
-            .and_then(|timeline| {
-                let revision = timeline.reach(newest.revision);
-                Some(self.route(timeline, Start::at_revision(timeline, bases, revision)?, revision))
-            });
-        Some(replayed.unwrap_or_else(|| self.snapshot_route(newest)))
-    }
-
-    /// The highest state up to a revision.
-    pub fn closest(&self, limit: i64) -> Option<Route> {
+    /// The highest state up to a revision that these snapshots lead to.
+    pub fn closest(&self, bases: &[Base], limit: i64) -> Option<Route> {
         let replays = self.timelines.iter().filter_map(|timeline| {
-            let own = timeline.bases(&self.bases);
+            let mut own = timeline.bases(bases);
+            own.retain(|base| !timeline.is_abandoned() || Some(base.taken) < timeline.rewound_at);
             let revision = timeline
                 .reach(own.iter().rfind(|base| base.revision <= limit)?.revision)
                 .min(limit);
             Some(self.route(timeline, Start::among(timeline, &own, revision)?, revision))
         });
-        let snapshot = self
-            .bases
+        let snapshot = bases
             .iter()
             .filter(|base| base.revision <= limit)
             .max_by_key(|base| base.revision);
@@ -168,61 +165,11 @@ impl<'a> BranchObjects<'a> {
             .map(|base| self.snapshot_route(base))
             .into_iter()
             .chain(replays);
-        routes.max_by_key(|route| route.revision)
-    }
-
-    /// The tips of the timelines that were recorded after the newest usable snapshot. A cluster that is restored by hand may keep its id
-    /// and reuse revisions, so earlier objects with higher revisions are not newer.
-    fn later_tips(&self) -> impl Iterator<Item = (&Timeline, &Segment)> {
-        let since = self.bases.last().map(|newest| newest.taken);
-        let tips = self
-            .stored_timelines
-            .iter()
-            .filter_map(|timeline| Some((timeline, timeline.tip()?)));
-        tips.filter(move |(_, tip)| Some(tip.to) > since)
-    }
-
-    /// See [`crate::planner::resolver::Branch::verified_revision`].
-    pub fn verified_revision(&self) -> i64 {
-        let since = self.bases.last().map(|newest| newest.taken);
-        let snapshots = self
-            .stored_bases
-            .iter()
-            .filter(|base| Some(base.taken) >= since)
-            .map(|base| base.revision);
-        snapshots
-            .chain(self.later_tips().map(|(_, tip)| tip.last))
-            .max()
-            .unwrap_or(0)
-    }
-
-    pub fn doubt(&self) -> Option<Doubt> {
-        let end = self.end(&self.bases)?;
-        let time = self.last_time_at(end.revision).max(end.snapshot.taken.0);
-        let mut tips = self.later_tips();
-        if let Some((timeline, tip)) = tips.find(|(timeline, tip)| timeline.id.start > time && tip.last < end.revision)
-        {
-            return Some(Doubt::WentBack {
-                revision: tip.last,
-                since: Timestamp(timeline.id.start),
-            });
-        }
-        let is_confirmed_since = |revision: i64| {
-            let mut later = self.stored_bases.iter().filter(|base| base.revision >= revision);
-            later.any(|base| self.contents.snapshot(base).is_confirmed)
-        };
-        let proofs = self.timelines.iter().filter_map(Timeline::disproof);
-        let proof = proofs
-            .filter(|proof| !is_confirmed_since(proof.to))
-            .min_by_key(|proof| proof.from)?;
-        Some(Doubt::Disproved {
-            from: proof.from,
-            to: proof.to,
-        })
+        routes.max_by_key(|route| (route.revision, route.snapshot.revision, route.snapshot.raft_index))
     }
 
     /// The last time at which a segment shows the cluster at a revision.
-    fn last_time_at(&self, revision: i64) -> u64 {
+    pub fn last_time_at(&self, revision: i64) -> u64 {
         let segments = self.timelines.iter().flat_map(Timeline::segments);
         segments
             .filter(|segment| segment.last == revision)
@@ -231,38 +178,83 @@ impl<'a> BranchObjects<'a> {
             .unwrap_or(0)
     }
 
-    /// The route to a time or a revision.
-    pub fn exact(&self, bases: &[Base], target: Target, lookups: &Lookups, now: Timestamp) -> Exact {
-        let found = |route: Option<Route>| route.map_or(Exact::Missing, |route| Exact::Route(Box::new(route)));
+    /// The routes to a time or a revision. A time has one for each clock that has shown it.
+    pub fn exact(
+        &self,
+        bases: &[Base],
+        target: Target,
+        lookups: &Lookups,
+        now: Timestamp,
+    ) -> Result<Vec<Route>, Box<Unread>> {
+        let mut routes = Vec::new();
         for timeline in self.timelines.iter().rev() {
-            let windows = timeline.windows(bases);
-            let Some(window) = windows
-                .iter()
-                .rfind(|window| self.contents.window(timeline, window).contains(target))
-            else {
-                continue;
-            };
-            let (revision, start) = match target {
-                Target::Time(Timestamp(time)) => {
-                    let revision = match timeline.lookup(window, time) {
-                        Lookup::Revision(revision) => revision,
-                        Lookup::Read(segment) => match lookups.get(&timeline.key(segment)) {
-                            // The snapshot at the start of the window may have a write that the recorder received later.
-                            Some(revision) => window.first.max(*revision),
-                            None => return Exact::Unread(timeline.key(segment), timeline.id, segment.clone()),
-                        },
-                    };
-                    (revision, Start::at_time(timeline, bases, revision, time))
+            let mut windows = timeline.windows(bases);
+            windows.retain(|window| self.contents.window(timeline, window).contains(target));
+            for window in &windows {
+                match target {
+                    Target::Time(time) => routes.extend(self.at_time(bases, (timeline, window), time.0, lookups)?),
+                    Target::Revision(revision) => {
+                        let start = Start::at_revision(timeline, bases, revision);
+                        return Ok(Vec::from_iter(start.map(|start| self.route(timeline, start, revision))));
+                    }
+                    Target::Latest => {}
                 }
-                Target::Revision(revision) => (revision, Start::at_revision(timeline, bases, revision)),
-                Target::Latest => continue,
-            };
-            return found(start.map(|start| self.route(timeline, start, revision)));
+            }
         }
-        let is_target =
-            |base: &&Base| [Target::Revision(base.revision), Target::Time(Timestamp(base.taken))].contains(&target);
-        let snapshot = bases.iter().rfind(is_target).map(|base| self.snapshot_route(base));
-        found(snapshot.or_else(|| self.idle(bases, target, now)))
+        if routes.is_empty() {
+            let is_target =
+                |base: &&Base| [Target::Revision(base.revision), Target::Time(Timestamp(base.taken))].contains(&target);
+            let snapshot = bases.iter().rfind(is_target).map(|base| self.snapshot_route(base));
+            routes.extend(snapshot.or_else(|| self.idle(bases, target, now)));
+        }
+        Ok(routes)
+    }
+
+    fn at_time(
+        &self,
+        bases: &[Base],
+        (timeline, window): (&Timeline, &archive::Window),
+        time: u64,
+        lookups: &Lookups,
+    ) -> Result<Option<Route>, Box<Unread>> {
+        let revision_at = |time: u64| match timeline.lookup(window, time) {
+            Lookup::Revision(revision) => Ok(revision),
+            Lookup::Read(segment) => {
+                let (key, time) = (timeline.key(segment), Timestamp(time));
+                let known = lookups.get(&(key.clone(), time)).copied();
+                known.ok_or_else(|| {
+                    Box::new(Unread {
+                        key,
+                        timeline: timeline.id,
+                        segment: segment.clone(),
+                        time,
+                    })
+                })
+            }
+        };
+        let (earliest, latest) = (
+            revision_at(time.saturating_sub(TOLERANCE))?,
+            revision_at(time + TOLERANCE)?,
+        );
+        // The window starts at the time of its snapshot, which comes from another clock.
+        if latest < window.first {
+            return Ok(None);
+        }
+        // That snapshot may have a write that the recorder received a moment later.
+        let revision = revision_at(time)?.max(window.first);
+        let Some(start) = Start::at_time(timeline, bases, revision, time) else {
+            return Ok(None);
+        };
+        let mut route = self.route(timeline, start, revision);
+        route.around = Some((earliest.min(revision), latest.max(revision)));
+        if timeline.tip().is_some_and(|tip| tip.clock > window.clock) {
+            route.notes.push(Note::ClockChanged(Timestamp(window.to)));
+        }
+        Ok(Some(route))
+    }
+
+    fn current_timeline(&self) -> Option<&Timeline> {
+        Timeline::current(self.timelines.iter(), i64::MAX)
     }
 
     /// An idle cluster gets few segments, so none may follow the target. Its recorder would have stored the next write at once.
@@ -270,7 +262,7 @@ impl<'a> BranchObjects<'a> {
         let Target::Time(Timestamp(time)) = target else {
             return None;
         };
-        let timeline = self.timelines.last()?;
+        let timeline = self.current_timeline()?;
         let tip = timeline.tip().filter(|tip| tip.kind == Kind::Idle)?;
         let is_covered = (tip.to..=tip.to + HEARTBEAT + TOLERANCE).contains(&time) && now.0 >= time + TOLERANCE;
         let start = Start::at_time(timeline, bases, tip.last, time)?;
@@ -284,7 +276,7 @@ impl<'a> BranchObjects<'a> {
 
     /// Whether a recorder that works would upload the target within seconds.
     pub fn is_upload_due(&self, target: Target, now: Timestamp) -> bool {
-        let Some(tip) = self.timelines.last().and_then(Timeline::tip) else {
+        let Some(tip) = self.current_timeline().and_then(Timeline::tip) else {
             return false;
         };
         let is_recording = now.0 < tip.to + HEARTBEAT + TOLERANCE;

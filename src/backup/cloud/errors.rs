@@ -15,6 +15,14 @@ pub(super) fn is_missing_object(error: &object_store::Error) -> bool {
 impl Container {
     pub(super) fn error(&self, doing: &'static str, key: &str, error: &object_store::Error) -> Error {
         let reason = root_cause(error);
+        let mut words = reason.split(|character: char| !character.is_ascii_alphabetic());
+        if let Some(error) = words.find_map(|word| Error::of_object(word, self.uri(key))) {
+            return error;
+        }
+        // Azure deletes in batches, and the library keeps only the status line of each result.
+        if reason.contains("blob is immutable") {
+            return Error::Retained { uri: self.uri(key) };
+        }
         let ca_field = match self.service {
             Service::Google => "destination.gcs.caSecretRef",
             Service::Azure => "destination.azure.caSecretRef",

@@ -1,31 +1,38 @@
-//! The background work of a recorder: it lists the store, reads segments back, merges and deletes them, and proves each chain with
-//! the next snapshot.
+//! The background work of a recorder: it lists the store, reads segments back, and merges and deletes them.
 //!
-//! Invariant: the parts of a merge are deleted only after the result was read back.
+//! Invariants:
+//! - The parts of a merge are deleted only right after the result was read back.
+//! - An object that cannot be read or deleted does not stop the work on other timelines.
 
-use super::difference::different_keys;
+use super::proof::prove_regularly;
 use super::recorder::Recording;
-use super::replay::Replay;
-use super::{failure, now, read_segment, spool_segment, upload, upload_empty};
+use super::{failure, now, read_segment, spool_segment, upload};
 use crate::backup::listing::Listing;
 use crate::backup::worker::blocking;
 use crate::backup::{Error, store};
-use crate::planner::resolver::Route;
 use archive::recorder::HEARTBEAT;
-use archive::timeline::Proof;
-use archive::{Base, Segment, Timeline, replay, segment};
+use archive::timeline::contained;
+use archive::{Segment, Timeline, TimelineId, replay, segment};
 use history::activity::Activity;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 /// The pause between two listings: at least, after new segments, and at most.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+pub(super) const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_secs(60);
 const PAUSE_IDLE: u64 = HEARTBEAT;
-/// Each segment is read again after this many milliseconds.
-const VERIFY_INTERVAL: u64 = 24 * 3_600_000;
+/// A store that keeps what is deleted is listed less often, so that it returns this many keys a second on average.
+const LISTING_RATE: u64 = 200;
+/// By default, each segment is read again after this long.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Limits the bytes that one round reads for verification, and for merges.
 const ROUND_BYTES: u64 = 256 << 20;
-const PROOF_RETRY: Duration = Duration::from_secs(600);
+/// Verified segments are kept for their next merge, up to this size in total and for this long.
+const CACHE_BYTES: usize = 24 << 20;
+const CACHE_TIME: Duration = Duration::from_secs(20 * 60);
+/// When a lock has refused this many deletions in a timeline, the others are postponed for this long.
+const REFUSALS_MAX: usize = 10;
+const LOCK_PAUSE: Duration = Duration::from_secs(3600);
 
 pub(super) async fn run(recording: &Recording) {
     tokio::join!(
@@ -42,7 +49,12 @@ async fn list_regularly(recording: &Recording) {
         recording.state().note_listing_result(result);
         tokio::time::sleep(PAUSE_MIN).await;
         loop {
-            let pause = if has_failed { PAUSE_MIN * 5 } else { PAUSE };
+            let objects = recording.state().listing.as_ref().map_or(0, |listing| listing.objects);
+            let pause = if has_failed {
+                PAUSE_MIN * 5
+            } else {
+                Duration::from_secs(objects / LISTING_RATE).clamp(PAUSE, LOCK_PAUSE)
+            };
             let is_woken = tokio::time::timeout(pause, recording.wake.notified()).await.is_ok();
             if is_woken || has_failed || recording.state().has_work || now().abs_diff(listed) >= PAUSE_IDLE {
                 break;
@@ -56,14 +68,17 @@ async fn list(recording: &Recording) -> Result<(), Error> {
     let (before, known) = recording.state().start_listing();
     let prefix = format!("{}{}/", location.below(), recording.job.cluster);
     let mut listing = Listing::new(location, prefix);
-    listing.contents.manifests = before;
+    listing.contents.manifests = before.manifests;
+    listing.contents.unreadable = before.unreadable;
+    listing.contents.defects = before.defects;
+    listing.garbage_prefix = Some(recording.directory(&listing));
     listing.refresh().await?;
     recording.state().finish_listing(listing, known);
     Ok(())
 }
 
 /// The timelines of this policy, newest first.
-fn own_timelines(recording: &Recording) -> Option<(Listing, Vec<Timeline>)> {
+pub(super) fn own_timelines(recording: &Recording) -> Option<(Listing, Vec<Timeline>)> {
     let listing = recording.state().listing.clone()?;
     let directory = recording.directory(&listing);
     let timelines = listing.contents.timelines().into_iter().rev();
@@ -76,11 +91,18 @@ fn own_timelines(recording: &Recording) -> Option<(Listing, Vec<Timeline>)> {
 /// One round follows each listing. It is separate from the listing, so that a long one does not delay the report.
 async fn maintain_regularly(recording: &Recording) {
     let mut done = 0;
+    let mut maintenance = Maintenance {
+        recording,
+        cache: BTreeMap::new(),
+        postponed: BTreeMap::new(),
+        merged: 0,
+        verified: 0,
+    };
     loop {
         tokio::time::sleep(PAUSE_MIN).await;
         let listings = recording.state().listings;
         if std::mem::replace(&mut done, listings) != listings {
-            let problem = maintain(recording).await.err().map(|error| error.to_string());
+            let problem = maintenance.round().await.err().map(|error| error.to_string());
             if let Some(problem) = &problem {
                 tracing::warn!("cannot maintain the archive: {problem}");
             }
@@ -89,38 +111,162 @@ async fn maintain_regularly(recording: &Recording) {
     }
 }
 
-async fn maintain(recording: &Recording) -> Result<(), Error> {
-    let Some((listing, timelines)) = own_timelines(recording) else {
-        return Ok(());
-    };
-    let (mut merged, mut verified) = (0, 0);
-    for timeline in &timelines {
-        let mut read = Vec::new();
-        for (result, parts) in timeline.merges(now()) {
-            merged += result.bytes;
-            if merged <= ROUND_BYTES {
-                merge(recording, &listing, timeline, result, &parts).await?;
-                read.extend(parts);
+struct Maintenance<'a> {
+    recording: &'a Recording,
+    /// The files of recently verified segments, by key.
+    cache: BTreeMap<String, (Instant, Vec<u8>)>,
+    /// When a lock last refused a deletion.
+    postponed: BTreeMap<TimelineId, Instant>,
+    /// The bytes that were due in this round.
+    merged: u64,
+    verified: u64,
+}
+
+impl Maintenance<'_> {
+    /// Returns the first error.
+    async fn round(&mut self) -> Result<(), Error> {
+        (self.merged, self.verified) = (0, 0);
+        self.cache.retain(|_, (at, _)| at.elapsed() < CACHE_TIME);
+        self.postponed.retain(|_, at| at.elapsed() < LOCK_PAUSE);
+        let mut result = Ok(());
+        if let Some((listing, timelines)) = own_timelines(self.recording) {
+            for timeline in timelines {
+                result = result.and(self.merge_and_verify(&listing, timeline).await);
             }
         }
-        read.sort();
-        for segment in timeline
-            .segments()
-            .iter()
-            .rev()
-            .filter(|segment| read.binary_search(segment).is_err())
-        {
-            let last = recording.state().verified.get(&timeline.key(segment)).copied();
-            if last.is_none_or(|last| now().abs_diff(last) >= VERIFY_INTERVAL) {
-                verified += segment.bytes;
-                if verified <= ROUND_BYTES.max(segment.bytes) {
-                    verify(recording, &listing, timeline, segment).await?;
+        self.recording.state().has_work |= self.merged.max(self.verified) > ROUND_BYTES;
+        if let Some((listing, timelines)) = own_timelines(self.recording) {
+            for timeline in &timelines {
+                if !self.postponed.contains_key(&timeline.id) {
+                    result = result.and(self.delete_garbage(&listing, timeline).await);
                 }
             }
         }
+        result
     }
-    recording.state().has_work |= merged.max(verified) > ROUND_BYTES;
-    delete_garbage(recording).await
+
+    fn was_verified(&self, key: &str, within: Duration) -> bool {
+        let last = self.recording.state().verified.get(key).copied();
+        last.is_some_and(|last| u128::from(now().abs_diff(last)) < within.as_millis())
+    }
+
+    async fn merge_and_verify(&mut self, listing: &Listing, mut timeline: Timeline) -> Result<(), Error> {
+        let parts = contained(timeline.segments(), |_| true).into_iter();
+        let mut done: BTreeSet<Segment> = parts.map(|(part, _)| part.clone()).collect();
+        timeline.exclude(|segment| done.contains(segment));
+        for (result, parts) in timeline.merges(now()) {
+            self.merged += result.bytes;
+            if self.merged <= ROUND_BYTES {
+                self.merge(listing, &timeline, result, &parts).await?;
+                done.extend(parts);
+            }
+        }
+        let interval = self.recording.state().known.verify_interval.unwrap_or(VERIFY_INTERVAL);
+        for segment in timeline.segments().iter().rev() {
+            if !done.contains(segment) && !self.was_verified(&timeline.key(segment), interval) {
+                self.verified += segment.bytes;
+                if self.verified <= ROUND_BYTES.max(segment.bytes) {
+                    self.verify_and_keep(listing, &timeline, segment).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn verify_and_keep(
+        &mut self,
+        listing: &Listing,
+        timeline: &Timeline,
+        segment: &Segment,
+    ) -> Result<(), Error> {
+        let Some(file) = verify(self.recording, listing, timeline, segment).await? else {
+            return Ok(());
+        };
+        let cached: usize = self.cache.values().map(|(_, file)| file.len()).sum();
+        // Older and longer segments are merged only every six hours.
+        let is_merged_soon = u128::from(now().abs_diff(segment.from)) < CACHE_TIME.as_millis() / 4;
+        if is_merged_soon && cached + file.len() <= CACHE_BYTES {
+            self.cache.insert(timeline.key(segment), (Instant::now(), file));
+        }
+        Ok(())
+    }
+
+    async fn merge(
+        &mut self,
+        listing: &Listing,
+        timeline: &Timeline,
+        result: Segment,
+        parts: &[Segment],
+    ) -> Result<(), Error> {
+        let (recording, mut files) = (self.recording, Vec::new());
+        for part in parts {
+            let file = match self.cache.remove(&timeline.key(part)) {
+                Some((_, file)) => Some(file),
+                None => verify(recording, listing, timeline, part).await?,
+            };
+            let Some(file) = file else { return Ok(()) };
+            files.push((part.clone(), file));
+        }
+        let (id, location, spool) = (timeline.id, listing.location.clone(), recording.job.spool.clone());
+        let uri = location.store.uri(&timeline.directory);
+        let (segment, file) = blocking(move || {
+            let file = replay::merge(id, &result, &files).map_err(failure(uri))?;
+            spool_segment(&location, &spool, result, file)
+        })
+        .await?;
+        upload(&listing.location, &timeline.key(&segment), &file).await?;
+        recording.state().add_key(timeline.key(&segment));
+        self.verify_and_keep(listing, timeline, &segment).await
+    }
+
+    fn expired(&self, listing: &Listing, timeline: &Timeline) -> Vec<String> {
+        let state = self.recording.state();
+        // Nothing expires because one clock is ahead.
+        let time = now().min(state.operator_time);
+        let horizon = time.saturating_sub(self.recording.retention());
+        // While nothing is recorded, the archive may be all that is left of the cluster.
+        let is_recording = state.stored.is_some_and(|(_, (_, time))| time > horizon);
+        match &state.cluster {
+            // A manifest that was not read may show that the timeline belongs to another cluster.
+            Some(cluster) if is_recording && listing.incomplete.is_none() => {
+                listing
+                    .contents
+                    .expired(timeline, &state.bases(self.recording.policy()), cluster, horizon)
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    async fn delete_garbage(&mut self, listing: &Listing, timeline: &Timeline) -> Result<(), Error> {
+        let parts = contained(timeline.segments(), |_| true).into_iter();
+        let parts = Vec::from_iter(parts.map(|(part, merged)| (timeline.key(part), Some(merged))));
+        let expired = Vec::from_iter(self.expired(listing, timeline).into_iter().map(|key| (key, None)));
+        for garbage in [parts, expired] {
+            let mut refusals = 0;
+            for (key, merged) in garbage {
+                // A failed proof must outlive its segments.
+                if refusals >= REFUSALS_MAX || (refusals > 0 && Segment::from_key(&key).is_none()) {
+                    break;
+                }
+                if let Some(merged) = merged
+                    && !self.was_verified(&timeline.key(merged), Duration::from_millis(PAUSE_IDLE))
+                    && verify(self.recording, listing, timeline, merged).await?.is_none()
+                {
+                    return Ok(());
+                }
+                match listing.location.store.delete(&key).await {
+                    // The store hides a locked object, and its lifecycle rule removes it later.
+                    Ok(()) | Err(store::Error::Locked { .. }) => self.recording.state().remove_key(&key),
+                    Err(store::Error::Retained { .. }) => {
+                        refusals += 1;
+                        self.postponed.insert(timeline.id, Instant::now());
+                    }
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Reads a segment and records the result. Returns its file, unless it is unusable.
@@ -156,173 +302,4 @@ async fn verify(
         }
         Err(error) => recording.state().note_defect(&key, error).map(|()| None),
     }
-}
-
-async fn merge(
-    recording: &Recording,
-    listing: &Listing,
-    timeline: &Timeline,
-    result: Segment,
-    parts: &[Segment],
-) -> Result<(), Error> {
-    let mut files = Vec::new();
-    for part in parts {
-        let Some(file) = verify(recording, listing, timeline, part).await? else {
-            return Ok(());
-        };
-        files.push((part.clone(), file));
-    }
-    let (id, location, spool) = (timeline.id, listing.location.clone(), recording.job.spool.clone());
-    let uri = location.store.uri(&timeline.directory);
-    let (segment, file) = blocking(move || {
-        let file = replay::merge(id, &result, &files).map_err(failure(uri))?;
-        spool_segment(&location, &spool, result, file)
-    })
-    .await?;
-    upload(&listing.location, &timeline.key(&segment), &file).await?;
-    recording.state().add_key(timeline.key(&segment));
-    verify(recording, listing, timeline, &segment).await.map(drop)
-}
-
-async fn delete_garbage(recording: &Recording) -> Result<(), Error> {
-    let Some((listing, timelines)) = own_timelines(recording) else {
-        return Ok(());
-    };
-    let (bases, horizon) = (
-        recording.state().bases(recording.policy()),
-        now().saturating_sub(recording.retention()),
-    );
-    let cluster = recording.state().cluster.clone();
-    for timeline in &timelines {
-        // Only a verification that has just happened justifies a deletion.
-        let is_verified = |segment: &Segment| {
-            let verified = recording.state().verified.get(&timeline.key(segment)).copied();
-            verified.is_some_and(|at| now().abs_diff(at) < PAUSE_IDLE)
-        };
-        let mut garbage = timeline.redundant(is_verified);
-        // While nothing is recorded, the archive may be all that is left of the cluster.
-        let is_recording = recording.state().stored.is_some_and(|(_, (_, time))| time > horizon);
-        // A manifest that was not read may show that the timeline belongs to another cluster.
-        if let Some(cluster) = &cluster
-            && is_recording
-            && listing.incomplete.is_none()
-        {
-            garbage.extend(listing.contents.expired(timeline, &bases, cluster, horizon));
-        }
-        for key in garbage {
-            match listing.location.store.delete(&key).await {
-                // The store hides a locked object, and its lifecycle rule removes it later.
-                Ok(()) | Err(store::Error::Locked { .. }) => recording.state().remove_key(&key),
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-    Ok(())
-}
-
-async fn prove_regularly(recording: &Recording) {
-    let mut done = None;
-    loop {
-        tokio::time::sleep(PAUSE_MIN).await;
-        let version = {
-            let state = recording.state();
-            Some((state.listings, state.stored))
-        };
-        if std::mem::replace(&mut done, version) != version
-            && let Err(error) = prove_next(recording).await
-        {
-            tracing::warn!("cannot compare the archive with the newest snapshot: {error}");
-            tokio::time::sleep(PROOF_RETRY).await;
-        }
-    }
-}
-
-/// Replays the chain before the newest snapshot of a timeline, and compares the hashes.
-async fn prove_next(recording: &Recording) -> Result<(), Error> {
-    let Some((listing, timelines)) = own_timelines(recording) else {
-        return Ok(());
-    };
-    // Any snapshot can serve as a witness.
-    let unusable = recording.state().known.unusable.clone();
-    let contents = &listing.contents;
-    let bases = contents.bases(|manifest| contents.can_open(manifest) && !unusable.contains(&manifest.backup));
-    let due = timelines
-        .iter()
-        .filter(|timeline| timeline.disproof().is_none())
-        .find_map(|timeline| {
-            let own = timeline.bases(&bases);
-            let newest = *own.last()?;
-            let before: &Base = own.iter().rfind(|base| base.revision < newest.revision)?;
-            let is_open = timeline.proofs.iter().all(|proof| proof.to != newest.revision);
-            // etcd's hash of an empty key space depends on the progress of its compaction.
-            let manifest = contents
-                .manifests
-                .get(&newest.name)
-                .filter(|manifest| manifest.live_keys != Some(0))?;
-            (is_open && timeline.reach(before.revision) >= newest.revision)
-                .then_some((timeline, before, newest, manifest))
-        });
-    let Some((timeline, before, newest, manifest)) = due else {
-        return Ok(());
-    };
-    let spool = &recording.job.spool;
-    let directory = tempfile::tempdir_in(spool).map_err(Error::unwritable(spool))?;
-    let mut replay = Replay {
-        listing: listing.clone(),
-    };
-    let route = Route {
-        timeline: Some(timeline.directory.clone()),
-        revision: newest.revision,
-        ..Route::to_snapshot(contents.snapshot(before))
-    };
-    let scratch = directory.path().join("snapshot.db");
-    let hash = match replay.download(&route.snapshot, &scratch).await? {
-        Some(snapshot) => replay.hash(&snapshot, &route, manifest.compact_revision).await?,
-        None => None,
-    };
-    let Some(hash) = hash else {
-        if let Some(listing) = &mut recording.state().listing {
-            listing.contents.defects.extend(replay.listing.contents.defects);
-        }
-        recording.wake.notify_one();
-        return Err(Error::Search("part of the segment chain is unusable".to_owned()));
-    };
-    let proof = Proof {
-        from: before.revision,
-        to: newest.revision,
-        holds: hash == manifest.hash,
-    };
-    let key = format!("{}{}", timeline.directory, proof.name());
-    upload_empty(&listing.location, &key, spool).await?;
-    recording.state().add_key(key);
-    let (from, to) = (proof.from, proof.to);
-    if proof.holds {
-        tracing::info!("the replay from revision {from} to {to} has the hash of the snapshot");
-        return Ok(());
-    }
-    tracing::warn!(
-        "the replay from revision {from} to {to} has hash {hash}, but the snapshot has {}",
-        manifest.hash
-    );
-    recording.state().disproved.insert(timeline.id);
-    if let Some(keys) = different_keys(
-        &mut replay,
-        [route, Route::to_snapshot(contents.snapshot(newest))],
-        &scratch,
-    )
-    .await?
-    {
-        let witnesses = if manifest.confirmed_by.is_empty() {
-            "no other member confirms the snapshot, so either may be correct"
-        } else {
-            "another member confirms the snapshot"
-        };
-        let difference = format!(
-            "the replay up to revision {to} differs from backup {} in {keys}; {witnesses}",
-            manifest.backup
-        );
-        tracing::warn!("{difference}");
-        recording.state().differences.insert(timeline.id, difference);
-    }
-    Ok(())
 }

@@ -5,6 +5,7 @@
 //! - It needs no lock. Every segment is true by itself, so two recorders can write to one timeline.
 
 use super::backlog::{Backlog, Waiting};
+use super::clock::Clock;
 use super::report::{Known, State};
 use super::{maintenance, now, read_segment, spool_segment, upload};
 use crate::api::{EtcdBackup, convert};
@@ -18,7 +19,7 @@ use crate::planner::ClusterId;
 use crate::system::backoff::Backoff;
 use archive::recorder::{Break, Probe, Recorder};
 use archive::timeline::SUFFIX;
-use archive::{Segment, TimelineId, segment};
+use archive::{Segment, Timeline, TimelineId, segment};
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use history::activity::Activity;
 use history::filter::Range;
@@ -79,6 +80,8 @@ enum Interruption {
     Source(anyhow::Error),
     #[error(transparent)]
     NoMember(#[from] crate::backup::source::NoSourceMember),
+    #[error("the clock of the recorder's node has jumped")]
+    ClockJump,
     #[error("{0}")]
     Other(String),
 }
@@ -128,6 +131,7 @@ impl Recording {
         let mut watcher = Watcher {
             recording: self,
             recorder: None,
+            clock: Clock::read(),
             ended: BTreeMap::new(),
             leases: HashMap::new(),
         };
@@ -208,6 +212,7 @@ impl Recording {
 struct Watcher<'a> {
     recording: &'a Recording,
     recorder: Option<Recorder>,
+    clock: Clock,
     /// The revision after which each broken timeline cannot be continued.
     ended: BTreeMap<TimelineId, i64>,
     /// Granted TTLs.
@@ -295,10 +300,10 @@ impl Watcher<'_> {
                 return Ok(Recorder::start(cluster_id, probe));
             };
             let (directory, timelines) = (self.recording.directory(&listing), listing.contents.timelines());
-            let newest = timelines
+            let own = timelines
                 .iter()
-                .rfind(|known| known.directory.starts_with(&directory) && known.id.cluster_id == cluster_id);
-            let tip = newest
+                .filter(|known| known.directory.starts_with(&directory) && known.id.cluster_id == cluster_id);
+            let tip = Timeline::current(own, probe.revision)
                 .filter(|timeline| timeline.disproof().is_none())
                 .and_then(|timeline| Some((timeline, timeline.tip()?)));
             let Some((timeline, tip)) = tip.filter(|(timeline, tip)| self.can_continue(timeline.id, tip)) else {
@@ -329,6 +334,7 @@ impl Watcher<'_> {
         let source = (job.source)().map_err(Interruption::Source)?;
         let (cluster_id, members) = source.members(job.policy.spec.source).await?;
         let keys = KeySpace::new(&members[attempt % members.len()].member)?;
+        let clock = Clock::read();
         let mut probes = pin!(probes(keys.clone(), cluster_id));
         let Some(first) = probes.try_next().await? else {
             return Err(Interruption::Other("the member was not probed".to_owned()));
@@ -345,7 +351,12 @@ impl Watcher<'_> {
             Some(recorder) => recorder,
             None => self.open_timeline(cluster_id, first).await?,
         };
-        let start = self.recorder.insert(recorder).connect(first)?;
+        let recorder = self.recorder.insert(recorder);
+        must_be_steady(&clock)?;
+        if std::mem::replace(&mut self.clock, clock).has_jumped() {
+            recorder.set_clock(first.time).map_err(Break::from)?;
+        }
+        let start = recorder.connect(first)?;
         let mut watch = keys.watch(&ALL_KEYS, start).await?;
         tracing::debug!("recording cluster {cluster_id} from revision {start}");
         let (mut ticks, mut received, mut known) = (tokio::time::interval(TICK), Instant::now(), Known::default());
@@ -356,6 +367,7 @@ impl Watcher<'_> {
             tokio::select! {
                 response = watch.next() => {
                     let (response, arrived) = (response?, now());
+                    must_be_steady(&self.clock)?;
                     query_leases(&keys, &response, &mut self.leases).await?;
                     recorder.receive(response, &|lease| self.leases.get(&lease).copied().unwrap_or(0), arrived)?;
                     received = Instant::now();
@@ -365,16 +377,19 @@ impl Watcher<'_> {
                         received = Instant::now();
                     }
                     last_probe = probe?;
+                    must_be_steady(&self.clock)?;
                     recorder.probe(last_probe)?;
                     self.recording.state().watch_problem = None;
                 }
                 _ = ticks.tick() => {
+                    must_be_steady(&self.clock)?;
                     if received.elapsed() > STALL {
                         return Err(Interruption::Other(format!("the watch has stalled for {STALL:?}")));
                     }
-                    if recorder.has_due_changes(now(), interval)
+                    if recorder.has_due_changes(now())
                         && let Some(probe) = probe_changed_users(&keys, cluster_id, last_probe).await
                     {
+                        must_be_steady(&self.clock)?;
                         last_probe = probe;
                         recorder.probe(probe)?;
                     }
@@ -396,6 +411,15 @@ impl Watcher<'_> {
         Err(Interruption::Other(
             "the replayed timeline differs from a snapshot".to_owned(),
         ))
+    }
+}
+
+/// A time from after a jump must not reach the open segment.
+fn must_be_steady(clock: &Clock) -> Result<(), Interruption> {
+    if clock.has_jumped() {
+        Err(Interruption::ClockJump)
+    } else {
+        Ok(())
     }
 }
 

@@ -11,7 +11,7 @@ use crate::backup::{Error, examine, fetch};
 use crate::planner::resolver::{self, Defect, Route};
 use archive::database::{Snapshot, SnapshotWriter};
 use archive::replay::Survivors;
-use archive::{Hasher, Sink, Timeline};
+use archive::{Hasher, Segment, Sink, Timeline};
 use futures_util::StreamExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -88,12 +88,12 @@ impl Replay {
             let Some(timeline) = timeline.filter(|timeline| timeline.reach(cursor.revision) >= until) else {
                 return Ok(None);
             };
-            let mut downloads = Vec::new();
-            for segment in timeline.chain(cursor.revision) {
-                let (key, segment, location) = (timeline.key(segment), segment.clone(), &location);
-                downloads.push(async move { (read_segment(location, &key, &segment).await, key, segment) });
-            }
-            let mut downloads = futures_util::stream::iter(downloads).buffered(PREFETCH);
+            let chain = Vec::from_iter(timeline.chain(cursor.revision).into_iter().cloned());
+            let download = |segment: Segment| {
+                let (key, location) = (timeline.key(&segment), &location);
+                async move { (read_segment(location, &key, &segment).await, key, segment) }
+            };
+            let mut downloads = futures_util::stream::iter(chain).map(download).buffered(PREFETCH);
             while cursor.revision < until
                 && let Some((file, key, segment)) = downloads.next().await
             {

@@ -7,15 +7,15 @@ use super::now;
 use super::recorder::Recording;
 use crate::api::continuous::{ArchiveActivity, ArchiveDeletion, ArchiveGap, ArchiveStatus};
 use crate::api::status::ConditionReason;
-use crate::backup::catalog::RecordedCluster;
+use crate::backup::Error;
+use crate::backup::catalog::{Contents, RecordedCluster};
 use crate::backup::listing::Listing;
 use crate::backup::pod::REPORT_PORT;
-use crate::backup::{Error, Manifest};
 use crate::planner::Timestamp;
 use crate::planner::cause::abridge;
 use crate::planner::continuous::Window;
 use crate::planner::resolver::Identity;
-use archive::recorder::TOLERANCE;
+use archive::recorder::{CLOCK_STEP, TOLERANCE};
 use archive::{Base, Segment, Timeline, TimelineId};
 use history::activity::{self, Activity};
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,12 @@ pub struct Known {
     /// Set if the operator runs the cluster. The windows of other clusters in the same directory are then left out.
     #[serde(default)]
     pub identity: Option<Identity>,
+    /// How often each segment is read again, if the policy sets that.
+    #[serde(default)]
+    pub verify_interval: Option<std::time::Duration>,
+    /// The operator's clock.
+    #[serde(default)]
+    pub time: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -52,6 +58,8 @@ pub struct Report {
     pub needs_snapshot: bool,
     /// The number of segments that wait for the store, or 0 if the uploads keep up.
     pub backlog: usize,
+    /// The recorder's clock.
+    pub time: Option<Timestamp>,
 }
 
 /// Why the operator has no [`Report`] from a recorder.
@@ -90,6 +98,8 @@ pub(super) struct State {
     pub stored: Option<Position>,
     pub backlog: Backlog,
     pub has_work: bool,
+    /// The operator's clock at its last query, or 0.
+    pub operator_time: u64,
     /// By the key of the segment.
     pub verified: BTreeMap<String, u64>,
     pub activity: BTreeMap<String, Activity>,
@@ -159,12 +169,12 @@ impl State {
         self.changed.push((key.to_owned(), false));
     }
 
-    /// Returns the manifests that need not be read again.
-    pub fn start_listing(&mut self) -> (BTreeMap<String, Manifest>, Known) {
+    /// Returns the previous contents, whose manifests need not be read again.
+    pub fn start_listing(&mut self) -> (Contents, Known) {
         self.changed.clear();
         self.has_work = false;
-        let manifests = self.listing.as_ref().map(|listing| listing.contents.manifests.clone());
-        (manifests.unwrap_or_default(), self.known.clone())
+        let contents = self.listing.as_ref().map(|listing| listing.contents.clone());
+        (contents.unwrap_or_default(), self.known.clone())
     }
 
     pub fn finish_listing(&mut self, mut listing: Listing, known: Known) {
@@ -225,6 +235,20 @@ impl State {
     fn gaps(&self, timelines: &[Timeline], windows: &[Window]) -> Vec<ArchiveGap> {
         let (mut gaps, mut before): (_, Option<&Window>) = (Vec::new(), None);
         for window in windows {
+            // Only a jump of the clock separates the times of two windows that share a revision.
+            let is_jump = |before: &&Window| {
+                (&before.timeline, before.last) == (&window.timeline, window.first)
+                    && before.to.0.abs_diff(window.from.0) > CLOCK_STEP
+            };
+            if let Some(previous) = before.filter(is_jump) {
+                let (from, to) = (previous.to.exact(), window.from.exact());
+                gaps.push(ArchiveGap {
+                    from: previous.to.min(window.from).exact(),
+                    to: previous.to.max(window.from).exact(),
+                    reason: format!("the recorder's clock jumped from {from} to {to} at revision {}; a time works only if one window has it", window.first),
+                });
+                before = None;
+            }
             let hole = before.filter(|before| before.to < window.from).map(|before| {
                 let timeline = timelines
                     .iter()
@@ -372,8 +396,9 @@ fn deletion(found: &activity::MassDeletion) -> ArchiveDeletion {
 }
 
 impl Recording {
-    pub fn report(&self, known: Known) -> Report {
+    pub fn report(&self, mut known: Known) -> Report {
         let mut state = self.state();
+        state.operator_time = known.time.take().map_or_else(now, |time| time.0);
         if state.known != known {
             state.known = known;
             self.wake.notify_one();
@@ -413,6 +438,7 @@ impl Recording {
         Report {
             archive: Some(state.status(listing, &timelines, &bases)),
             backlog,
+            time: Some(Timestamp(now())),
             needs_snapshot: is_reachable && missing_base.is_some() && state.listed_for.as_ref() == Some(&state.known),
             problem: store
                 .or_else(|| {

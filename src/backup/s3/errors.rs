@@ -20,6 +20,9 @@ impl Bucket {
         E: ProvideErrorMetadata + std::error::Error + 'static,
     {
         let code = error.code().unwrap_or_default();
+        if let Some(error) = Error::of_object(code, self.uri(key)) {
+            return error;
+        }
         let status = error.raw_response().map(|response| response.status().as_u16());
         let credentials = causes(&error).find_map(|cause| cause.downcast_ref::<CredentialsError>());
         let (cause, field, remedy) = match (credentials, transport::cause_of(&error), status) {
@@ -125,14 +128,12 @@ impl Bucket {
             ("PermanentRedirect" | "AuthorizationHeaderMalformed" | "InvalidRegionName", _) => {
                 setting("destination.s3.region", "set the region to the bucket's region")
             }
-            ("QuotaExceeded" | "InsufficientStorage" | "XMinioStorageFull", _) => setting(
-                "destination.s3.bucket",
-                "the bucket is full: raise its quota or shorten the retention",
-            ),
-            ("InvalidObjectState", _) => setting(
-                "destination.s3.bucket",
-                "the object is archived: restore it, and exempt backups from the bucket's lifecycle transitions",
-            ),
+            ("QuotaExceeded" | "InsufficientStorage" | "XMinioStorageFull" | "XMinioAdminBucketQuotaExceeded", _) => {
+                setting(
+                    "destination.s3.bucket",
+                    "the bucket is full: raise its quota or shorten the retention",
+                )
+            }
             (_, 200 | 400 | 404 | 501) if doing == LISTING && self.endpoint_has_path => {
                 setting(ENDPOINT_FIELD, PATH_REMEDY)
             }

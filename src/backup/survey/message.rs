@@ -103,7 +103,7 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
     let graph = Graph::new(inventory.branches.iter().map(|branch| (0, branch)), identity);
     let anchor = anchor.and_then(|id| graph.node(id));
     let mut heads = graph.tips(|node| anchor.is_none_or(|anchor| graph.are_related(anchor, node)));
-    heads.sort_by_key(|head| std::cmp::Reverse(head.end_time()));
+    heads.sort_by_key(|head| std::cmp::Reverse((head.directory() == Some(&question.cluster), head.end_time())));
     heads.truncate(CANDIDATES_MAX);
     if let Some(anchor) = anchor {
         heads.extend([anchor, graph.head(anchor)]);
@@ -157,7 +157,11 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
         assign(orphan.id, Role::Needed);
     }
     if question.request != Request::LATEST {
-        for node in graph.nodes().filter(|node| has_route(node)) {
+        // Other lineages may have the same time or revision, but the resolver never takes it from them.
+        let may_be_chosen = |node: &Node<'_>| {
+            matches!(question.request, Request::Backup { .. }) || heads.iter().any(|head| graph.are_related(head, node))
+        };
+        for node in graph.nodes().filter(|node| has_route(node) && may_be_chosen(node)) {
             assign(node.id, Role::Needed);
         }
     }

@@ -66,3 +66,15 @@ pub fn restore_target(target: &RestoreTarget) -> Result<Target, String> {
         _ => Err(TARGET_MESSAGE.to_owned()),
     }
 }
+
+/// The value of the policy's annotation [`crate::keys::VERIFY_INTERVAL`], if it has one.
+pub fn verify_interval(policy: &EtcdBackup) -> Result<Option<std::time::Duration>, String> {
+    let key = crate::keys::VERIFY_INTERVAL;
+    let parse = |text: &str| match crate::quantity::Duration::from(text).with_days() {
+        Ok(interval) if interval.as_secs() >= 3600 => Ok(interval),
+        _ => Err(format!(
+            "the annotation {key} is ignored: set it to 1h or more, such as 7d"
+        )),
+    };
+    policy.annotation(key).map(parse).transpose()
+}

@@ -6,7 +6,6 @@
 //!
 //! Invariant: a name or a time can only prevent a choice, by showing that two clusters may have run at once.
 
-use super::REVISION_MARGIN;
 use super::inventory::{Branch, Identity};
 use crate::backup::Parent;
 use crate::prelude::*;
@@ -53,7 +52,7 @@ impl Node<'_> {
     }
 
     /// The name of the directory that has it, if a store does.
-    fn directory(&self) -> Option<&str> {
+    pub fn directory(&self) -> Option<&str> {
         let mut names = self.entries.iter().map(|(_, branch)| branch.cluster.as_str());
         names.find(|name| !name.is_empty())
     }
@@ -373,7 +372,7 @@ impl<'a> Graph<'a> {
                         if has_continued {
                             parent.revision
                         } else {
-                            known_revision(parent)
+                            parent.known_revision()
                         },
                         start,
                     )
@@ -403,7 +402,7 @@ impl<'a> Graph<'a> {
         let (first, last) = (self.first(later), self.last(earlier));
         let Some(parent) = first.parent else { return false };
         let has_seen_all = if first.uid.is_some() && last.uid.is_some() {
-            last.rank() <= known_revision(parent)
+            last.rank() <= parent.known_revision()
         } else {
             // This may be the rollback of one cluster, which accepts writes until its members are stopped.
             last.rank() < parent.start
@@ -417,12 +416,13 @@ impl<'a> Graph<'a> {
         later != earlier && has_seen_all && !overlap && !is_elsewhere
     }
 
-    /// Whether another incarnation appears to have taken the place of the one with this branch.
-    pub fn is_replaced(&self, id: ClusterId) -> bool {
-        self.nodes.get(&id).is_some_and(|node| {
-            let mut relatives = self.relatives(node.incarnation).iter();
-            relatives.any(|other| self.replaces(*other, node.incarnation))
-        })
+    /// When the last incarnation started that appears to have taken the place of the one with this branch.
+    pub fn replaced_at(&self, id: ClusterId) -> Option<Timestamp> {
+        let own = self.nodes.get(&id)?.incarnation;
+        let later = self.relatives(own).iter().filter(|other| self.replaces(**other, own));
+        later
+            .map(|other| self.incarnations[*other].span.unwrap_or_default().0)
+            .max()
     }
 
     /// The heads of those `incarnations` that no other one of them has replaced.
@@ -478,9 +478,4 @@ impl<'a> Graph<'a> {
         let span = self.incarnations[node.incarnation].span;
         span.is_some_and(|(from, to)| (from..=to).contains(&time))
     }
-}
-
-/// The highest revision that the stores had of the lineage when a branch was restored. The branch started a margin above it.
-fn known_revision(parent: &Parent) -> i64 {
-    parent.revision.max(parent.start.saturating_sub(REVISION_MARGIN))
 }

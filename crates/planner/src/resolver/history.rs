@@ -90,7 +90,7 @@ fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &Cause) -> Option<R
         (Target::Latest, Cause::Incomplete { reached, .. }) => {
             owned.into_iter().rfind(|found| found.read.route.revision == *reached)?
         }
-        (Target::Latest, _) => return None,
+        (Target::Latest, _) | (_, Cause::AmbiguousTime { .. }) => return None,
         (Target::Revision(revision), _) => {
             let has_history =
                 |found: &Owned<'_>| (found.part.first_revision..=found.read.route.revision).contains(&revision);

@@ -222,8 +222,10 @@ pub struct Summary {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Doubt {
-    /// The cluster kept its id when it was restored by hand, and has had no snapshot since.
+    /// The cluster may have kept its id when it was restored by hand, because a lower revision has a later time.
     WentBack { revision: i64, since: Timestamp },
+    /// The same for a cluster that gets a new id with every restore. Only the time can be wrong.
+    WrongClock { revision: i64, time: Timestamp },
     /// The replay from one revision differs from the snapshot of another, which no second member has confirmed.
     Disproved { from: i64, to: i64 },
 }
@@ -259,6 +261,9 @@ pub struct Route {
     pub revision: i64,
     /// Unencrypted segments must not be used.
     pub is_encrypted_only: bool,
+    /// For a time: the revisions a few seconds before and after it. Clocks that agree give ranges that overlap.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub around: Option<(i64, i64)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Note>,
 }
@@ -299,6 +304,10 @@ pub enum Note {
     /// The target is after the last segment, in which the cluster was idle at this time.
     IdleSince(Timestamp),
     GapAfter(i64),
+    /// The recorder's clock jumped when it showed this time.
+    ClockChanged(Timestamp),
+    /// Some of the objects were deleted from a bucket with versioning.
+    Hidden,
     NearestEarlier(Target, Timestamp),
 }
 
@@ -325,6 +334,12 @@ impl fmt::Display for Note {
                     time.exact()
                 )
             }
+            Note::ClockChanged(time) => write!(
+                f,
+                "warning: the recorder's clock jumped after {}, so it may have been wrong at the target",
+                time.exact()
+            ),
+            Note::Hidden => f.write_str("deleted objects are read from their last versions"),
             Note::GapAfter(revision) => write!(f, "warning: the archive has a gap after revision {revision}"),
             Note::NearestEarlier(target, time) => {
                 write!(

@@ -145,6 +145,7 @@ impl<'a> Resolver<'a> {
                 Doubt::Disproved { from, to } if snapshot.revision > from && !snapshot.is_confirmed => {
                     Caveat::Disproved { from, to }
                 }
+                Doubt::WrongClock { revision, time } => Caveat::WrongClock { revision, time },
                 Doubt::WentBack { .. } | Doubt::Disproved { .. } => continue,
             };
             if !caveats.contains(&caveat) {

@@ -103,6 +103,11 @@ pub enum Caveat {
         revision: i64,
         since: Timestamp,
     },
+    /// An object has a later time than one with a higher revision.
+    WrongClock {
+        revision: i64,
+        time: Timestamp,
+    },
     Disproved {
         from: i64,
         to: i64,
@@ -128,7 +133,10 @@ pub enum Caveat {
 impl Caveat {
     /// Whether the choice is not the latest state, or may be wrong. The other caveats are warnings.
     pub fn is_serious(&self) -> bool {
-        !matches!(self, Caveat::Untrusted { .. } | Caveat::ManifestDamaged { .. })
+        !matches!(
+            self,
+            Caveat::Untrusted { .. } | Caveat::ManifestDamaged { .. } | Caveat::WrongClock { .. }
+        )
     }
 }
 
@@ -167,8 +175,14 @@ impl fmt::Display for Caveat {
             }
             Caveat::WentBack { revision, since } => write!(
                 f,
-                "the cluster went back to revision {revision} by {}, and has had no verified snapshot since",
+                "the cluster went back to revision {revision} by {}, unless a clock was wrong",
                 since.exact()
+            ),
+            Caveat::WrongClock { revision, time } => write!(
+                f,
+                "the backup of revision {revision} has the time {}, which is later than that of higher revisions: synchronize \
+                 the clocks of the nodes",
+                time.exact()
             ),
             Caveat::Disproved { from, to } => write!(
                 f,
@@ -240,6 +254,11 @@ pub enum Cause {
         caveat: Caveat,
         reached: i64,
     },
+    /// A wrong clock has given several revisions the same time.
+    AmbiguousTime {
+        target: Target,
+        revisions: Vec<i64>,
+    },
     /// `explanation` names the nearest targets.
     OutsideWindows {
         target: Target,
@@ -284,7 +303,10 @@ impl fmt::Display for Cause {
                 "several backups have the name {name}. Choose one with restore.clusterID, or name its key or path: {}",
                 choices.join("; ")
             ),
-            Cause::Incomplete { caveat: caveat @ Caveat::WentBack { .. }, .. } => write!(f, "{caveat}: set a time as the target"),
+            Cause::Incomplete { caveat: caveat @ Caveat::WentBack { .. }, reached } => write!(
+                f,
+                "{caveat}: set a time as the target, name a backup, or set the target to revision {reached}"
+            ),
             Cause::Incomplete { caveat: caveat @ Caveat::Disproved { from, .. }, reached } => write!(
                 f,
                 "{caveat}. Set the target to revision {from}, or to revision {reached} to accept the data of the snapshot"
@@ -292,6 +314,11 @@ impl fmt::Display for Cause {
             Cause::Incomplete { caveat, reached } => {
                 write!(f, "{caveat}. To accept that loss, set the target to revision {reached}")
             }
+            Cause::AmbiguousTime { target, revisions } => write!(
+                f,
+                "{target} was recorded more than once, because a recorder's clock was wrong. Set the target to revision {}",
+                Vec::from_iter(revisions.iter().map(ToString::to_string)).join(" or ")
+            ),
             Cause::OutsideWindows { explanation, .. } => f.write_str(explanation),
         }
     }

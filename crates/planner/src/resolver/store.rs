@@ -1,10 +1,15 @@
 //! The stores of a cluster, and what the status of its `EtcdBackup`s claims about their content.
 
 use super::inventory::{BackupRef, Branch, Defect, Inventory, Request, Route, Scope, Snapshot};
+use crate::cause::abridge;
 use crate::continuous::{Target, Window};
 use crate::prelude::*;
 use crate::{ClusterId, Timestamp};
 use alloc::collections::BTreeMap;
+
+/// Defects are passed to a pod in one argument, which Linux limits to 128 KiB.
+const DEFECTS_MAX: usize = 32;
+const DEFECT_BYTES_MAX: usize = 600;
 
 /// One directory in a bucket or on a volume, with one encryption Secret.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -48,17 +53,20 @@ pub struct StoredBackup {
 }
 
 impl KnownStore {
-    /// The snapshots that a check has found unusable.
+    /// The newest snapshots that a check has found unusable. A restore that reaches an older one finds its defect itself.
     pub fn defects(&self) -> impl Iterator<Item = Defect> {
-        self.backups.iter().filter_map(|backup| {
-            Some(Defect {
-                key: backup.snapshot.key.clone(),
-                cause: format!(
-                    "Backup {} is unusable: {}",
-                    backup.snapshot.backup,
-                    backup.defect.as_ref()?
-                ),
-            })
+        let unusable = self
+            .backups
+            .iter()
+            .filter_map(|backup| Some((&backup.snapshot, backup.defect.as_ref()?)));
+        let older = unusable.clone().count().saturating_sub(DEFECTS_MAX);
+        unusable.skip(older).map(|(snapshot, defect)| Defect {
+            key: snapshot.key.clone(),
+            cause: format!(
+                "Backup {} is unusable: {}",
+                snapshot.backup,
+                abridge(defect, DEFECT_BYTES_MAX)
+            ),
         })
     }
 

@@ -246,6 +246,7 @@ pub enum ConditionReason {
     Missing,
     Replaced,
     KeyMissing,
+    Inaccessible,
     Scheduled,
     Suspended,
     Missed,
@@ -256,6 +257,7 @@ pub enum ConditionReason {
     NotRecording,
     Lagging,
     MaintenanceFailed,
+    ClockDiffers,
     NoReport,
 }
 

@@ -134,12 +134,16 @@ fn record(
     settings: String,
     now: Timestamp,
 ) -> Option<Event> {
+    let mut success = "an object was written, found in a listing, and read".to_owned();
+    success.extend(
+        outcome
+            .status
+            .message
+            .iter()
+            .map(|protection| format!("; {protection}")),
+    );
     let (value, reason, message) = match (outcome.error(), outcome.defect.as_deref()) {
-        (None, _) => (
-            ConditionStatus::True,
-            ConditionReason::Proven.name(),
-            "an object was written, found in a listing, and read",
-        ),
+        (None, _) => (ConditionStatus::True, ConditionReason::Proven.name(), success.as_str()),
         (Some(why), Some(reason)) => (ConditionStatus::False, reason, why),
         (Some(why), None) if !outcome.retryable => (ConditionStatus::False, ConditionReason::Invalid.name(), why),
         (Some(why), None) => (ConditionStatus::Unknown, ConditionReason::StoreUnreachable.name(), why),

@@ -109,18 +109,22 @@ pub(super) async fn reconcile<R: BackupRuntime>(
                 runtime.create(object, &request).await?;
             }
             status.archive = report.archive.or(status.archive.take());
-            let recording = || {
-                (
-                    ConditionStatus::True,
-                    (
-                        ConditionReason::Recording.to_string(),
-                        "every write is archived".to_owned(),
-                    ),
-                )
+            let difference = report.time.and_then(|time| clock_difference(time, now, runtime.now()));
+            let reason = if difference.is_some() {
+                ConditionReason::ClockDiffers
+            } else {
+                ConditionReason::Recording
             };
-            report
-                .problem
-                .map_or_else(recording, |problem| (ConditionStatus::False, problem))
+            let mut message = "every write is archived".to_owned();
+            message.extend(
+                difference
+                    .or(convert::verify_interval(object).err())
+                    .map(|caveat| format!(", but {caveat}")),
+            );
+            match report.problem {
+                Some(problem) => (ConditionStatus::False, problem),
+                None => (ConditionStatus::True, (reason.to_string(), message)),
+            }
         }
     };
     let archive = status.archive.get_or_insert_default();
@@ -140,6 +144,18 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     let event = new_gap(object.archive(), archive).or(failure);
     set_condition(status, ConditionType::Archiving, value, &reason, &message, now);
     Ok((Some(interval), event))
+}
+
+/// Compares the time in a report with the operator's times before and after the query.
+fn clock_difference(time: Timestamp, before: Timestamp, after: Timestamp) -> Option<String> {
+    let (difference, side) = (time.since(after), "ahead of").max((before.since(time), "behind"));
+    (difference > Duration::from_millis(archive::recorder::TOLERANCE)).then(|| {
+        format!(
+            "the recorder's clock is {} s {side} the operator's, so a restore to a time may be off by as much: synchronize the \
+             clocks of the nodes",
+            difference.as_secs()
+        )
+    })
 }
 
 /// Why the recorder has not reported, if that has lasted longer than a restart takes.
@@ -292,6 +308,8 @@ fn known(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) -> Kno
     };
     let identity = runtime.inputs(object).and_then(|inputs| inputs.identity());
     Known {
+        verify_interval: convert::verify_interval(object).unwrap_or_default(),
+        time: Some(runtime.now()),
         identity: identity.filter(|identity| identity.uid.is_some()),
         version: short_hash(&names(Phase::Completed).collect::<Vec<_>>().join(",")),
         unusable: names(Phase::Unusable).filter(is_here).collect(),

@@ -1,0 +1,114 @@
+//! The segments of a timeline that can be merged or deleted.
+//!
+//! Invariant: a segment is deleted only if a verified one contains it, or if it is older than the retention window and a
+//! snapshot has a higher revision.
+
+use super::{Base, Timeline};
+use crate::Segment;
+use crate::segment::Kind;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// Segments are merged within periods of these lengths, once the period has ended.
+const MERGE_PERIODS: [u64; 3] = [6 * 3_600_000, 900_000, 60_000];
+const MERGED_BYTES_MAX: u64 = 16 << 20;
+
+impl Timeline {
+    /// Runs of adjacent segments that should become one, each with the result.
+    pub fn merges(&self, now: u64) -> Vec<(Segment, Vec<Segment>)> {
+        let period = |segment: &Segment| {
+            let periods = MERGE_PERIODS.iter().map(|length| (*length, segment.to / length));
+            periods.into_iter().find(|(length, number)| *number < now / length)
+        };
+        // By the position at their end.
+        let mut open: BTreeMap<(i64, u64), (Segment, Vec<Segment>)> = BTreeMap::new();
+        let mut runs = Vec::new();
+        for segment in self.segments.iter().filter(|segment| period(segment).is_some()) {
+            let fits = |merged: &Segment| {
+                (period(merged), merged.auth, merged.clock, merged.kind == Kind::Late)
+                    == (period(segment), segment.auth, segment.clock, segment.kind == Kind::Late)
+                    // Recent restores repeat the exact compaction that the cluster had.
+                    && (merged.compacted == segment.compacted || period(segment).is_some_and(|(length, _)| length == MERGE_PERIODS[0]))
+                    && merged.bytes.saturating_add(segment.bytes) <= MERGED_BYTES_MAX
+            };
+            let run = match open.remove(&(segment.after, segment.from)) {
+                Some((merged, mut parts)) if fits(&merged) => {
+                    parts.push(segment.clone());
+                    let (after, from, bytes) = (merged.after, merged.from, merged.bytes + segment.bytes);
+                    (
+                        Segment {
+                            after,
+                            from,
+                            bytes,
+                            ..segment.clone()
+                        },
+                        parts,
+                    )
+                }
+                ended => {
+                    runs.extend(ended);
+                    (segment.clone(), vec![segment.clone()])
+                }
+            };
+            runs.extend(open.insert((segment.last, segment.to), run));
+        }
+        runs.extend(open.into_values());
+        // A store that forbids deletions keeps the parts beside the result.
+        let exists = |merged: &Segment| self.segments.iter().any(|other| other.contains(merged));
+        runs.retain(|(merged, parts)| parts.len() > 1 && !exists(merged));
+        runs
+    }
+
+    /// Keys of the segments that another, verified one contains.
+    pub fn redundant(&self, is_verified: impl Fn(&Segment) -> bool) -> Vec<String> {
+        let parts = contained(&self.segments, is_verified).into_iter();
+        parts.map(|(part, _)| self.key(part)).collect()
+    }
+
+    /// Keys that no restore of a time after `horizon` needs.
+    pub fn expired(&self, all: &[Base], horizon: u64) -> Vec<String> {
+        let stored = || self.segments.iter().chain(&self.unusable);
+        let first_recent = stored()
+            .filter(|segment| segment.to >= horizon)
+            .map(|segment| segment.last)
+            .min();
+        // Whatever the clock shows, the latest state needs a timeline until a snapshot has followed it.
+        let is_followed = self
+            .tip()
+            .is_none_or(|tip| all.iter().any(|base| base.revision >= tip.last));
+        let has_ended = first_recent.is_none() && (is_followed || self.is_abandoned());
+        let is_old = |base: &&Base| base.taken <= horizon && first_recent.is_none_or(|recent| base.revision <= recent);
+        let base = self.bases(all).into_iter().rfind(is_old);
+        let precedes = |last: i64| has_ended || base.is_some_and(|base| last < base.revision);
+        let segments = stored().filter(|segment| segment.to < horizon && precedes(segment.last));
+        let proofs = self.proofs.iter().filter(|proof| precedes(proof.to));
+        // Proofs go last: without a disproof, its segments would be used again.
+        let names = segments.map(Segment::name).chain(proofs.map(|proof| proof.name()));
+        names.map(|name| format!("{}{name}", self.directory)).collect()
+    }
+}
+
+/// The segments that a usable one contains, each with that one. The oldest come first.
+pub fn contained(segments: &[Segment], is_usable: impl Fn(&Segment) -> bool) -> Vec<(&Segment, &Segment)> {
+    let mut sorted: Vec<&Segment> = segments.iter().collect();
+    // A segment comes before those that it contains. Of two equal ones, every recorder keeps the same.
+    sorted.sort_by_key(|segment| {
+        (
+            segment.clock,
+            segment.after,
+            segment.from,
+            Reverse((segment.last, segment.to)),
+            *segment,
+        )
+    });
+    let (mut kept, mut pairs): (Vec<&Segment>, _) = (Vec::new(), Vec::new());
+    for segment in sorted {
+        kept.retain(|outer| outer.last >= segment.after && outer.to >= segment.from);
+        if let Some(outer) = kept.iter().find(|outer| outer.contains(segment)) {
+            pairs.push((segment, *outer));
+        } else if is_usable(segment) {
+            kept.push(segment);
+        }
+    }
+    pairs
+}
