@@ -841,7 +841,7 @@ Rejected::Connection => "the operator cannot connect to the ready pods of",
             }
             Reason::QuorumStuck { cause, cluster, members } => write!(
                 f,
-                "{cause}. What is left: {}. To bring the members back with their data, restart those that hang, revert an \
+                "{cause}. What is left: {}. To bring the members back with their data, uncordon their nodes, restart those that hang, revert an \
                  edit with which they fail, and look for the cause with kubectl quorate doctor {cluster}. Only if their volumes \
                  are unusable, set spec.recovery.from to Backup: a plan with its data loss is then offered",
                 members.join("; ")
