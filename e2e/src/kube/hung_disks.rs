@@ -52,6 +52,19 @@ async fn in_turn(k8s: &Kubernetes, name: &str, manifest: &str) -> anyhow::Result
         load.reset();
         let replaced = wait_replaced(&cluster, &load, &member.name).await;
         durations.push(replaced.with_context(|| format!("while {} hangs: {}", member.name, hang.log_tail(3)))?);
+        // The process cannot be killed, so its pod stays. That must not delay the next repair.
+        let is_retired = || async {
+            let status = cluster.object().await?["status"].take();
+            let mut members = status["members"].as_array().into_iter().flatten();
+            ensure!(
+                members.all(|listed| listed["name"] != member.name),
+                "{}",
+                status["plan"]
+            );
+            Ok(())
+        };
+        k8s.wait_until(Duration::from_secs(180), "the member is retired", is_retired)
+            .await?;
         drop(hang);
         cluster.wait_settled(3, Duration::from_secs(180)).await?;
     }

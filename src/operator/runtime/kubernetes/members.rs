@@ -311,7 +311,9 @@ impl KubernetesRuntime {
             }
         }
         if let Some(pod) = self.observer.find::<Pod>(member).await? {
-            if self.observer.is_silent(&pods::node_name(&pod)).await {
+            if pods::outlives_its_deletion(&pod, self.observer.now())
+                || self.observer.is_silent(&pods::node_name(&pod)).await
+            {
                 // No kubelet confirms that it is gone. The cluster refuses it, and its name and volume stay unused.
                 self.delete_pod(member).await?;
             } else {

@@ -280,6 +280,12 @@ pub fn job_arguments(pod: &Pod) -> &[String] {
     work.and_then(|container| container.args.as_deref()).unwrap_or_default()
 }
 
+/// Whether a pod still exists well after its grace period. A process that waits for a hung disk cannot be killed.
+pub(super) fn outlives_its_deletion(pod: &Pod, now: Timestamp) -> bool {
+    let deadline = pod.metadata.deletion_timestamp.as_ref();
+    deadline.is_some_and(|deadline| now.since(timestamp(deadline)).as_secs() >= 15)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
