@@ -47,7 +47,10 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cau
     {
         return Some(Cause::Corrupt("alarm CORRUPT".into()));
     }
-    if let Some(cause) = excluded_volume(view, member).filter(|_| needs_new_pod(view, member)) {
+    if let Some(cause) = excluded_volume(view, member)
+        && needs_new_pod(view, member)
+        && !(listed.learner && joins_before_the_edit(view, member))
+    {
         return Some(cause);
     }
     if let NodeState::NotReady(since) = member.node.state
@@ -110,6 +113,13 @@ fn may_replace_corrupt(view: &ClusterView<'_>) -> bool {
         })
         .count();
     view.spec.maintenance.corrupt_replace && corrupt <= view.voters().count().saturating_sub(1) / 2
+}
+
+/// Whether a learner is meant to have the working settings during an update. Its successor could land on the same node.
+fn joins_before_the_edit(view: &ClusterView<'_>, member: &Member) -> bool {
+    view.update.updates.as_ref().is_some_and(|updates| {
+        updates.active_candidate().is_some() && *updates.settings_for(view, member) == updates.working
+    })
 }
 
 /// Why no pod with the current spec could use the member's volume.

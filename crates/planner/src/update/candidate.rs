@@ -26,6 +26,8 @@ const OPEN_BYTES_PER_SECOND_MIN: u64 = 8 << 20;
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(300);
 /// A member that has not started after this long may need other settings.
 const START_TIME: Duration = Duration::from_secs(30);
+/// A pod gets this long to start with the settings from before a finished update.
+const RETURN_TIME: Duration = Duration::from_secs(45);
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -223,11 +225,11 @@ impl Candidate {
             return;
         };
         let has_no_way_back = |member: &Member| {
-            member.has(working) && member.awaits_node_since().is_some() && does_not_start(view, member)
+            let is_stuck =
+                matches!(member.process, Process::Pending { since, .. } if view.now.since(since) >= RETURN_TIME);
+            is_stuck && member.has(working) && !awaits_its_node(member)
         };
         if self.was_complete && failure.evidence != Evidence::Confirmed && voters(view).any(has_no_way_back) {
-            (self.was_complete, self.was_healthy) = (false, false);
-            self.scope = Scope::Everything;
             self.attempt = Attempt::new(view.now);
             return;
         }
