@@ -154,7 +154,11 @@ pub async fn check(object: &EtcdBackup, location: Result<StoreLocation, store::E
         Ok(location) => location,
         Err(error) => return Outcome::not_opened(&error),
     };
-    let mut outcome = in_time(limit, check::check(&location, key, &expected, key_id, reads_all)).await;
+    let mut outcome = in_time(
+        limit,
+        check::check(&location.with_hidden(), key, &expected, key_id, reads_all),
+    )
+    .await;
     if outcome.error().is_none() {
         outcome.status.conditions.extend(listed_condition(&location, key).await);
     }

@@ -132,9 +132,9 @@ pub fn is_unrecognizable_clone(world: &World, (id, _): Position) -> bool {
     let has_lived = |start: u64| {
         world
             .evidence()
-            .any(|object| is_own(object.position.0) && object.time > start)
+            .any(|object| is_own(object.position.0) && object.time > start && world.clocks.were_right_at(object.time))
     };
-    !is_own(id) && start.is_some_and(|start| !has_lived(start))
+    !is_own(id) && start.is_some_and(|start| !has_lived(start) || !world.clocks.were_right_at(start))
 }
 
 /// The latest state that a cluster without a record gets.
@@ -230,6 +230,8 @@ fn rebuild(world: &World) -> Result<(), Violation> {
     let restored = match result {
         Ok(restored) if is_unrecognizable_clone(world, restored.position) && !world.is_settled => return Ok(()),
         Ok(restored) => restored,
+        // Only its time says that a backup without a readable manifest is older.
+        Err(why) if world.clocks.error_max > 0 && why.contains("may be newer") => return Ok(()),
         // A refusal is safe, but must end when the operator has done its work.
         Err(why) => return Rule::LatestIsCurrent.require(!world.is_settled, || format!("it is refused: {why}")),
     };

@@ -99,11 +99,16 @@ fn every_life_keeps_its_data_restorable() {
 
 /// `first` is a seed that has found the bug before, which saves time.
 fn assert_found(bug: Bug, rule: Rule, first: u64) {
-    let breaks_rule = |seed: &u64| run(&steps::generate(*seed), Some(bug)).is_err_and(|found| found.rule == rule);
+    // Wrong clocks and lifecycle rules excuse some refusals, so the other bugs are found sooner without them.
+    let generate = match bug {
+        Bug::OrderByTime | Bug::IgnoreHidden => steps::generate,
+        _ => steps::generate_plain,
+    };
+    let breaks_rule = |seed: &u64| run(&generate(*seed), Some(bug)).is_err_and(|found| found.rule == rule);
     let seed = (first..first + SEARCH).find(breaks_rule);
     let seed = seed.unwrap_or_else(|| panic!("{bug:?} did not break {rule:?} in {SEARCH} seeds"));
     assert!(
-        run(&steps::generate(seed), None).is_ok(),
+        run(&generate(seed), None).is_ok(),
         "seed {seed} fails without {bug:?} too"
     );
     println!("{bug:?} breaks {rule:?} with seed {seed}");
@@ -171,5 +176,5 @@ fn finds_snapshots_that_are_ordered_by_time() {
 
 #[test]
 fn finds_rebuild_that_ignores_hidden_versions() {
-    assert_found(Bug::IgnoreHidden, Rule::LatestIsCurrent, 0);
+    assert_found(Bug::IgnoreHidden, Rule::LatestIsCurrent, 3);
 }

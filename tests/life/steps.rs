@@ -100,8 +100,12 @@ pub enum Background {
 #[derive(Clone, Copy, Debug)]
 pub struct Step(pub Action, pub Background);
 
-pub fn generate(seed: u64) -> Vec<Step> {
-    let mut random = StdRng::seed_from_u64(seed);
+/// A life with right clocks and ordinary buckets.
+pub fn generate_plain(seed: u64) -> Vec<Step> {
+    plain_steps(&mut StdRng::seed_from_u64(seed))
+}
+
+fn plain_steps(random: &mut StdRng) -> Vec<Step> {
     // Half of all lives have two stores from the start.
     let second = Action::ToggleSecondPolicy {
         continuous: random.random(),
@@ -110,7 +114,12 @@ pub fn generate(seed: u64) -> Vec<Step> {
     let first = random
         .random::<bool>()
         .then_some(Step(second, Background::RecordersAndOperator));
-    let mut steps = Vec::from_iter(first.into_iter().chain((0..STEPS).map(|_| step(&mut random))));
+    first.into_iter().chain((0..STEPS).map(|_| step(random))).collect()
+}
+
+pub fn generate(seed: u64) -> Vec<Step> {
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut steps = plain_steps(&mut random);
     if random.random() {
         add_wrong_clocks(&mut steps, &mut random);
     }

@@ -46,6 +46,7 @@ impl Secrets for Keys {
             ("accessKeyID", ACCESS_KEY),
             ("secretAccessKey", SECRET_KEY),
             ("accountKey", AZURE_KEY),
+            ("key", "0123456789abcdef0123456789abcdef"),
             ("key.json", GOOGLE_KEY),
         ];
         Ok(Some(entries.map(|(name, value)| (name.into(), value.into())).into()))

@@ -1,6 +1,8 @@
 //! Somebody deletes every object of a bucket with Object Lock, and the cluster is lost.
 
 use super::backends::{BUCKET, Backend, open};
+use quorate::api::EtcdBackup;
+use quorate::backup::run;
 use quorate::backup::store::Error;
 use quorate::cli::s3_server::{ACCESS_KEY, SECRET_KEY};
 use serde_json::{Value, json};
@@ -61,6 +63,7 @@ pub async fn deleted_backups_come_back(backend: Backend) {
     let is_protected = async || policy(&cluster).to_string().contains("deleted backups can be restored");
     eventually("the probe reports the protection", is_protected).await;
 
+    cluster.wait_for_log("read back and verified");
     cluster.kill_operator();
     assert!(cluster.quorate(&["local", "down", "--dir"]).0);
     std::fs::rename(cluster.root(), cluster.directory.path().join("lost")).unwrap();
@@ -70,6 +73,14 @@ pub async fn deleted_backups_come_back(backend: Backend) {
         let deleted = store.delete(&key).await;
         assert!(matches!(deleted, Err(Error::Locked { .. })), "{key}: {deleted:?}");
     }
+
+    // A snapshot that fails its check is excluded from restores.
+    let objects = std::fs::read_dir(cluster.directory.path().join("lost/db/backups")).unwrap();
+    let mut objects =
+        objects.filter_map(|entry| serde_json::from_slice::<EtcdBackup>(&std::fs::read(entry.ok()?.path()).ok()?).ok());
+    let backup = objects.find(|object| object.artifact().is_some()).unwrap();
+    let location = open(serde_json::to_value(&backup.spec.destination).unwrap());
+    assert_eq!(run::check(&backup, Ok(location)).await.error(), None);
 
     cluster.start_operator();
     wait_for_archive(&cluster, revision + 1).await;

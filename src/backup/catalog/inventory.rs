@@ -66,9 +66,6 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
         (encrypted_only, draft.inventory.unencrypted_revision) = contents.drop_unencrypted();
     }
     let mut branches = contents.branches();
-    if question.subject == Subject::default() {
-        contents.drop_deleted_rivals(&mut branches);
-    }
     let mut cuts: BTreeMap<ClusterId, BTreeSet<i64>> = BTreeMap::new();
     let recorded = match &question.subject {
         Subject::Known(identity) => identity.links.as_slice(),

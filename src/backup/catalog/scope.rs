@@ -6,8 +6,7 @@
 use super::{Contents, home};
 use crate::backup::Manifest;
 use crate::planner::ClusterId;
-use crate::planner::resolver::graph::{Graph, Node};
-use crate::planner::resolver::{BackupRef, Branch, Question, Request, Scope};
+use crate::planner::resolver::{BackupRef, Question, Request, Scope};
 use archive::{Segment, Timeline};
 use std::collections::BTreeSet;
 
@@ -123,32 +122,6 @@ impl Contents {
         for key in keys {
             self.keys.remove(&key);
         }
-    }
-
-    /// Removes the branches of drills and earlier clusters that were deleted, if a cluster with visible backups has outlived them.
-    /// Users delete those so that a rebuild has only one candidate.
-    pub(super) fn drop_deleted_rivals(&self, branches: &mut Vec<Branch>) {
-        if self.hidden.is_empty() {
-            return;
-        }
-        let mut visible = self.clone();
-        visible.retain(|key| !self.hidden.contains(key));
-        let visible: BTreeSet<ClusterId> = visible.branches().iter().map(|branch| branch.id).collect();
-        let graph = Graph::new(branches.iter().map(|branch| (0, branch)), None);
-        let newest = graph.tips(|_| true).into_iter().max_by_key(|tip| tip.end_time());
-        let Some(head) = newest.filter(|tip| visible.contains(&tip.id)) else {
-            return;
-        };
-        let is_rival = |node: &&Node<'_>| {
-            let left_at = graph
-                .origin(node)
-                .parent
-                .filter(|parent| parent.cluster_id == Some(head.id));
-            !graph.are_related(head, node) || left_at.is_some_and(|parent| parent.known_revision() < head.last_revision)
-        };
-        let deleted = graph.nodes().filter(|node| !visible.contains(&node.id));
-        let rivals: BTreeSet<ClusterId> = deleted.filter(is_rival).map(|node| node.id).collect();
-        branches.retain(|branch| !rivals.contains(&branch.id));
     }
 
     /// If there is a key, removes the unencrypted snapshots and segments from each directory that has an encrypted snapshot, because
