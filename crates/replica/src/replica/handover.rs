@@ -5,7 +5,8 @@
 //! Invariants:
 //! - A leader whose log hangs yields after an election timeout if a quorum of the others can work without it.
 //! - A leader that cannot commit yields after the request timeout if members that it does not reach may form a quorum.
-//! - To yield, a leader transfers its leadership. If that fails for an election timeout, it steps down.
+//! - To yield, a leader transfers its leadership. If that fails for an election timeout, it steps down, and lets
+//!   the others campaign first.
 //! - A leader stays if so many logs hang that no election can succeed, because it can still renew leases.
 //! - A leader whose database hangs cannot observe the other databases. It tries each follower in turn, with backoff.
 
@@ -20,6 +21,8 @@ use crate::error::Fatal;
 
 /// The pause between transfers for a hanging database starts at two election timeouts, and doubles up to this power.
 const DOUBLINGS_MAX: usize = 6;
+/// Election timeouts for which a leader that has stepped down does not campaign. The others need up to two to miss it.
+const ABSTENTION: u64 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Handover {
@@ -29,6 +32,8 @@ pub(super) struct Handover {
     quorum_mark: u64,
     /// Ticks for which this leader has been yielding.
     yielding: u64,
+    /// Ticks until this member may campaign again.
+    pub abstention: u64,
     /// Transfers since the database last made progress, and the ticks until the next one.
     database_transfers: usize,
     database_pause: u64,
@@ -69,6 +74,10 @@ impl<D: Disk> Replica<D> {
         if self.stalls.apply.ticks == 0 && !self.is_database_commit_overdue() {
             (self.handover.database_transfers, self.handover.database_pause) = (0, 0);
         }
+        self.handover.abstention = match self.leader() {
+            raft::NONE => self.handover.abstention.saturating_sub(1),
+            _ => 0,
+        };
         let yielding = std::mem::take(&mut self.handover.yielding);
         if !self.is_leader() || mutant::planted(Bug::LeadWithHangingDisk) {
             return Ok(());
@@ -80,6 +89,7 @@ impl<D: Disk> Replica<D> {
                 self.transfer_to(best.map(|(id, _)| id))?;
             } else if yielding > timeout {
                 self.raft.step_down();
+                self.handover.abstention = ABSTENTION * timeout;
             }
         } else if self.stalls.log.ticks >= timeout {
             self.probe_followers()?;

@@ -112,7 +112,8 @@ impl<D: Disk> Replica<D> {
     }
 
     /// A member does not campaign while its log hangs, because its own vote would have to be durable first.
+    /// Neither does a leader that has just stepped down: it has the longest log, and would win again.
     pub(super) fn delays_election(&self) -> bool {
-        !self.is_leader() && self.stalls.log.ticks >= self.config.election_ticks
+        !self.is_leader() && (self.stalls.log.ticks >= self.config.election_ticks || self.handover.abstention > 0)
     }
 }

@@ -33,11 +33,14 @@ impl World {
     pub(super) fn check_disk_progress(&mut self, id: u64) {
         let (name, ticks_max) = (self.name(id), 2 * self.config.election_ticks + 5);
         let changes_max = self.config.batch_bytes as usize + UNLIMITED_CHANGES_BYTES;
+        // A leader that does not hear from a follower yields only after the request timeout.
+        let has_all_links = !self.faults_over || self.blocked_links.iter().all(|(from, to)| *from != id && *to != id);
         let Some(process) = self.process(id) else {
             return;
         };
         let (replica, before) = (&process.replica, process.at_last_tick);
         let leads_in_vain = replica.is_leader()
+            && has_all_links
             && replica.committed() > replica.durable_index()
             && process.log_busy
             && process.log_reports == before.log_reports;
