@@ -9,11 +9,12 @@
 mod key;
 mod rotation;
 
+pub use key::to_sec1;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SerialNumber,
 };
-pub use rotation::RotationStage;
+pub use rotation::{RotationStage, rotation_deadline};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -52,6 +53,8 @@ pub struct Policy {
     /// The rotation of a CA starts when less than this remains.
     pub ca_renew_before: Duration,
     pub first_ca: FirstCa,
+    /// A rotation uses the remaining lifetime of the old CA, because clients may read their files only once.
+    pub is_gradual: bool,
 }
 
 /// When the first CA of a cluster is rotated.
@@ -74,6 +77,7 @@ impl Default for Policy {
             ca_validity: HOUR * 43800,
             ca_renew_before: HOUR * 8760,
             first_ca: FirstCa::Own,
+            is_gradual: false,
         }
     }
 }
@@ -101,21 +105,33 @@ pub enum Usage {
     Member,
     /// For clients only.
     Client,
+    /// For a client that must log in. The certificate has no common name, so it names no user.
+    Connection,
 }
 
 /// A CA and the state of its rotation. Store it atomically.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct CertificateAuthority {
     /// Signs new certificates.
     pub current: Identity,
     /// Already trusted, signs after the next stage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Identity>,
-    /// Still trusted. Its key is no longer needed.
+    /// The certificates of CAs that are still trusted. Their keys are no longer needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<String>,
     /// Incremented whenever [`CertificateAuthority::bundle`] changes.
     pub generation: u64,
+    /// All members trust `next`, so it signs for clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_next_trusted: bool,
+    /// The rotation in progress is a revocation, so it waits only for the members.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_revoking: bool,
+    /// The token of the last revocation.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub revocation: String,
 }
 
 impl CertificateAuthority {
@@ -123,9 +139,8 @@ impl CertificateAuthority {
     pub fn create(name: &str, policy: &Policy, now: SystemTime) -> Result<CertificateAuthority, Error> {
         Ok(CertificateAuthority {
             current: create_ca(name, policy.ca_validity, now)?,
-            next: None,
-            previous: None,
             generation: 1,
+            ..Self::default()
         })
     }
 
@@ -138,15 +153,15 @@ impl CertificateAuthority {
                 key: String::new(),
             },
             next: Some(create_ca(name, policy.ca_validity, now)?),
-            previous: None,
             generation: 1,
+            ..Self::default()
         })
     }
 
-    /// The CA that signs: the next one if the key of the current one is lost.
-    pub fn signing(&self) -> &Identity {
+    /// The CA that signs. Members keep the current one for as long as possible, because clients may know no other.
+    pub fn signing(&self, usage: Usage) -> &Identity {
         match &self.next {
-            Some(next) if self.current.key.is_empty() => next,
+            Some(next) if self.current.key.is_empty() || (self.is_next_trusted && usage != Usage::Member) => next,
             _ => &self.current,
         }
     }
@@ -168,9 +183,8 @@ impl CertificateAuthority {
         })??;
         let ca = CertificateAuthority {
             current: Identity { key, ..current },
-            next: None,
-            previous: None,
             generation: 1,
+            ..Self::default()
         };
         ca.issue("check", &[], Usage::Client, policy, now)?;
         Ok(ca)
@@ -189,11 +203,14 @@ impl CertificateAuthority {
             subject: subject.to_owned(),
             source,
         };
-        let signing = self.signing();
+        let signing = self.signing(usage);
         let signer = KeyPair::from_pem(&signing.key).map_err(refused)?;
         let issuer = Issuer::from_ca_cert_pem(&signing.certificate, signer).map_err(refused)?;
         let mut params = CertificateParams::new(names.to_vec()).map_err(refused)?;
-        params.distinguished_name = common_name(subject);
+        params.distinguished_name = match usage {
+            Usage::Member | Usage::Client => distinguished_name(DnType::CommonName, subject),
+            Usage::Connection => distinguished_name(DnType::OrganizationalUnitName, subject),
+        };
         params.not_before = (now - CLOCK_SKEW).into();
         params.not_after = (now + policy.validity)
             .min(expiry(&signing.certificate, subject)?)
@@ -203,7 +220,7 @@ impl CertificateAuthority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages = match usage {
             Usage::Member => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
-            Usage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            Usage::Client | Usage::Connection => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
         let key = KeyPair::generate().map_err(refused)?;
         let certificate = params.signed_by(&key, &issuer).map_err(refused)?;
@@ -233,7 +250,7 @@ impl Signer {
     ) -> Result<(Identity, Option<String>), Error> {
         let mut reason = None;
         if let Some(old) = old {
-            reason = self.ca.reason_to_renew(&old, names, &self.policy, self.now);
+            reason = self.ca.reason_to_renew(&old, names, usage, &self.policy, self.now);
             if reason.is_none() {
                 return Ok((old, None));
             }
@@ -274,6 +291,23 @@ pub fn is_valid_for(certificate: &str, name: &str, what: &str) -> Result<bool, E
         let names = names_in(parsed);
         names.iter().any(|has| has == name || Some(has) == any.as_ref())
     })
+}
+
+/// The certificates in a PEM text, with their line ends.
+pub fn pem_blocks(text: &str) -> Vec<&str> {
+    const END: &str = "-----END CERTIFICATE-----";
+    let mut blocks = Vec::new();
+    let mut rest = text;
+    while let (Some(from), Some(to)) = (rest.find("-----BEGIN CERTIFICATE-----"), rest.find(END)) {
+        let to = to + END.len();
+        let to = if rest[to..].starts_with('\n') { to + 1 } else { to };
+        if from >= to {
+            break;
+        }
+        blocks.push(&rest[from..to]);
+        rest = &rest[to..];
+    }
+    blocks
 }
 
 fn inspect<T>(certificate: &str, what: &str, read: impl FnOnce(&X509Certificate<'_>) -> T) -> Result<T, Error> {
@@ -327,7 +361,7 @@ fn create_ca(name: &str, validity: Duration, now: SystemTime) -> Result<Identity
         source,
     };
     let mut params = CertificateParams::default();
-    params.distinguished_name = common_name(&subject);
+    params.distinguished_name = distinguished_name(DnType::CommonName, &subject);
     params.not_before = (now - CLOCK_SKEW).into();
     params.not_after = (now + validity).into();
     params.serial_number = Some(serial());
@@ -345,9 +379,9 @@ fn create_ca(name: &str, validity: Duration, now: SystemTime) -> Result<Identity
     })
 }
 
-fn common_name(name: &str) -> DistinguishedName {
+fn distinguished_name(attribute: DnType, name: &str) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
-    subject.push(DnType::CommonName, name);
+    subject.push(attribute, name);
     subject
 }
 
@@ -361,24 +395,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn splits_a_bundle_into_certificates() {
+        let one = "-----BEGIN CERTIFICATE-----\nAA\n-----END CERTIFICATE-----\n";
+        let two = "-----BEGIN CERTIFICATE-----\nBB\n-----END CERTIFICATE-----\n";
+        assert_eq!(pem_blocks(&format!("{one}{two}")), [one, two]);
+        assert!(pem_blocks("garbage").is_empty());
+    }
+
+    #[test]
     fn rejects_malformed_pem() {
         let error = expiry("-----BEGIN NOTHING", "member a").expect_err("must not parse");
         assert!(error.to_string().contains("member a"), "{error}");
-    }
-
-    /// The key inside a PKCS#8 structure, which is its last field, as PEM.
-    fn sec1_key(pkcs8: &[u8]) -> String {
-        use base64::Engine;
-        let (_, parsed) = x509_parser::der_parser::parse_der(pkcs8).expect("it is DER");
-        let fields = parsed.as_sequence().expect("it is a sequence");
-        let mut key = fields[2].as_slice().expect("it is an octet string").to_vec();
-
-        // SEC 1 names the curve between the private and the public key.
-        key.splice(39..39, [0xa0, 10, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7]);
-        key[1] += 12;
-        let label = "EC";
-        let text = base64::engine::general_purpose::STANDARD.encode(key);
-        format!("-----BEGIN {label} PRIVATE KEY-----\n{text}\n-----END {label} PRIVATE KEY-----\n")
     }
 
     #[test]
@@ -395,7 +422,8 @@ mod tests {
         };
         let Identity { certificate, key } = &old.current;
         adopt(certificate, key).expect("PKCS#8");
-        let sec1 = sec1_key(&KeyPair::from_pem(key).expect("parse the key").serialize_der());
+        let sec1 = to_sec1(key).expect("it is a P-256 key");
+        assert!(sec1.starts_with("-----BEGIN EC PRIVATE KEY-----"));
         adopt(certificate, &sec1).expect("SEC 1");
         assert!(matches!(adopt(certificate, &other.current.key), Err(Error::WrongKey)));
         assert!(matches!(adopt(certificate, "secret"), Err(Error::UnsupportedKey)));

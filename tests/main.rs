@@ -17,6 +17,7 @@ mod cloud_stores;
 mod comparison;
 #[cfg(feature = "local")]
 mod continuous;
+mod credentials;
 mod etcd_chart;
 mod etcd_chart_releases;
 mod kubernetes_api;
@@ -50,6 +51,7 @@ mod store_contract;
 mod tidy;
 #[cfg(feature = "local")]
 mod undelete;
+mod unicode;
 #[cfg(feature = "local")]
 mod versioned_bucket;
 #[cfg(feature = "local")]

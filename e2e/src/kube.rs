@@ -47,6 +47,7 @@ mod quorum_loss;
 mod rebuild;
 mod repair;
 mod resting_clusters;
+mod revocation;
 mod rollout;
 mod s3;
 mod scale;
@@ -143,6 +144,8 @@ enum Case {
     Scale,
     /// Certificates are renewed while connections stay open
     Certificates,
+    /// All credentials are revoked, with an open watch and a continuous backup
+    Revocation,
     /// A load balancer's address reaches the certificates, and clients with users and prefixes share a cluster
     Clients,
     /// Two API servers share a cluster, and neither has access to the keys of the other
@@ -411,6 +414,7 @@ impl Suite {
             Case::UnhealthyNeighbors => invalid_specs::unhealthy_neighbors(k8s).await,
             Case::VolumesGrow => invalid_specs::volumes_grow(k8s).await,
             Case::ResourceQuota => invalid_specs::resource_quota(k8s).await,
+            Case::Revocation => revocation::revoke(k8s).await,
             Case::Names => names::names(k8s).await,
             Case::Tenants => tenants::two_api_servers(k8s).await,
             Case::NoisyTenant => noisy_tenant::limits(k8s).await,

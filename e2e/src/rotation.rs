@@ -1,4 +1,4 @@
-//! Rotation of certificates and CAs under load, without restarts and failed calls. Afterwards the old ones are rejected.
+//! Rotation of certificates and CAs under load, without restarts and failed calls. Only a revocation ends the old client credentials.
 
 use crate::harness::load::Load;
 use crate::harness::local::{LocalCluster, Status};
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::process::Command;
 
 /// Values of `spec.tls.*.rotation`.
@@ -59,7 +59,11 @@ fn spec(rotation: &Rotation) -> String {
              renewBefore: {renew_before}\n      caValidity: {ca_validity}\n      caRenewBefore: {ca_renew_before}"
         )
     };
-    format!("replicas: 3\ntls:{}{}", side("client"), side("peer"))
+    format!(
+        "replicas: 3\nupdateStrategy: {{minReadySeconds: 1}}\ntls:{}{}",
+        side("client"),
+        side("peer")
+    )
 }
 
 async fn rotate(programs: &Programs, report: &mut Report) -> anyhow::Result<()> {
@@ -83,40 +87,17 @@ async fn rotate(programs: &Programs, report: &mut Report) -> anyhow::Result<()> 
     let reconnecting = EtcdctlLoad::start(Arc::clone(&local));
     tokio::time::sleep(Duration::from_secs(2)).await;
     local.write_spec(&spec(&AFTER))?;
-    let start = Instant::now();
-    let mut stages = Vec::new();
-    for stage in ["1 of 3", "2 of 3", "3 of 3"] {
-        for side in ["client", "peer"] {
-            let end = Instant::now() + STAGE_TIMEOUT;
-            while !local
-                .log()
-                .lines()
-                .any(|line| line.contains(&format!("{side} CA: ")) && line.contains(stage))
-            {
-                ensure!(
-                    Instant::now() < end,
-                    "the {side} CA does not reach stage {stage}:\n{}",
-                    local.log_tail()
-                );
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-        }
-        stages.push(format!("{stage} after {:.0} s", start.elapsed().as_secs_f64()));
+    for stage in [
+        "client CA: the new CA signs for clients",
+        "peer CA: the old CA is no longer trusted",
+    ] {
+        report.check(stage, local.wait_for_log(stage, STAGE_TIMEOUT).await);
     }
-    report.check("both CAs go through all stages", Ok(stages.join(", ")));
-    // Members reload their files within seconds of the last stage, and then reject the old certificates.
     let current = local.root().join("tls");
-    let rejected = async {
-        let end = Instant::now() + STAGE_TIMEOUT;
-        loop {
-            match health(&local, &current, &old).await {
-                Err(error) => return Ok(handshake_error(&format!("{error:#}"))),
-                Ok(output) => ensure!(Instant::now() < end, "accepted: {output}"),
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-    };
-    report.check("a client certificate of the old CA is rejected", rejected.await);
+    report.check(
+        "a client that has not reloaded its files is served",
+        health(&local, &old, &old).await,
+    );
 
     let summary = load.stop().await;
     let writes = summary.check(&local.access()?).await?;
@@ -161,11 +142,21 @@ async fn rotate(programs: &Programs, report: &mut Report) -> anyhow::Result<()> 
         "the new client certificate and CA are accepted",
         health(&local, &current, &current).await,
     );
-    let old_ca = match health(&local, &old, &current).await {
-        Ok(output) => Err(anyhow::anyhow!("accepted: {output}")),
-        Err(error) => Ok(handshake_error(&format!("{error:#}"))),
-    };
-    report.check("a client that trusts only the old CA rejects the members", old_ca);
+    local
+        .quorate_within(
+            &["revoke", "--yes", "--dir", &local.directory().to_string_lossy()],
+            STAGE_TIMEOUT,
+        )
+        .await?
+        .success()?;
+    local.wait_settled(3, STAGE_TIMEOUT).await?;
+    for (what, ca, identity) in [("CA", &old, &current), ("certificate", &current, &old)] {
+        let rejected = match health(&local, ca, identity).await {
+            Ok(output) => Err(anyhow::anyhow!("accepted: {output}")),
+            Err(error) => Ok(handshake_error(&format!("{error:#}"))),
+        };
+        report.check(&format!("after a revocation, the old {what} does not work"), rejected);
+    }
 
     // A restarted member connects to its peers with the new certificates.
     let victim = names.first().context("no members")?;

@@ -1,12 +1,17 @@
-//! Converts private keys to PKCS#8. kubeadm writes RSA keys as PKCS#1, and k3s and cfssl write elliptic curve keys as SEC 1.
+//! Converts private keys to and from PKCS#8. kubeadm writes RSA keys as PKCS#1, and k3s and cfssl write elliptic curve keys as SEC 1.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
+use x509_parser::der_parser::parse_der;
 
 const SEQUENCE: u8 = 0x30;
 const OCTET_STRING: u8 = 0x04;
+const BIT_STRING: u8 = 0x03;
+const CURVE_FIELD: u8 = 0xa0;
+const PUBLIC_KEY_FIELD: u8 = 0xa1;
+const VERSION_1: &[u8] = &[0x02, 0x01, 0x01];
 const VERSION_0: &[u8] = &[0x02, 0x01, 0x00];
 /// The object identifier rsaEncryption, with NULL parameters.
 const RSA: &[u8] = &[6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1, 5, 0];
@@ -33,12 +38,30 @@ pub(super) fn to_pkcs8(pem: &str) -> Option<String> {
         }
         key => key.secret_der().to_vec(),
     };
+    Some(to_pem("PRIVATE KEY", &der))
+}
+
+/// A PKCS#8 key as SEC 1. `None` unless it is a P-256 or P-384 key.
+pub fn to_sec1(pem: &str) -> Option<String> {
+    let pair = rcgen::KeyPair::from_pem(pem).ok()?;
+    let algorithms = [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384];
+    let curve = CURVES[algorithms.iter().position(|known| *known == pair.algorithm())?];
+    let (_, outer) = parse_der(pair.serialized_der()).ok()?;
+    let (_, inner) = parse_der(outer.as_sequence().ok()?.get(2)?.as_slice().ok()?).ok()?;
+    let private = inner.as_sequence().ok()?.get(1)?.as_slice().ok()?;
+    let public = encode(BIT_STRING, &[&[0], pair.public_key_raw()].concat());
+    let fields = [
+        VERSION_1,
+        &encode(OCTET_STRING, private),
+        &encode(CURVE_FIELD, curve),
+        &encode(PUBLIC_KEY_FIELD, &public),
+    ];
+    Some(to_pem("EC PRIVATE KEY", &encode(SEQUENCE, &fields.concat())))
+}
+
+fn to_pem(label: &str, der: &[u8]) -> String {
     let lines: Vec<String> = der.chunks(48).map(|line| STANDARD.encode(line)).collect();
-    let label = "PRIVATE KEY";
-    Some(format!(
-        "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
-        lines.join("\n")
-    ))
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
 
 /// A DER value.

@@ -1,11 +1,29 @@
 //! Rotation of CAs and renewal of the certificates that they signed.
 //!
-//! Invariant: a new CA is trusted everywhere before it signs anything, and an old one stays trusted until nothing that
-//! it signed is in use. An expired CA protects no connection, so nothing waits for it.
+//! Invariants:
+//! - All members trust a new CA before it signs anything, and an old one stays trusted while a member uses it.
+//! - In a gradual rotation, members present certificates of the old CA until [`rotation_deadline`], and accept them until
+//!   it expires. Cross-signing is no alternative, because our CAs have a path length of 0.
+//! - An expired CA protects no connection, so nothing waits for it.
 
 use std::time::{Duration, SystemTime};
 
-use super::{CertificateAuthority, Error, FirstCa, Identity, Policy, create_ca, expiry, names_in, parse, timestamp};
+use super::{
+    CLOCK_SKEW, CertificateAuthority, Error, FirstCa, Identity, Policy, Usage, create_ca, expiry, inspect, names_in,
+    parse, timestamp,
+};
+
+/// The last part of a CA's lifetime, in which a rotation that is stuck can still be repaired.
+const RESERVE_MAX: Duration = Duration::from_secs(31 * 86_400);
+
+fn reserve(policy: &Policy) -> Duration {
+    (policy.ca_renew_before / 4).min(RESERVE_MAX)
+}
+
+/// When the members stop using this CA, whether or not all clients have loaded its successor.
+pub fn rotation_deadline(ca: &str, policy: &Policy) -> Result<SystemTime, Error> {
+    Ok(expiry(ca, "the CA")? - reserve(policy))
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RotationStage {
@@ -26,9 +44,9 @@ impl CertificateAuthority {
         }
     }
 
-    /// All trusted CAs as PEM. The one that signs comes first.
+    /// All trusted CAs as PEM. The one that signs for clients comes first.
     pub fn bundle(&self) -> String {
-        let signing = &self.signing().certificate;
+        let signing = &self.signing(Usage::Client).certificate;
         let all = [&self.current.certificate].into_iter();
         let all = all
             .chain(self.next.iter().map(|next| &next.certificate))
@@ -61,20 +79,85 @@ impl CertificateAuthority {
                 self.next = Some(create_ca(name, policy.ca_validity, now)?);
                 self.generation += 1;
             }
-            RotationStage::Distributing => {
-                let Some(next) = self.next.take_if(|_| ready) else {
-                    return Ok(false);
-                };
-                self.previous = Some(std::mem::replace(&mut self.current, next).certificate);
-            }
+            RotationStage::Distributing if !ready && !self.is_next_trusted => return Ok(false),
+            RotationStage::Distributing => match self.reload_period(policy)? {
+                Some(period) if now < period.end => return Ok(!std::mem::replace(&mut self.is_next_trusted, true)),
+                Some(_) | None => self.promote_next(),
+            },
             RotationStage::Replacing => {
-                if !ready {
+                if !ready || self.waits_for_clients(policy, now)? {
                     return Ok(false);
                 }
-                self.previous = None;
+                (self.previous, self.is_revoking) = (None, false);
                 self.generation += 1;
             }
         }
+        Ok(true)
+    }
+
+    fn promote_next(&mut self) {
+        if let Some(next) = self.next.take() {
+            let old = std::mem::replace(&mut self.current, next);
+            self.keep_trusting(&old);
+        }
+        self.is_next_trusted = false;
+    }
+
+    fn keep_trusting(&mut self, old: &Identity) {
+        let others = self.previous.take().unwrap_or_default();
+        self.previous = Some(format!("{}\n{others}", old.certificate.trim_end()));
+    }
+
+    /// Whether the rotation is routine. A user who requests one wants it at once.
+    pub fn is_gradual(&self, policy: &Policy) -> bool {
+        let replaces_adopted = policy.first_ca == FirstCa::Replaced && self.generation <= 2;
+        policy.is_gradual && !self.is_revoking && !replaces_adopted
+    }
+
+    /// The time in which clients must load the next CA; `None` unless a gradual rotation distributes it.
+    pub fn reload_period(&self, policy: &Policy) -> Result<Option<std::ops::Range<SystemTime>>, Error> {
+        let Some(next) = self.next.as_ref().filter(|_| self.is_gradual(policy)) else {
+            return Ok(None);
+        };
+        let valid_from = inspect(&next.certificate, "the next CA", |ca| {
+            ca.validity().not_before.timestamp()
+        })?;
+        let start = timestamp(valid_from) + CLOCK_SKEW;
+        let mut end =
+            rotation_deadline(&self.current.certificate, policy)?.min(rotation_deadline(&next.certificate, policy)?);
+        // Without its key, the old CA cannot renew the members' certificates.
+        if self.current.key.is_empty() {
+            end = end.min(start + reserve(policy));
+        }
+        Ok(Some(start..end))
+    }
+
+    /// Whether only time can advance the rotation, so that the members need not be checked.
+    pub fn waits_for_clients(&self, policy: &Policy, now: SystemTime) -> Result<bool, Error> {
+        match (self.stage(), &self.previous) {
+            (RotationStage::Replacing, Some(previous)) if self.is_gradual(policy) => {
+                let next_rotation = rotation_deadline(&self.current.certificate, policy)? - reserve(policy);
+                Ok(now < expiry(previous, "the previous CA")?.min(next_rotation))
+            }
+            _ => Ok(self.is_next_trusted),
+        }
+    }
+
+    /// Starts to replace all CAs that exist now, once for each token. Returns whether the CA must be stored.
+    pub fn revoke(&mut self, token: &str, name: &str, policy: &Policy, now: SystemTime) -> Result<bool, Error> {
+        if self.revocation == token {
+            return Ok(false);
+        }
+        let successor = create_ca(name, policy.ca_validity, now)?;
+        if self.current.key.is_empty() {
+            self.promote_next();
+        }
+        if let Some(unfinished) = self.next.replace(successor) {
+            self.keep_trusting(&unfinished);
+        }
+        (self.is_next_trusted, self.is_revoking) = (false, true);
+        token.clone_into(&mut self.revocation);
+        self.generation += 1;
         Ok(true)
     }
 
@@ -93,6 +176,7 @@ impl CertificateAuthority {
                 create_ca(name, policy.ca_validity, now)?
             }
         };
+        self.is_next_trusted = false;
         if is_current_expired {
             // It stays trusted for members whose clocks are behind.
             self.previous = Some(std::mem::replace(&mut self.current, next).certificate);
@@ -107,10 +191,11 @@ impl CertificateAuthority {
         &self,
         leaf: &Identity,
         names: &[String],
+        usage: Usage,
         policy: &Policy,
         now: SystemTime,
     ) -> Option<String> {
-        let signing = &self.signing().certificate;
+        let signing = &self.signing(usage).certificate;
         let parsed = (parse(&leaf.certificate, "leaf"), parse(signing, "CA"));
         let (pem, signing) = match parsed {
             (Ok(pem), Ok(signing)) => (pem, signing),
@@ -122,9 +207,13 @@ impl CertificateAuthority {
         // Without its key, the current CA signs nothing more, but what it has signed is good.
         let current = parse(&self.current.certificate, "CA").ok();
         let current = current.as_ref().and_then(|pem| pem.parse_x509().ok());
-        let is_of_current = current.is_some_and(|current| cert.issuer() == current.subject());
+        let is_of_current =
+            self.current.key.is_empty() && current.is_some_and(|current| cert.issuer() == current.subject());
         if cert.issuer() != ca.subject() && !is_of_current {
             return Some("the CA was rotated".to_owned());
+        }
+        if cert.subject().iter_common_name().next().is_some() == (usage == Usage::Connection) {
+            return Some("password.required has changed".to_owned());
         }
         let not_after = timestamp(cert.validity().not_after.timestamp());
         if not_after <= now + policy.renew_before {
@@ -151,7 +240,7 @@ impl CertificateAuthority {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certificates::Usage;
+    use crate::certificates::{Signer, has_issued, pem_blocks};
 
     const DAY: Duration = Duration::from_secs(86400);
 
@@ -166,13 +255,24 @@ mod tests {
         let leaf = trust
             .issue("demo-a", &local(), Usage::Member, &policy, now)
             .expect("issue a certificate");
-        assert_eq!(trust.reason_to_renew(&leaf, &local(), &policy, now), None);
+        assert_eq!(
+            trust.reason_to_renew(&leaf, &local(), Usage::Member, &policy, now),
+            None
+        );
         let late = now + policy.validity - policy.renew_before + DAY;
         assert_eq!(
-            trust.reason_to_renew(&leaf, &local(), &policy, late).as_deref(),
+            trust
+                .reason_to_renew(&leaf, &local(), Usage::Member, &policy, late)
+                .as_deref(),
             Some("the certificate expires soon")
         );
-        let more = trust.reason_to_renew(&leaf, &[local(), vec!["a.example".into()]].concat(), &policy, now);
+        let more = trust.reason_to_renew(
+            &leaf,
+            &[local(), vec!["a.example".into()]].concat(),
+            Usage::Member,
+            &policy,
+            now,
+        );
         assert!(more.expect("names differ").contains("a.example"));
     }
 
@@ -187,18 +287,23 @@ mod tests {
         let mut trust =
             CertificateAuthority::succeed(lost.clone(), "demo clients", &policy, now).expect("create a successor");
         assert_eq!(trust.stage(), RotationStage::Distributing);
-        assert_eq!(trust.reason_to_renew(&leaf, &local(), &policy, now), None);
+        assert_eq!(
+            trust.reason_to_renew(&leaf, &local(), Usage::Member, &policy, now),
+            None
+        );
         let new = trust
             .issue("demo-b", &local(), Usage::Member, &policy, now)
             .expect("the new CA signs for new members");
-        assert_eq!(trust.reason_to_renew(&new, &local(), &policy, now), None);
+        assert_eq!(trust.reason_to_renew(&new, &local(), Usage::Member, &policy, now), None);
         assert!(trust.bundle().contains(&lost) && !trust.bundle().starts_with(&lost));
         assert!(trust.advance("demo clients", &policy, now, true).expect("advance"));
         assert_eq!(
-            trust.reason_to_renew(&leaf, &local(), &policy, now).as_deref(),
+            trust
+                .reason_to_renew(&leaf, &local(), Usage::Member, &policy, now)
+                .as_deref(),
             Some("the CA was rotated")
         );
-        assert_eq!(trust.reason_to_renew(&new, &local(), &policy, now), None);
+        assert_eq!(trust.reason_to_renew(&new, &local(), Usage::Member, &policy, now), None);
     }
 
     #[test]
@@ -214,7 +319,10 @@ mod tests {
             .expect("issue a certificate");
         let ends = expiry(&leaf.certificate, "leaf").expect("read the expiry");
         assert!(ends <= expiry(&trust.current.certificate, "ca").expect("read the expiry"));
-        assert_eq!(trust.reason_to_renew(&leaf, &local(), &policy, now), None);
+        assert_eq!(
+            trust.reason_to_renew(&leaf, &local(), Usage::Member, &policy, now),
+            None
+        );
     }
 
     #[test]
@@ -248,7 +356,9 @@ mod tests {
             "certificates of the old CA are still in use"
         );
         assert_eq!(
-            trust.reason_to_renew(&leaf, &local(), &policy, late).as_deref(),
+            trust
+                .reason_to_renew(&leaf, &local(), Usage::Member, &policy, late)
+                .as_deref(),
             Some("the CA was rotated")
         );
 
@@ -275,7 +385,11 @@ mod tests {
                 .expect("issue a certificate");
             let now = start + DAY;
             assert!(trust.advance("ca", &policy, now, false).expect("advance"));
-            assert!(trust.reason_to_renew(&leaf, &local(), &policy, now).is_some());
+            assert!(
+                trust
+                    .reason_to_renew(&leaf, &local(), Usage::Member, &policy, now)
+                    .is_some()
+            );
             let renewed = trust
                 .issue("a", &local(), Usage::Member, &policy, now)
                 .expect("issue a certificate");
@@ -313,5 +427,82 @@ mod tests {
                 .expect("advance")
         });
         assert_eq!(changes.count(), 3, "only the adopted CA is rotated");
+    }
+
+    fn gradual() -> Signer {
+        let (policy, now) = (
+            Policy {
+                is_gradual: true,
+                ..Policy::default()
+            },
+            SystemTime::now(),
+        );
+        let ca = CertificateAuthority::create("ca", &policy, now).expect("create a CA");
+        Signer { ca, policy, now }
+    }
+
+    fn trusts(bundle: &str, leaf: &Identity) -> bool {
+        pem_blocks(bundle).iter().any(|ca| has_issued(ca, &leaf.certificate))
+    }
+
+    fn pass(signer: &mut Signer, time: Duration) {
+        signer.now += time;
+        while signer
+            .ca
+            .advance("ca", &signer.policy, signer.now, true)
+            .expect("advance")
+        {}
+    }
+
+    #[test]
+    fn a_secret_works_until_shortly_before_its_content_expires() {
+        let mut signer = gradual();
+        let mut loaded: Vec<(String, Identity, SystemTime, SystemTime)> = Vec::new();
+        for _ in 0..80 {
+            let issue = |usage| signer.renew(None, "a", &[], usage).expect("issue").0;
+            let (member, client, bundle) = (issue(Usage::Member), issue(Usage::Client), signer.ca.bundle());
+            for (old_bundle, old_client, ca_end, client_end) in &loaded {
+                assert!(signer.now + RESERVE_MAX >= *ca_end || trusts(old_bundle, &member));
+                assert!(signer.now >= *client_end || trusts(&bundle, old_client));
+            }
+            let [ca_end, client_end] = [&bundle, &client.certificate].map(|pem| expiry(pem, "").expect("expiry"));
+            assert!(
+                client_end > signer.now + DAY * 360,
+                "a rotation shortens no client certificate"
+            );
+            loaded.push((bundle, client, ca_end, client_end));
+            pass(&mut signer, DAY * 25);
+        }
+        assert_eq!((signer.ca.stage(), signer.ca.generation), (RotationStage::Stable, 3));
+    }
+
+    #[test]
+    fn revocation_removes_every_ca_in_any_stage() {
+        for days in [[0, 0], [1500, 0], [1500, 300]] {
+            let mut signer = gradual();
+            days.iter().for_each(|days| pass(&mut signer, DAY * *days));
+            let before = signer.ca.bundle();
+            assert!(signer.ca.revoke("1", "ca", &signer.policy, signer.now).expect("revoke"));
+            assert!(pem_blocks(&before).iter().all(|ca| signer.ca.bundle().contains(ca)));
+            pass(&mut signer, Duration::ZERO);
+            assert!(pem_blocks(&before).iter().all(|ca| !signer.ca.bundle().contains(ca)));
+            assert!(!signer.ca.revoke("1", "ca", &signer.policy, signer.now).expect("revoke"));
+        }
+    }
+
+    #[test]
+    fn rotation_of_an_earlier_release_finishes() {
+        let (mut signer, new) = (gradual(), gradual().ca.current);
+        let old = create_ca("old", DAY * 365, signer.now).expect("create a CA");
+        for stored in [
+            serde_json::json!({"current": old, "next": new, "generation": 2}),
+            serde_json::json!({"current": new, "previous": old.certificate, "generation": 2}),
+        ] {
+            (signer.ca, signer.now) = (serde_json::from_value(stored).expect("decode"), SystemTime::now());
+            pass(&mut signer, DAY * 340);
+            assert_eq!(signer.ca.stage(), RotationStage::Replacing);
+            pass(&mut signer, DAY * 26);
+            assert_eq!(signer.ca.bundle(), new.certificate);
+        }
     }
 }

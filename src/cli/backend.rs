@@ -112,6 +112,9 @@ pub trait Backend: Send + Sync {
 
     /// Fails if no operator would read a request.
     fn require_operator(&self) -> anyhow::Result<()>;
+    /// Describes the Secrets or directories from which clients read their credentials.
+    fn published_credentials(&self, cluster: &KnownCluster) -> Vec<String>;
+
     /// An empty value removes the annotation.
     async fn annotate(&self, cluster: &KnownCluster, annotation: &str, value: &str) -> anyhow::Result<()>;
     /// A dry run fails whenever the creation would, and stores nothing.

@@ -24,6 +24,7 @@ mod plan;
 mod report;
 mod request;
 mod restore;
+mod revoke;
 mod selection;
 pub mod status;
 pub mod table;
@@ -89,6 +90,8 @@ pub enum Command {
     Replace(request::Replace),
     /// Approve the recovery of a cluster without quorum, which `explain` shows with its possible data loss
     Recover(request::Recover),
+    /// Replace all credentials of a cluster after a leak, and end all connections
+    Revoke(revoke::Options),
     /// Hand a cluster over to external members, with a check of every step
     Handover(handover::Options),
     /// Show the key prefixes that use the most space, or the clients and prefixes that cause the most load
@@ -113,6 +116,7 @@ pub async fn run(command: Command, shared: SharedOptions) -> anyhow::Result<Exit
         Command::MoveLeader(options) => request::move_leader(&selection, &options, output).await?,
         Command::Replace(options) => request::replace(&selection, &options, output).await?,
         Command::Recover(options) => request::recover(&selection, &options, output).await?,
+        Command::Revoke(options) => revoke::run(&selection, &options, output).await?,
         Command::Handover(options) => handover::run(&selection, &options, output).await?,
         Command::Top(options) => top::run(&selection, &options, output).await?,
         Command::Report(options) => report::run(&selection, &options, output).await?,

@@ -41,6 +41,7 @@ const TASKS: &[(&str, &[&str])] = &[
             "defrag db",
             "move-leader db",
             "replace db --member db-5kz6q-t72dm --dry-run",
+            "revoke db --dry-run",
             "handover db",
         ],
     ),

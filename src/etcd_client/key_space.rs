@@ -130,16 +130,19 @@ impl KeySpace {
         Ok(low)
     }
 
+    pub async fn auth_status(&self) -> Result<pb::AuthStatusResponse, Error> {
+        let mut client = pb::auth_client::AuthClient::new(self.channel.clone());
+        self.call(
+            "auth status",
+            PROBE_TIMEOUT,
+            client.auth_status(pb::AuthStatusRequest {}),
+        )
+        .await
+    }
+
     /// A number that changes whenever users or roles do, or authentication is switched.
     pub async fn auth_state(&self) -> Result<u64, Error> {
-        let mut client = pb::auth_client::AuthClient::new(self.channel.clone());
-        let status = self
-            .call(
-                "auth status",
-                PROBE_TIMEOUT,
-                client.auth_status(pb::AuthStatusRequest {}),
-            )
-            .await?;
+        let status = self.auth_status().await?;
         Ok(status.auth_revision << 1 | u64::from(status.enabled))
     }
 

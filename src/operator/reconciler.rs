@@ -1,21 +1,5 @@
 //! Reconciles one cluster: observe, plan, persist, publish, ensure, start what is due, execute one step.
 //!
-//! ```text
-//! runtime    what a platform provides        steps      executes a step, with its preconditions
-//! etcd       calls to running members        volume     the recorded state of a member's volume
-//! data_dir   work on a stopped member's data exit_log   why a process ended, from its last log lines
-//! certificates   what certificates of a cluster are called, and when they expire
-//! preview    all remaining steps               backups    reconciles an EtcdBackup
-//! access     users and permissions in etcd   client_secret  credentials in the form that a platform reads
-//! external   observation of external members
-//! limits     limits of clients, and their use
-//! comparison compares the data of members in the background
-//! pace       how far the next reconciliation may be postponed
-//! prerequisites  the Secrets that a member needs to start
-//! passwords  reads and generates passwords and token keys
-//! running_settings  the settings of a running member, if none are stored
-//! reported_quota  the quota of external members before etcd 3.6
-//! ```
 //! Invariants:
 //! 1. The journal is persisted before the step that it records is executed.
 //! 2. One failure never hides another: due work starts and the status is published even if a step or a certificate fails.
@@ -28,6 +12,7 @@ pub mod certificates;
 pub mod client_secret;
 mod commits;
 mod comparison;
+pub mod credentials;
 pub mod data_dir;
 pub mod etcd;
 pub mod exit_log;
@@ -53,7 +38,7 @@ use crate::planner::Timestamp;
 use crate::planner::journal::Shortage;
 use crate::planner::state::AlarmKind;
 use crate::planner::step::{CreateMode, RestoreData};
-use crate::planner::{BackgroundTask, ClusterState, Next, Reason, Step, forecast, plan};
+use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Plan, Reason, Step, forecast, plan};
 use pace::Pace;
 use std::sync::Arc;
 
@@ -114,6 +99,7 @@ pub struct Memory {
     space: SpaceReport,
     limits: limits::LimitSync,
     comparer: comparison::Comparer,
+    credentials: credentials::CredentialTracker,
     /// Crashes of members up to this time are reported.
     crashed: Option<Timestamp>,
 }
@@ -140,12 +126,7 @@ pub async fn observe(observer: &mut impl Observer) -> Result<ClusterState, Error
 
 /// Reconciles a cluster once.
 pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -> Result<Outcome, Error> {
-    let mut observed = observe(runtime.observer_mut()).await?;
-    runtime.record_observation(&mut observed).await?;
-    for event in memory.limits.sync(runtime.observer(), &mut observed).await {
-        runtime.emit(&event).await;
-    }
-    memory.comparer.observe(&mut observed).await;
+    let observed = observe_fully(runtime, memory).await?;
     let (desired, now) = (runtime.observer().desired(), runtime.observer().now());
     let mut plan = plan(&desired, &observed, now);
     if let Some(migration) = &mut plan.status.migration {
@@ -156,37 +137,132 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     }
     runtime.persist(&plan.journal).await?;
     memory.comparer.note_persisted();
-    if observed.journal.verification.difference.is_none()
-        && plan.journal.verification.difference.is_some()
-        && let Some(found) = plan
-            .status
-            .conditions
-            .iter()
-            .find(|c| c.kind == ConditionType::DataVerified && c.status == ConditionStatus::False)
-    {
-        runtime
-            .emit(&Event::warning(EventReason::DataDiffers, found.message.clone()))
-            .await;
-    }
     runtime.use_spec(Arc::clone(&plan.effective));
+
     let mut complaints: BTreeSet<String> = observed.problems.iter().cloned().collect();
-    if let Err(error) = runtime.publish(&plan).await {
-        if let Next::Take {
-            step: Step::RecoverQuorum { .. },
-            ..
-        } = &plan.next
-        {
-            return Err(error);
+    complaints.extend(publish(runtime, &observed, &plan).await?);
+    let secrets = apply_objects(runtime, memory, &plan, &mut complaints).await;
+    complaints.extend(start_background_tasks(runtime, memory, &plan).await);
+    memory.complaints(runtime, complaints).await;
+    memory.crashes(runtime, &observed).await;
+    memory.space(runtime, &plan.next).await;
+
+    let requeue = match &plan.next {
+        Next::Take { step, .. } if secrets.prevents(step, &observed, now) => {
+            if let Some(error) = secrets.exceeded_quota() {
+                let mut journal = plan.journal.clone();
+                journal.note_shortage(step, Shortage::SecretQuota, error, now);
+                runtime.persist(&journal).await?;
+            }
+            REQUEUE_SETTLED
         }
-        complaints.insert(format!("cannot publish the status: {error}"));
+        Next::Take { step, reason } => return take_step(runtime, memory, &plan, step, reason).await,
+        Next::Settled => {
+            memory.blocked(runtime, None).await;
+            REQUEUE_SETTLED
+        }
+        Next::Wait { reason, requeue_after } => {
+            let failed = Some(reason).filter(|reason| reason.code() == ConditionReason::StepFailed);
+            memory.blocked(runtime, failed).await;
+            (*requeue_after).clamp(REQUEUE_IN_PROGRESS, REQUEUE_SETTLED)
+        }
+        Next::Blocked { reason } => {
+            memory.blocked(runtime, Some(reason)).await;
+            REQUEUE_BLOCKED
+        }
+    };
+    // No event announces the end of a comparison, or that a survey is overdue.
+    let pace = if memory.comparer.is_running() || !plan.surveys.is_empty() {
+        Pace::Waiting
+    } else {
+        Pace::of(&desired, &observed, &plan, now)
+    };
+    Ok(Outcome {
+        pace,
+        ..Outcome::idle(plan.next == Next::Settled, requeue)
+    })
+}
+
+/// Like [`observe`], with what only the running operator knows.
+async fn observe_fully<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -> Result<ClusterState, Error> {
+    let mut observed = observe(runtime.observer_mut()).await?;
+    runtime.record_observation(&mut observed).await?;
+    for event in memory.limits.sync(runtime.observer(), &mut observed).await {
+        runtime.emit(&event).await;
     }
+    memory.comparer.observe(&mut observed).await;
+    let rotations = runtime.rotations();
+    memory
+        .credentials
+        .observe(runtime.observer(), rotations, &mut observed)
+        .await;
+    Ok(observed)
+}
+
+/// Publishes the status. Returns the complaint if that fails and the plan can be carried out regardless.
+async fn publish<R: Runtime>(runtime: &mut R, observed: &ClusterState, plan: &Plan) -> Result<Option<String>, Error> {
+    if observed.journal.verification.difference.is_none() && plan.journal.verification.difference.is_some() {
+        warn_of(runtime, plan, ConditionType::DataVerified, EventReason::DataDiffers).await;
+    }
+    match (runtime.publish(plan).await, &plan.next) {
+        (Ok(()), _) => Ok(None),
+        (
+            Err(error),
+            Next::Take {
+                step: Step::RecoverQuorum { .. },
+                ..
+            },
+        ) => Err(error),
+        (Err(error), _) => Ok(Some(format!("cannot publish the status: {error}"))),
+    }
+}
+
+/// Emits the message of a condition, if it reports a problem.
+async fn warn_of<R: Runtime>(runtime: &mut R, plan: &Plan, kind: ConditionType, reason: EventReason) {
+    if let Some(found) = plan.status.conditions.iter().find(|condition| condition.kind == kind)
+        && ![kind.normal_status(), ConditionStatus::Unknown].contains(&found.status)
+    {
+        runtime.emit(&Event::warning(reason, found.message.clone())).await;
+    }
+}
+
+async fn apply_objects<R: MemberRuntime>(
+    runtime: &mut R,
+    memory: &mut Memory,
+    plan: &Plan,
+    complaints: &mut BTreeSet<String>,
+) -> prerequisites::SecretFailures {
     let mut secrets = prerequisites::SecretFailures::default();
+    let mut are_credentials_applied = !plan.ensure.is_empty()
+        && (plan.effective.auth.is_none() || plan.ensure.iter().any(|ensure| matches!(ensure, Ensure::Access { .. })));
     for ensure in &plan.ensure {
         if let Err(error) = runtime.ensure(ensure).await {
             complaints.insert(format!("cannot apply the {}: {error}", ensure.object()));
             secrets.note_failure(ensure, &error);
+            are_credentials_applied &= !matches!(
+                ensure,
+                Ensure::Certificates { .. } | Ensure::Login(_) | Ensure::Access { .. }
+            );
         }
     }
+    let revokes = matches!(
+        plan.next,
+        Next::Take {
+            step: Step::RevokeCredentials { .. },
+            ..
+        }
+    );
+    memory.credentials.are_applied = are_credentials_applied && !revokes;
+    secrets
+}
+
+/// Returns the complaints about tasks that could not be started.
+async fn start_background_tasks<R: MemberRuntime>(
+    runtime: &mut R,
+    memory: &mut Memory,
+    plan: &Plan,
+) -> BTreeSet<String> {
+    let mut complaints = BTreeSet::new();
     for due in &plan.background {
         let started = match due {
             BackgroundTask::Backup(request) => runtime.create_backup(request).await,
@@ -201,112 +277,69 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
         }
     }
     complaints.extend(runtime.run_surveys(&plan.surveys).await);
-    memory.complaints(runtime, complaints).await;
-    memory.crashes(runtime, &observed).await;
-    memory.space(runtime, &plan.next).await;
+    complaints
+}
 
-    // No event announces the end of a comparison, or that a survey is overdue.
-    let pace = if memory.comparer.is_running() || !plan.surveys.is_empty() {
-        Pace::Waiting
-    } else {
-        Pace::of(&desired, &observed, &plan, now)
-    };
-    let waiting = |settled, requeue| Outcome {
-        pace,
-        ..Outcome::idle(settled, requeue)
-    };
-    match &plan.next {
-        Next::Settled => {
-            memory.blocked(runtime, None).await;
-            Ok(waiting(true, REQUEUE_SETTLED))
-        }
-        Next::Wait {
-            reason: why,
-            requeue_after,
-        } => {
-            let failed = Some(why).filter(|why| why.code() == ConditionReason::StepFailed);
-            memory.blocked(runtime, failed).await;
-            Ok(waiting(
-                false,
-                (*requeue_after).clamp(REQUEUE_IN_PROGRESS, REQUEUE_SETTLED),
-            ))
-        }
-        Next::Blocked { reason: why } => {
-            memory.blocked(runtime, Some(why)).await;
-            Ok(waiting(false, REQUEUE_BLOCKED))
-        }
-        Next::Take { step, .. } if secrets.prevents(step, &observed, now) => {
-            if let Some(error) = secrets.exceeded_quota() {
-                let mut journal = plan.journal.clone();
-                journal.note_shortage(step, Shortage::SecretQuota, error, now);
-                runtime.persist(&journal).await?;
-            }
-            Ok(waiting(false, REQUEUE_SETTLED))
-        }
-        Next::Take { step, reason: why } => {
-            if *why == Reason::Bootstrap
-                && matches!(step, Step::Record { .. })
-                && let Some(left) = plan
-                    .status
-                    .conditions
-                    .iter()
-                    .find(|known| known.kind == ConditionType::VolumesLeft)
-            {
-                runtime
-                    .emit(&Event::warning(EventReason::VolumesLeft, left.message.clone()))
-                    .await;
-            }
-            runtime.use_spec(Arc::new(plan.settings.apply_to(&plan.effective)));
-            let result = steps::execute(runtime, step).await;
-            if let Err(Error::InProgress(_)) = &result {
-                return Ok(Outcome::idle(false, REQUEUE_IN_PROGRESS));
-            }
-            let mut journal = plan.journal.clone();
-            let now = runtime.observer().now();
-            let result = match result {
-                // The user has named this file, so nothing else can be restored. It may be repaired.
-                Err(Error::Unusable(defect)) if journal.recovery.is_none() && restores_plain_file(step) => Err(
-                    Error::refused(format!("correct this, or choose another backup: {}", defect.cause)),
-                ),
-                result => result,
-            };
-            match (&result, step) {
-                (Ok(()), _) => journal.note_done(step, now),
-                (
-                    Err(Error::Unusable(defect)),
-                    Step::CreateMember {
-                        create: CreateMode::Restored { data, .. },
-                        ..
-                    },
-                ) => {
-                    journal.note_unusable(data, defect, now);
-                }
-                (Err(Error::QuotaExceeded(error)), _) => journal.note_exceeded_quota(step, error, now),
-                (Err(error), _) => journal.note_failed(step, &error.to_string(), now),
-            }
-            memory.step(runtime, step, why, &result).await;
-            let released = matches!(step, Step::Release { .. }) && result.is_ok();
-            if !released {
-                runtime.persist(&journal).await?;
-            }
-            Ok(Outcome {
-                step: Some(ExecutedStep {
-                    kind: step.kind().name(),
-                    succeeded: result.is_ok(),
-                }),
-                released,
-                // After a success, plan again at once from the new state.
-                ..Outcome::idle(
-                    false,
-                    if result.is_ok() {
-                        Duration::ZERO
-                    } else {
-                        REQUEUE_IN_PROGRESS
-                    },
-                )
-            })
-        }
+/// Executes the step, and records its result in the journal.
+async fn take_step<R: MemberRuntime>(
+    runtime: &mut R,
+    memory: &mut Memory,
+    plan: &Plan,
+    step: &Step,
+    why: &Reason,
+) -> Result<Outcome, Error> {
+    if *why == Reason::Bootstrap && matches!(step, Step::Record { .. }) {
+        warn_of(runtime, plan, ConditionType::VolumesLeft, EventReason::VolumesLeft).await;
     }
+    runtime.use_spec(Arc::new(plan.settings.apply_to(&plan.effective)));
+    let result = steps::execute(runtime, step).await;
+    if let Err(Error::InProgress(_)) = &result {
+        return Ok(Outcome::idle(false, REQUEUE_IN_PROGRESS));
+    }
+    let mut journal = plan.journal.clone();
+    let now = runtime.observer().now();
+    let result = match result {
+        // The user has named this file, so nothing else can be restored. It may be repaired.
+        Err(Error::Unusable(defect)) if journal.recovery.is_none() && restores_plain_file(step) => Err(Error::refused(
+            format!("correct this, or choose another backup: {}", defect.cause),
+        )),
+        result => result,
+    };
+    match (&result, step) {
+        (Ok(()), _) => journal.note_done(step, now),
+        (
+            Err(Error::Unusable(defect)),
+            Step::CreateMember {
+                create: CreateMode::Restored { data, .. },
+                ..
+            },
+        ) => {
+            journal.note_unusable(data, defect, now);
+        }
+        (Err(Error::QuotaExceeded(error)), _) => journal.note_exceeded_quota(step, error, now),
+        (Err(error), _) => journal.note_failed(step, &error.to_string(), now),
+    }
+    memory.step(runtime, step, why, &result).await;
+    let released = matches!(step, Step::Release { .. }) && result.is_ok();
+    if !released {
+        runtime.persist(&journal).await?;
+    }
+    Ok(Outcome {
+        step: Some(ExecutedStep {
+            kind: step.kind().name(),
+            succeeded: result.is_ok(),
+        }),
+        released,
+        // After a success, plan again at once from the new state.
+        ..Outcome::idle(
+            false,
+            if result.is_ok() {
+                Duration::ZERO
+            } else {
+                REQUEUE_IN_PROGRESS
+            },
+        )
+    })
 }
 
 impl Memory {

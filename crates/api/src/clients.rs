@@ -87,6 +87,10 @@ pub struct ClientPassword {
     /// client's Secret generates a new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_ref: Option<SecretKeyRef>,
+    /// `true`: the client's certificate has no common name, so it opens connections but names no user. A new password then
+    /// revokes this client, and the JSON API accepts it. By default, the certificate alone gives access.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub required: Option<bool>,
 }
 
 /// A client with its own credentials.
@@ -191,7 +195,7 @@ pub struct ClientSecret {
     #[serde(default)]
     pub format: SecretFormat,
     /// The client copies the Secret once and does not follow its updates, as kubeadm does. The operator then reports when the oldest
-    /// copy expires, and a CA rotation waits until the copies are replaced. Defaults to true with format `ClusterAPI`, else to false.
+    /// copy expires. Defaults to true with format `ClusterAPI`, else to false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied: Option<bool>,
 }

@@ -116,6 +116,10 @@ pub struct JournalRecord {
     )]
     #[schemars(skip)]
     pub replacements: Replacements,
+    /// The last request to revoke the credentials.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub revocation: Option<planner::revocation::Revocation>,
     /// Written by earlier releases, and ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_started: Option<i64>,
@@ -441,6 +445,7 @@ impl From<&Journal> for JournalRecord {
             move_started: None,
             drain_without_room: None,
             replacements: j.replacements.clone(),
+            revocation: j.revocation.clone(),
             failed_with_good_settings: Vec::new(),
             headway: j
                 .learner_progress
@@ -552,6 +557,7 @@ impl From<&JournalRecord> for Journal {
                 })
                 .collect(),
             replacements: t.replacements.clone(),
+            revocation: t.revocation.clone(),
             learner_progress: t
                 .headway
                 .iter()
@@ -851,6 +857,11 @@ mod tests {
                 why: "damaged".into(),
                 at: Timestamp(3),
             }],
+            revocation: Some(planner::revocation::Revocation {
+                token: "t".into(),
+                stage: planner::revocation::Stage::EndingConnections,
+                restarts: ["a".into()].into(),
+            }),
             replacements: Replacements {
                 current: Some(planner::replacement::MemberReplacement {
                     old: "a".into(),

@@ -48,6 +48,8 @@ macro_rules! keys {
 keys! {
     /// `TOKEN`: restarts every member once for each new token, one at a time.
     RESTART_ANNOTATION = "quorate.dev/restart", Request Annotation on "EtcdCluster";
+    /// `TOKEN`: replaces the CAs, the generated passwords and the token key once for each new token, and ends all connections.
+    REVOKE_ANNOTATION = "quorate.dev/revoke", Request Annotation on "EtcdCluster";
     /// `TOKEN`: defragments every member once for each new token, the leader last.
     DEFRAG_ANNOTATION = "quorate.dev/defrag", Request Annotation on "EtcdCluster";
     /// `MEMBER`: replaces that member, and keeps its volume for `storage.retainFor`.
@@ -152,6 +154,8 @@ keys! {
     DELETED_AT = "quorate.dev/deleted-at", Internal Annotation on "EtcdCluster";
     /// The selector and the ports of an adopted Service before the adoption, as JSON.
     PREVIOUS_TARGET = "quorate.dev/previous-target", Internal Annotation on "Service";
+    /// Changes during a revocation, so that the kubelet updates the mounted Secrets at once.
+    SECRETS_CHANGED = "quorate.dev/secrets-changed", Internal Annotation on "Pod";
     /// When a CA's bundle last changed, in milliseconds since the Unix epoch.
     BUNDLE_CHANGED = "quorate.dev/changed", Internal Annotation on "Secret";
     /// The hashes of the CAs that were published with a client's certificate.

@@ -27,7 +27,7 @@ pub struct EtcdClusterStatus {
     /// `Connecting` until an external cluster responds, or `Refused` if the spec is invalid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
-    /// The most urgent problem that a condition reports, shortened to one line. For people.
+    /// The most urgent problem that a condition reports, in one line. For people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// Number of voting members.

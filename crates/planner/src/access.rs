@@ -100,6 +100,8 @@ pub struct Client {
     pub permissions: Vec<Permission>,
     /// `None`: it has only a certificate.
     pub password: Option<PasswordSource>,
+    /// Its certificate names no user.
+    pub requires_password: bool,
     pub secret: ClientSecret,
     /// `None`: that of all certificates.
     pub certificate_validity: Option<Duration>,
@@ -331,6 +333,7 @@ mod tests {
             name: name.into(),
             permissions,
             certificate_validity: None,
+            requires_password: false,
             limits: None,
             password: None,
             secret: ClientSecret {

@@ -4,8 +4,8 @@
 
 use crate::prelude::*;
 
-/// The longest text without a known cause.
-const LENGTH_MAX: usize = 160;
+/// Above the length of our own messages and those of Kubernetes, in which the cause or the remedy may be anywhere.
+const LENGTH_MAX: usize = 2000;
 
 /// Parts of the messages of etcd, our server and the system, in lower case. The first match counts.
 const KNOWN: [(&str, &str); 12] = [
@@ -53,9 +53,10 @@ pub fn short(message: &str) -> String {
     truncate(&text)
 }
 
-/// The first line, without its middle if it is long.
+/// The text as one line, without its middle if it is unreasonably long.
 pub fn truncate(text: &str) -> String {
-    abridge(text.lines().next().unwrap_or_default(), LENGTH_MAX)
+    let lines: Vec<&str> = text.lines().map(str::trim).collect();
+    abridge(&lines.join(" "), LENGTH_MAX)
 }
 
 /// Shortens a text to `bytes_max`. Its start names the subject and its end the cause, so the middle is left out.
@@ -125,12 +126,24 @@ mod tests {
     }
 
     #[test]
+    fn admission_error_keeps_its_cause_and_remedy() {
+        let message = "pods \"db-a\" is forbidden: violates PodSecurity \"restricted:latest\": runAsUser=0 (pod must not \
+            set runAsUser=0), seccompProfile (pod or container \"etcd\" must set securityContext.seccompProfile.type to \
+            \"RuntimeDefault\" or \"Localhost\") (Forbidden)";
+        assert_eq!(short(message), message);
+        assert_eq!(
+            truncate("a webhook denied the request:\n  label team is missing"),
+            "a webhook denied the request: label team is missing"
+        );
+    }
+
+    #[test]
     fn other_messages_keep_their_words() {
         assert_eq!(short("it has no leader"), "it has no leader");
         let message = "exited with code 1; last log lines: starting | listening | unknown cluster";
         assert_eq!(short(message), "exited with code 1: unknown cluster");
-        assert!(truncate(&"ä".repeat(500)).len() <= LENGTH_MAX);
-        let long = truncate(&format!("subject {}: connection refused", "word ".repeat(50)));
+        assert!(truncate(&"ä".repeat(5000)).len() <= LENGTH_MAX);
+        let long = truncate(&format!("subject {}: connection refused", "word ".repeat(500)));
         assert!(
             long.starts_with("subject word") && long.ends_with("word : connection refused"),
             "{long}"

@@ -11,7 +11,10 @@ use super::status::Condition;
 use super::status::values::{ConditionReason, ConditionStatus, ConditionType};
 use super::verification::{self, Summary};
 use super::view::ClusterView;
-use super::{Journal, Next, backup, commits, evictions, membership, migration, progress, replacement, rollout};
+use super::{
+    Journal, Next, backup, commits, credentials, evictions, membership, migration, progress, replacement, revocation,
+    rollout,
+};
 use crate::prelude::*;
 use mutant::Bug;
 
@@ -26,7 +29,7 @@ const FROM_REPORTS: [ConditionType; 4] = [
     ConditionType::StorageReady,
 ];
 
-struct Draft {
+pub(crate) struct Draft {
     kind: ConditionType,
     /// `None` is `Unknown`.
     on: Option<bool>,
@@ -35,7 +38,7 @@ struct Draft {
 }
 
 impl Draft {
-    fn new(kind: ConditionType, on: bool, reason: ConditionReason, message: impl Into<String>) -> Draft {
+    pub fn new(kind: ConditionType, on: bool, reason: ConditionReason, message: impl Into<String>) -> Draft {
         Draft {
             kind,
             on: Some(on),
@@ -91,6 +94,8 @@ pub(super) fn conditions(
         && journal.recovery.is_none();
     let matches_spec = ready && membership::required_replacements(view).is_empty();
     let stuck = progress::is_overdue(view, journal, next, matches_spec);
+    let available = available(view, planned);
+    let started = started(view, available.on == Some(true));
     let mut drafts = vec![
         readiness(view, ready, planned),
         progress(
@@ -100,7 +105,7 @@ pub(super) fn conditions(
             stuck,
         ),
         stalled(view, needs_action(next) || (stuck && !matches_spec), planned, stuck),
-        available(view, planned),
+        available,
         quorum_healthy(view),
         progressing(next, planned, stuck),
         degraded(view, next, planned, stuck),
@@ -111,8 +116,12 @@ pub(super) fn conditions(
         storage_ready(quota_percent),
         disk_full(view),
         platform_ready(view),
-        certificates_valid(view),
+        credentials::certificates_valid(view),
+        started,
     ];
+    drafts.extend(credentials::clients_must_reload(view));
+    drafts.extend(credentials::authentication_enabled(view));
+    drafts.extend(revocation::condition(view, journal));
     let assessment = restorable::assess(view, journal);
     drafts.extend(backup_ready(view, assessment.as_ref()));
     drafts.extend(assessment.as_ref().and_then(backup_warning));
@@ -254,6 +263,27 @@ fn available(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
     } else {
         Draft::planned(kind, on, planned, ConditionReason::NoQuorum)
     }
+}
+
+/// Tells an outage from a cluster that is not meant to serve, or not yet.
+fn started(view: &ClusterView<'_>, is_available: bool) -> Draft {
+    let kind = ConditionType::Started;
+    let recorded = view.state.journal.conditions.iter().find(|(known, ..)| *known == kind);
+    let has_served = match recorded {
+        Some((_, status, _)) => *status == ConditionStatus::True.to_string(),
+        // The journal is new, lost, or from an earlier release.
+        None => view.cluster_id().is_some(),
+    };
+    let reason = if view.spec.deleting.is_some() {
+        ConditionReason::Deleting
+    } else if view.spec.replicas == 0 && !view.spec.is_external() {
+        ConditionReason::Hibernating
+    } else if has_served || is_available {
+        ConditionReason::HasServed
+    } else {
+        ConditionReason::Starting
+    };
+    Draft::new(kind, reason == ConditionReason::HasServed, reason, "")
 }
 
 fn quorum_healthy(view: &ClusterView<'_>) -> Draft {
@@ -407,21 +437,6 @@ fn platform_ready(view: &ClusterView<'_>) -> Draft {
         ConditionReason::PlatformRefused
     };
     Draft::new(ConditionType::PlatformReady, on, reason, problems.join("; "))
-}
-
-fn certificates_valid(view: &ClusterView<'_>) -> Draft {
-    let expired = view
-        .state
-        .members
-        .iter()
-        .filter(|m| m.certificate.as_ref().is_some_and(|c| c.not_after <= view.now));
-    let names: Vec<String> = expired.map(|m| m.name.clone()).collect();
-    Draft::none_of(
-        ConditionType::CertificatesValid,
-        &names,
-        ConditionReason::Valid,
-        ConditionReason::Expired,
-    )
 }
 
 /// Only for clusters with backup policies.

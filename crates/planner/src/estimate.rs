@@ -45,6 +45,7 @@ pub(super) fn duration(step: &Step, state: &ClusterState) -> Duration {
         | Step::Defragment { .. }
         | Step::DisarmAlarm { .. }
         | Step::CancelDowngrade { .. }
+        | Step::RevokeCredentials { .. }
         | Step::PointService { .. }
         | Step::ExpandVolume { .. } => 1,
     };

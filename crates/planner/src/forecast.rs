@@ -4,6 +4,7 @@
 //! planned again. Members that do not respond now are not expected to recover by themselves.
 
 use super::spec::Mode;
+use crate::credentials::RevokedCas;
 use crate::prelude::*;
 use core::time::Duration;
 
@@ -288,6 +289,7 @@ impl Expected<'_> {
                     report.downgrade = Some(to.to_string());
                 }
             }
+            Step::RevokeCredentials { .. } => self.state.credentials.revoked_cas = Some(RevokedCas::Gone),
             Step::CancelDowngrade { .. } => self.end_downgrade(),
             Step::PointService { name, to_new_members } => {
                 for service in self.state.services.iter_mut().filter(|service| service.name == *name) {

@@ -8,6 +8,7 @@
 use super::backup::Provenance;
 use super::reason::Reason;
 use super::resolver::{Defect, Link};
+use super::revocation::{Revocation, Stage};
 use super::spec::{MinorVersion, Program};
 use super::step::{RestoreData, Step};
 use super::survey::Survey;
@@ -70,6 +71,7 @@ pub struct Journal {
     pub leader_moved: Option<String>,
     pub learner_progress: Vec<LearnerProgress>,
     pub replacements: super::replacement::Replacements,
+    pub revocation: Option<Revocation>,
     /// Failed steps; cleared when a step succeeds.
     pub failures: Vec<Failure>,
     /// The current step or wait and its start.
@@ -386,6 +388,20 @@ impl Journal {
             Step::StartMember { member, .. } => {
                 if let Some(updates) = &mut self.updates {
                     updates.note_started(&member.name);
+                }
+            }
+            Step::RevokeCredentials { .. } => {
+                if let Some(revocation) = &mut self.revocation {
+                    revocation.stage = Stage::Replacing;
+                }
+            }
+            Step::RestartMember {
+                member,
+                is_forced: true,
+                ..
+            } => {
+                if let Some(revocation) = &mut self.revocation {
+                    revocation.restarts.remove(&member.name);
                 }
             }
             Step::Record { .. }

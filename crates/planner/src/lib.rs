@@ -1,10 +1,7 @@
 //! Plans the next action for one etcd cluster. The crate is `no_std`, so it has no clock, thread, file or socket.
 //!
-//! [`plan`] compares the [spec](ClusterSpec) with the observed [state](ClusterState) and returns a [`Plan`]. The first
-//! decider with a result wins:
-//! 1. No data: bootstrap or restore. 2. Quorum or data lost: recover, or request manual action. 3. Stopped members:
-//!    start them. Wrong membership: add or remove one member. 4. Outdated members: restart one. 5. Maintenance of one
-//!    member.
+//! [`plan`] compares the [spec](ClusterSpec) with the observed [state](ClusterState) and returns a [`Plan`]. `stages.rs`
+//! lists the deciders in their order.
 //!
 //! Invariants, checked for every plan in the model tests:
 //! - A plan has at most one step, [`Next::Take`]. After it was carried out, the cluster is observed and planned again.
@@ -38,6 +35,7 @@ pub mod cause;
 mod commits;
 mod conditions;
 pub mod continuous;
+pub mod credentials;
 mod denied;
 pub mod estimate;
 mod evictions;
@@ -61,10 +59,12 @@ pub mod resolver;
 pub mod resources;
 mod restorable;
 mod retention;
+pub mod revocation;
 mod rollout;
 mod safety;
 pub mod settings;
 pub mod spec;
+mod stages;
 pub mod state;
 pub mod status;
 pub mod step;
@@ -206,7 +206,7 @@ pub enum BackgroundTask {
     },
 }
 
-/// Plans the next action; see the [module](self) for the priorities.
+/// Plans the next action.
 pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     let disowned = recovery::discard_partial_recoveries(state);
     let state = disowned.as_ref().unwrap_or(state);
@@ -227,7 +227,8 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     survey::collect(&view, &mut journal);
     restorable::note_recorded(&view, &mut journal);
     selection.note(&view, &mut journal);
-    let next = decide(&view, &selection, &mut journal);
+    revocation::advance(&view, &mut journal);
+    let next = stages::decide(&view, &selection, &mut journal);
     migration::note(&view, &mut journal, &next);
     // Before the back-off, so that a failing step counts as the same step throughout.
     journal.note_next(&next, now);
@@ -283,57 +284,6 @@ fn settings_of_step<'a>(
     };
     journal.updates.as_mut()?.note_planned(&member.name, settings);
     Some(settings)
-}
-
-/// Asks the deciders in order of priority.
-fn decide(view: &view::ClusterView<'_>, selection: &program::SelectedProgram, journal: &mut Journal) -> Next {
-    if view.spec.is_external() {
-        return external::decide(view, journal);
-    }
-    let rollout = |journal: &Journal| {
-        if selection.allows_rollout() {
-            rollout::decide(view, journal)
-        } else {
-            None
-        }
-    };
-    None.or_else(|| processes::paused(view))
-        .or_else(|| processes::delete(view, journal))
-        .or_else(|| denied::decide(view, journal))
-        .or_else(|| migration::decide(view, journal))
-        .or_else(|| processes::hibernate(view))
-        .or_else(|| rollout::restart_stuck_member(view))
-        .or_else(|| bootstrap::decide(view, journal))
-        .or_else(|| processes::start(view, journal))
-        .or_else(|| rollout::expand_volumes(view, journal))
-        .or_else(|| migration::wait_for_quorum(view))
-        .or_else(|| recovery::decide(view, journal))
-        .or_else(|| recovery::in_place::decide(view, journal))
-        .or_else(|| commits::wait(view))
-        .or_else(|| selection.admit_new_member(view, journal))
-        .or_else(|| migration::point_service(view, journal))
-        .or_else(|| membership::decide(view, journal))
-        .or_else(|| maintenance::while_members_differ(view, journal))
-        .or_else(|| selection.prepare(view, journal))
-        .or_else(|| rollout(journal))
-        .or_else(|| migration::maintain(view, journal))
-        .or_else(|| maintenance::decide(view, journal))
-        .or_else(|| processes::retry_start(view, journal))
-        .or_else(|| rollout::retry_expansion(view, journal))
-        .or_else(|| rollout::wait_for_quota(view))
-        .or_else(|| selection.wait(view, journal))
-        .or_else(|| membership::wait(view))
-        .or_else(|| replacement::report_failed_drain(view))
-        .or_else(|| processes::wait_for_service(view))
-        .or_else(|| rollout::wait(view))
-        .or_else(|| {
-            if view.spec.rejected.is_none() {
-                view.update.wait()
-            } else {
-                None
-            }
-        })
-        .unwrap_or(Next::Settled)
 }
 
 /// The jobs that read stores for a restore, or for the status.

@@ -25,6 +25,7 @@ pub(super) fn is_progress(step: &Step) -> bool {
         | Step::RecoverQuorum { .. }
         | Step::EnableDowngrade { .. }
         | Step::CancelDowngrade { .. }
+        | Step::RevokeCredentials { .. }
         | Step::PointService { .. }
         | Step::ExpandVolume { .. } => true,
         Step::StartMember { .. }

@@ -303,6 +303,10 @@ pub enum Reason {
     DowngradeUnwanted {
         to: MinorVersion,
     },
+    Revoking {
+        /// What has yet to happen.
+        detail: String,
+    },
     /// etcd accepts no new member during a downgrade.
     JoinsDuringDowngrade {
         member: String,
@@ -643,6 +647,7 @@ impl Reason {
             Reason::Outdated { .. } => ConditionReason::Outdated,
             Reason::Downgrade { .. } => ConditionReason::Downgrade,
             Reason::DowngradeBackup { .. } => ConditionReason::DowngradeBackup,
+            Reason::Revoking { .. } => ConditionReason::Revoking,
             Reason::DowngradeUnwanted { .. } => ConditionReason::DowngradeUnwanted,
             Reason::JoinsDuringDowngrade { .. } => ConditionReason::JoinsDuringDowngrade,
             Reason::ChangeUnfinished { .. } => ConditionReason::ChangeUnfinished,
@@ -878,6 +883,7 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
                 "the downgrade to etcd {to} waits for a verified backup of EtcdBackup {policy}. If it fails, its status has the \
                  cause. To continue without one, set suspend: true there"
             ),
+            Reason::Revoking { detail } => write!(f, "to revoke the earlier credentials, {detail}"),
             Reason::DowngradeUnwanted { to } => write!(f, "the spec no longer requests etcd {to}"),
             Reason::JoinsDuringDowngrade { member } => write!(f, "{member} cannot join the cluster during a downgrade"),
             Reason::ChangeUnfinished { program } => write!(f, "all members have to run {program} first"),

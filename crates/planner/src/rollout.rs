@@ -11,6 +11,8 @@
 //!   would not fit.
 //! - A member gets no quota that its database exceeds already.
 
+use crate::prelude::*;
+use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use super::journal::Journal;
@@ -72,6 +74,7 @@ fn restart(view: &ClusterView<'_>, member: &Member) -> Step {
         template: resources::template(view.spec),
         in_place: member.is_resizable && !falls_back,
         falls_back,
+        is_forced: false,
     }
 }
 
@@ -272,29 +275,56 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
     };
     let member = outdated_members(view).min_by_key(rank)?;
     let reason = outdated(view, journal, member);
-    if !is_down(view, member) {
-        if !view.update.allows_restarts() || !member.healthy() {
-            return None;
-        }
-        if let Some(veto) =
-            safety::reason_unsafe_to_disrupt(view, member, view.spec.update.min_ready).or_else(|| reason_unproven(view))
-        {
-            return Some(Next::Wait {
-                reason: veto,
-                requeue_after: Duration::from_secs(1),
-            });
-        }
-        if let Some(listed) = view
-            .listed_for(member)
-            .filter(|l| view.leader == Some(l.id) && view.voters().count() > 1)
-        {
-            return Some(membership::move_leader(view, listed, reason));
-        }
+    let step = restart(view, member);
+    if is_down(view, member) {
+        return Some(Next::Take { step, reason });
     }
-    Some(Next::Take {
-        step: restart(view, member),
-        reason,
-    })
+    disrupt(view, member, step, reason)
+}
+
+/// Restarts one of `members` with unchanged settings, the leader last. Outdated ones are left to the rollout.
+pub(super) fn force_restart(view: &ClusterView<'_>, members: &BTreeSet<String>, reason: Reason) -> Option<Next> {
+    if outdated_members(view).next().is_some() {
+        return None;
+    }
+    let template = resources::template(view.spec);
+    let is_due = |member: &&Member| {
+        let is_current = member.template.as_ref() == Some(&template) || may_keep_failed_settings(view, member);
+        members.contains(&member.name) && is_current && !member.volume.is_marked_for_deletion()
+    };
+    let member = view
+        .voter_members()
+        .filter(is_due)
+        .min_by_key(|member| member.id() == view.leader)?;
+    let step = Step::RestartMember {
+        member: view.member_ref(member),
+        template,
+        in_place: false,
+        falls_back: false,
+        is_forced: true,
+    };
+    let all_serve = view.voter_members().all(update::serves) || !view.voter_members().any(update::serves);
+    disrupt(view, member, step, reason).filter(|next| all_serve && matches!(next, Next::Take { .. }))
+}
+
+/// Takes a step that stops a healthy member, once that is safe and the member does not lead.
+fn disrupt(view: &ClusterView<'_>, member: &Member, step: Step, reason: Reason) -> Option<Next> {
+    if !view.update.allows_restarts() || !member.healthy() {
+        return None;
+    }
+    let veto = safety::reason_unsafe_to_disrupt(view, member, view.spec.update.min_ready);
+    if let Some(reason) = veto.or_else(|| reason_unproven(view)) {
+        return Some(Next::Wait {
+            reason,
+            requeue_after: Duration::from_secs(1),
+        });
+    }
+    match view.listed_for(member) {
+        Some(listed) if view.leader == Some(listed.id) && view.voters().count() > 1 => {
+            Some(membership::move_leader(view, listed, reason))
+        }
+        _ => Some(Next::Take { step, reason }),
+    }
 }
 
 fn reason_unproven(view: &ClusterView<'_>) -> Option<Reason> {

@@ -71,6 +71,8 @@ pub struct ClusterSpec {
     pub restart_token: String,
     /// The `quorate.dev/defrag` annotation: members defragmented with another value are defragmented once.
     pub defrag_token: String,
+    /// A new value revokes the credentials that the operator has issued.
+    pub revoke_token: String,
     /// The `quorate.dev/replace-member` annotation.
     pub replace_member: Option<String>,
     /// The `quorate.dev/move-leader` annotation: a member name, optionally followed by a space and a token that makes
@@ -694,6 +696,7 @@ impl ClusterSpec {
             deletion_policy: DeletionPolicy::Retain,
             restart_token: String::new(),
             defrag_token: String::new(),
+            revoke_token: String::new(),
             replace_member: None,
             move_leader: None,
             trust: None,

@@ -47,6 +47,7 @@ pub struct ClusterState {
     /// The comparison of members that has finished since the journal was last persisted.
     pub comparison: Option<super::verification::Comparison>,
     pub is_comparing: bool,
+    pub credentials: super::credentials::Credentials,
 }
 
 /// A Service through which clients reach an adopted cluster.
@@ -459,12 +460,12 @@ pub struct LogEnd {
     pub revision: i64,
 }
 
+/// The certificate or CA that expires first, of those that a member or its clients depend on.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Certificate {
-    /// Expiry of the leaf certificate that expires first.
     pub not_after: Timestamp,
-    /// Hash of the trusted CA bundle.
-    pub bundle: String,
+    /// Names it in messages.
+    pub description: String,
 }
 
 /// The retained volume of a removed member.
@@ -483,6 +484,15 @@ pub struct RetiredVolume {
 }
 
 impl ClusterState {
+    /// Adds a certificate on which access to every member depends.
+    pub fn note_client_certificate(&mut self, certificate: &Certificate) {
+        for known in self.members.iter_mut().filter_map(|member| member.certificate.as_mut()) {
+            if certificate.not_after < known.not_after {
+                known.clone_from(certificate);
+            }
+        }
+    }
+
     /// What the data of the cluster with this id was last restored from. The volume of the restored member may be gone.
     pub fn provenance(&self, cluster_id: ClusterId) -> Option<super::backup::Provenance> {
         let serves = |member: &&Member| {

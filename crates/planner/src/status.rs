@@ -3,7 +3,7 @@
 //! Invariant: it is derived from one observation, so no field is older than another.
 
 mod condition_names;
-mod problem;
+pub mod problem;
 pub mod values;
 
 use super::reason::Occasion;
@@ -193,15 +193,7 @@ pub(super) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
     }
     status.phase = phase(view, next);
     status.conditions = conditions(view, journal, next, percent);
-    let failure = match next {
-        Next::Take { step, .. } => journal.failure(step).map(|failure| failure.error.as_str()),
-        Next::Wait {
-            reason: Reason::StepFailed { error, .. },
-            ..
-        } => Some(error.as_str()),
-        Next::Settled | Next::Wait { .. } | Next::Blocked { .. } => None,
-    };
-    status.problem = problem::summarize(&status.conditions, failure);
+    status.problem = problem::summarize(&status.conditions);
     status
 }
 

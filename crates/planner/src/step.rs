@@ -188,6 +188,8 @@ pub enum Step {
         in_place: bool,
         /// It returns from settings that have failed.
         falls_back: bool,
+        /// Its process must end, although its settings are up to date.
+        is_forced: bool,
     },
     /// `MemberAddAsLearner`; records the new id on the volume. Done if a member with this URL is already listed.
     AddLearner {
@@ -264,6 +266,10 @@ pub enum Step {
     CancelDowngrade {
         to: MinorVersion,
     },
+    /// Replaces the generated passwords and the token key, and starts to replace the CAs.
+    RevokeCredentials {
+        token: String,
+    },
     /// Changes the selector of a Service in `bootstrap.adopt.services`.
     PointService {
         name: String,
@@ -304,6 +310,7 @@ impl Step {
             Step::Defragment { member, .. } => format!("Defragment {member}"),
             Step::DisarmAlarm { member, kind } => format!("DisarmAlarm {kind:?} {member}"),
             Step::EnableDowngrade { to } => format!("EnableDowngrade {to}"),
+            Step::RevokeCredentials { .. } => "RevokeCredentials".into(),
             Step::CancelDowngrade { to } => format!("CancelDowngrade {to}"),
             Step::PointService { name, .. } => format!("PointService {name}"),
             Step::ExpandVolume { member, .. } => format!("ExpandVolume {member}"),
@@ -332,6 +339,7 @@ impl Step {
             Step::Defragment { .. } => StepKind::Defragment,
             Step::DisarmAlarm { .. } => StepKind::DisarmAlarm,
             Step::EnableDowngrade { .. } => StepKind::EnableDowngrade,
+            Step::RevokeCredentials { .. } => StepKind::RevokeCredentials,
             Step::CancelDowngrade { .. } => StepKind::CancelDowngrade,
             Step::PointService { .. } => StepKind::PointService,
             Step::ExpandVolume { .. } => StepKind::ExpandVolume,
@@ -395,6 +403,7 @@ impl fmt::Display for Step {
             Step::Defragment { member, .. } => write!(f, "defragment {member}"),
             Step::DisarmAlarm { member, kind } => write!(f, "disarm alarm {kind:?} of member {member}"),
             Step::EnableDowngrade { to } => write!(f, "prepare the data of all members for etcd {to}"),
+            Step::RevokeCredentials { .. } => f.write_str("replace the CAs, the generated passwords and the token key"),
             Step::CancelDowngrade { to } => write!(f, "cancel the downgrade to etcd {to}"),
             Step::PointService {
                 name,

@@ -42,6 +42,8 @@ pub enum StepKind {
     EnableDowngrade,
     /// A downgrade is canceled.
     CancelDowngrade,
+    /// The CAs, the generated passwords and the token key are replaced.
+    RevokeCredentials,
     /// A Service of an adopted cluster gets another selector.
     PointService,
     /// A volume is expanded.

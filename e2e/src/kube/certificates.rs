@@ -123,13 +123,13 @@ async fn wait_for_stage(
         .await
 }
 
-/// Both CAs of a cluster are replaced while a writer uses its Secret as a mounted one. No member restarts, no call fails
-/// twice, and finally the old CAs are rejected. Runs in the background, because it mostly waits for kubelets to update mounted
-/// Secrets.
+/// Both CAs of a cluster expire after ten minutes, while a writer uses its Secret as a mounted one. No member restarts, no call
+/// fails twice, and the first Secret works until shortly before that. Runs in the background, because it mostly waits.
 pub async fn ca_rotation(k8s: Kubernetes) -> anyhow::Result<String> {
     let manifest = "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {name: rotated}\nspec:\n  replicas: 3\n  \
         storage: {size: 1Gi}\n  options: {quotaBackendBytes: 512Mi}\n  resources: {requests: {cpu: 20m, memory: 64Mi}}\n  \
-        deletionPolicy: Delete\n";
+        deletionPolicy: Delete\n  tls:\n    \
+        client: &side {rotation: {validity: 10m, renewBefore: 10s, caValidity: 10m, caRenewBefore: 20s}}\n    peer: *side\n";
     let cluster = Cluster::create(&k8s, CA_ROTATION_NAMESPACE, "rotated", manifest, 3).await?;
     let before = cluster.pods().await?;
     let first = read_cas(&cluster).await?;
@@ -141,22 +141,21 @@ pub async fn ca_rotation(k8s: Kubernetes) -> anyhow::Result<String> {
         Duration::from_millis(100),
         Duration::from_secs(3),
     )?;
-    let renew_before = async |duration: &str| {
-        let side = format!("{{\"rotation\":{{\"caRenewBefore\":\"{duration}\"}}}}");
-        let patch = format!("{{\"spec\":{{\"tls\":{{\"client\":{side},\"peer\":{side}}}}}}}");
-        cluster.patch(&patch).await
-    };
-    // The CAs are due at once. When the next ones exist, these are not due for years.
-    renew_before("43799h59m").await?;
+    // The CAs are due at once, and their successors are not.
+    let side = serde_json::json!({"rotation": {"validity": "10h", "caValidity": "10h", "caRenewBefore": "12m"}});
+    let patch = serde_json::json!({"spec": {"tls": {"client": side, "peer": side}}});
+    cluster.patch(&patch.to_string()).await?;
     let timeout = Duration::from_secs(180);
     let distributed = wait_for_stage(&cluster, &first, "the next CAs are distributed", timeout, |_, ca| {
         !ca["next"].is_null()
     })
     .await?;
-    renew_before("10m").await?;
-    let timeout = Duration::from_secs(360);
+    let timeout = Duration::from_secs(420);
+    let signs = |_: &Value, ca: &Value| ca["isNextTrusted"] == true || ca["next"].is_null();
+    wait_for_stage(&cluster, &first, "the next CA signs for clients", timeout, signs).await?;
+    old_access.revision().await.context("a client with the first Secret")?;
     let replaced = wait_for_stage(&cluster, &first, "the next CAs sign", timeout, |first, ca| {
-        ca["next"].is_null() && !ca["previous"].is_null() && ca["current"] != first["current"]
+        ca["next"].is_null() && ca["current"] != first["current"]
     })
     .await?;
     let timeout = Duration::from_secs(480);

@@ -10,6 +10,7 @@ mod pages;
 mod plan;
 mod reader;
 mod report;
+mod secrets;
 
 pub use forward::Forward;
 
@@ -330,6 +331,10 @@ impl Backend for Kubernetes {
     /// A request waits in its object until an operator runs.
     fn require_operator(&self) -> anyhow::Result<()> {
         Ok(())
+    }
+
+    fn published_credentials(&self, cluster: &KnownCluster) -> Vec<String> {
+        cluster.object.as_ref().map(secrets::published).unwrap_or_default()
     }
 
     async fn annotate(&self, cluster: &KnownCluster, annotation: &str, value: &str) -> anyhow::Result<()> {

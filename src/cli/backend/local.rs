@@ -260,6 +260,24 @@ impl Backend for Local {
         }
     }
 
+    fn published_credentials(&self, cluster: &KnownCluster) -> Vec<String> {
+        let layout = self.layout(cluster);
+        let mut places = vec![layout.file("tls"), layout.file("root")];
+        places.extend(
+            std::fs::read_dir(layout.file("clients"))
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|entry| entry.path()),
+        );
+        places.sort();
+        places
+            .iter()
+            .filter(|place| place.exists())
+            .map(|place| place.display().to_string())
+            .collect()
+    }
+
     async fn annotate(&self, cluster: &KnownCluster, annotation: &str, value: &str) -> anyhow::Result<()> {
         Ok(up::request(&self.layout(cluster), annotation, value)?)
     }

@@ -9,7 +9,7 @@ use crate::api::status::{
     Activity, ClusterPhase, Condition, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus,
 };
 use crate::cli::describe::age;
-use crate::cli::describe::conditions::{problem, problems};
+use crate::cli::describe::conditions::{notice, problem, problems_beside_plan};
 use crate::planner::Timestamp;
 use crate::system::environment::{Environment, SystemEnvironment};
 use serde::Serialize;
@@ -126,6 +126,14 @@ pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Fo
     }
 }
 
+/// The problems that follow the lines of [`next`].
+pub(super) fn problem_lines(status: &EtcdClusterStatus, output: Format) -> String {
+    let problems = problems_beside_plan(status).map(|found| format!("  problem: {}\n", line(&problem(found), output)));
+    problems
+        .chain(notice(status).map(|found| format!("  note: {}\n", found.message)))
+        .collect()
+}
+
 fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, is_lost: bool, output: Format) -> String {
     let plan = match output {
         Format::Wide => &recovery.plan,
@@ -192,9 +200,7 @@ fn text(
             brief(why, output)
         );
     }
-    for condition in problems(status) {
-        let _ = writeln!(text, "  problem: {}", line(&problem(condition), output));
-    }
+    text.push_str(&problem_lines(status, output));
     let wide = output == Format::Wide;
     if wide {
         for condition in &explained.conditions {

@@ -249,7 +249,7 @@ pub(super) async fn recover(selection: &Selection, options: &Recover, output: Fo
     .await
 }
 
-async fn open(selection: &Selection, request: &Request) -> anyhow::Result<(Box<dyn Backend>, KnownCluster)> {
+pub(super) async fn open(selection: &Selection, request: &Request) -> anyhow::Result<(Box<dyn Backend>, KnownCluster)> {
     let backend = selection.backend().await?;
     backend.require_operator()?;
     let known = backend.one(request.cluster.as_deref()).await?;

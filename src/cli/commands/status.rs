@@ -1,7 +1,7 @@
 //! `quorate status`: clusters, members and backups as the operator last observed them.
 
 use super::cause::{brief, line};
-use super::explain::next;
+use super::explain::{next, problem_lines};
 use super::table::{self, Cell, Paint, bytes, plain};
 use super::{Format, Selection};
 use crate::api::EtcdBackup;
@@ -9,7 +9,7 @@ use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::{ClusterPhase, EtcdClusterStatus, HealthStatus, MemberStatus};
 use crate::cli::backend::{Backend, Processes};
-use crate::cli::describe::conditions::{problem, problems};
+use crate::cli::describe::conditions::{effective_quota, problem, problems};
 use crate::cli::describe::{age, to_the_second, windows};
 use crate::planner::Timestamp;
 use crate::system::environment::timestamp_of;
@@ -93,11 +93,11 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
             observed_at: operator.observed_at(&cluster),
             stale: backend.why_stale(&cluster),
             approve: backend.approval(&cluster),
-            // The owner of an external cluster sets its quota.
-            quota: match &cluster.object {
-                Some(object) if object.spec.external.is_none() => Some(object.spec.quota().to_string()),
-                _ => None,
-            },
+            quota: cluster
+                .object
+                .as_ref()
+                .and_then(|object| effective_quota(object, &cluster.status))
+                .map(|quota| quota.to_string()),
             name: cluster.name,
             status: cluster.status,
             backups,
@@ -233,13 +233,10 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
         }
     }
     text.push_str(&backups_text(&cluster.backups, output, colors));
-    for condition in problems(status) {
-        let _ = writeln!(text, "  problem: {}", line(&problem(condition), output));
-    }
     if cluster.stale.is_none() {
         text.push_str(&next(status, cluster.approve.as_deref(), output));
     }
-    text
+    text + &problem_lines(status, output)
 }
 
 fn backups_text(backups: &[EtcdBackup], output: Format, colors: bool) -> String {

@@ -270,7 +270,7 @@ impl Stage {
         for line in text.lines().skip(self.printed[which]) {
             self.printed[which] += 1;
             // Without the date and the cluster name.
-            let line = cause::truncate(line.splitn(3, ' ').nth(2).unwrap_or(line));
+            let line = cause::abridge(line.splitn(3, ' ').nth(2).unwrap_or(line), 160);
             self.detail(&line);
         }
     }

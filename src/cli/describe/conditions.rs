@@ -1,50 +1,78 @@
-//! Selects and describes the conditions that report a problem.
+//! Describes a cluster's status in the same way for every view.
 
-use crate::api::status::ConditionReason;
-use crate::api::status::ConditionType;
-use crate::api::status::{Condition, ConditionStatus, EtcdClusterStatus};
+use crate::api::EtcdCluster;
+use crate::api::quantity::Quantity;
+use crate::api::status::{Condition, ConditionReason, ConditionType, EtcdClusterStatus};
+pub use crate::planner::status::problem::describe as problem;
 
-/// Conditions that describe a problem of a cluster that works, if they have the opposite of their normal status.
-const PROBLEMS: [ConditionType; 17] = [
-    ConditionType::AlarmsClear,
-    ConditionType::OldQuorumKept,
-    ConditionType::UpdateHalted,
-    ConditionType::DataVerified,
-    ConditionType::MembersCrashed,
-    ConditionType::StorageReady,
-    ConditionType::DiskFull,
-    ConditionType::CertificatesValid,
-    ConditionType::BackupReady,
-    ConditionType::PlatformReady,
-    ConditionType::DrainWaiting,
-    ConditionType::Spread,
-    ConditionType::VolumesLeft,
-    ConditionType::BackupsLeft,
-    ConditionType::BackupWarning,
-    ConditionType::RestoreRecorded,
-    ConditionType::ClientsWithinLimits,
-];
-
-/// Conditions that report a problem.
+/// The problems in their order. Of several conditions with one message, only the first is returned.
 pub fn problems(status: &EtcdClusterStatus) -> impl Iterator<Item = &Condition> {
-    status.conditions.iter().filter(|condition| {
-        let is_abnormal =
-            |kind: &ConditionType| ![kind.normal_status(), ConditionStatus::Unknown].contains(&condition.status());
-        let is_listed = PROBLEMS.iter().any(|kind| condition.kind == *kind && is_abnormal(kind));
-        // A new cluster has no backup yet.
-        (is_listed && condition.reason != ConditionReason::NoneVerified)
-            || condition.reason == ConditionReason::ComparisonFailed
+    let mut seen: Vec<String> = Vec::new();
+    status.problems().filter(move |condition| {
+        let text = problem(*condition);
+        let is_new = !seen.contains(&text);
+        seen.push(text);
+        is_new
     })
 }
 
-/// The message of such a condition as a sentence of its own.
-pub fn problem(condition: &Condition) -> String {
-    match condition.kind() {
-        Some(ConditionType::CertificatesValid) => format!(
-            "expired certificates: {}; new connections fail until their issuer renews them",
-            condition.message
-        ),
-        Some(ConditionType::AlarmsClear) => format!("alarm {}: writes are refused", condition.message),
-        _ => condition.message.clone(),
+/// The problems that the plan does not state as the reason for a wait.
+pub fn problems_beside_plan(status: &EtcdClusterStatus) -> impl Iterator<Item = &Condition> {
+    let plan = status
+        .plan
+        .as_ref()
+        .map(|plan| plan.blocked_by.as_ref().unwrap_or(&plan.next_action));
+    problems(status).filter(move |condition| !plan.is_some_and(|plan| plan.ends_with(&problem(*condition))))
+}
+
+/// A change that will become a problem for clients.
+pub fn notice(status: &EtcdClusterStatus) -> Option<&Condition> {
+    status
+        .condition(ConditionType::ClientsMustReload)
+        .filter(|found| found.reason == ConditionReason::ChangeIsScheduled)
+}
+
+/// The quota of the spec, unless the members may have another one.
+pub fn effective_quota(object: &EtcdCluster, status: &EtcdClusterStatus) -> Option<Quantity> {
+    let quota = object.spec.quota();
+    let used = u128::from(status.db_size.unwrap_or(0).unsigned_abs());
+    let percent = (used * 100).checked_div(quota.bytes().ok()?.into())?;
+    let is_consistent = percent == u128::from(status.quota_percent.unwrap_or(0).unsigned_abs());
+    let is_changing = status
+        .condition(ConditionType::Upgrading)
+        .is_some_and(Condition::is_true);
+    (object.spec.external.is_none() && is_consistent && !is_changing).then_some(quota)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn listed(conditions: &[[&str; 3]]) -> Vec<String> {
+        let condition = |[kind, status, message]: &[&str; 3]| json!({"type": kind, "status": status, "reason": "R", "message": message, "lastTransitionTime": ""});
+        let conditions: Vec<_> = conditions.iter().map(condition).collect();
+        let status: EtcdClusterStatus = serde_json::from_value(json!({ "conditions": conditions })).unwrap();
+        problems(&status).map(problem).collect()
+    }
+
+    #[test]
+    fn an_outage_comes_first_and_a_start_is_no_problem() {
+        let unavailable = ["Available", "False", "no quorum"];
+        let conditions = [
+            ["Spread", "False", "one zone"],
+            ["Degraded", "True", "no quorum"],
+            unavailable,
+        ];
+        assert_eq!(listed(&conditions), ["no quorum", "one zone"]);
+        assert!(listed(&[unavailable, ["Started", "False", ""]]).is_empty());
+    }
+
+    #[test]
+    fn requested_quota_is_not_shown_beside_the_share_of_another() {
+        let object = EtcdCluster::new("db", serde_yaml::from_str("options: {quotaBackendBytes: 1Gi}").unwrap());
+        let status = |percent| serde_json::from_value(json!({"dbSize": 16 << 20, "quotaPercent": percent})).unwrap();
+        assert!(effective_quota(&object, &status(1)).is_some());
+        assert!(effective_quota(&object, &status(100)).is_none());
     }
 }

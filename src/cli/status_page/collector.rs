@@ -13,6 +13,7 @@ use crate::api::schedule::parse_rfc3339;
 use crate::cli::backend::{Backend, ClusterEvent, DatabaseSize, KnownCluster};
 use crate::cli::describe;
 use crate::cli::describe::age;
+use crate::cli::describe::conditions::effective_quota;
 use crate::etcd_client::load::Load;
 use crate::etcd_client::usage::{self, Usage};
 use crate::operator::reconciler::preview::ClusterPlan;
@@ -350,7 +351,7 @@ impl Collector {
                 quota_bytes: cluster
                     .object
                     .as_ref()
-                    .and_then(|object| object.spec.quota().bytes().ok()),
+                    .and_then(|object| effective_quota(object, status)?.bytes().ok()),
             },
             usage: usage(
                 &known.usage,

@@ -261,6 +261,13 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
         ),
         _ if has_alarm("NOSPACE") => (Level::Critical, "Database full: writes fail", healthy),
         _ if has_alarm("CORRUPT") => (Level::Critical, "Corrupt data", healthy),
+        _ if status
+            .condition(ConditionType::Available)
+            .is_some_and(|found| found.is_false())
+            && is_true(ConditionType::Started) =>
+        {
+            (Level::Critical, "Unavailable", healthy)
+        }
         Some(ClusterPhase::Paused) => (Level::Warning, "Paused: failures are not repaired", healthy),
         Some(ClusterPhase::Degraded) => (Level::Warning, "Needs attention", healthy),
         _ if is_true(ConditionType::Upgrading) => (Level::Working, "Updating", healthy),
@@ -392,7 +399,9 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
         }),
         (_, None) => {}
     }
-    const ACTIONABLE: [ConditionType; 9] = [
+    const ACTIONABLE: [ConditionType; 11] = [
+        ConditionType::AuthenticationEnabled,
+        ConditionType::ClientsMustReload,
         ConditionType::MembersCrashed,
         ConditionType::BackupReady,
         ConditionType::CertificatesValid,

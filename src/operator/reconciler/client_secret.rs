@@ -47,7 +47,12 @@ pub fn identity(signer: &Signer, client: &Client, old: Option<Identity>) -> Resu
     if let Some(lifetimes) = client.certificate_lifetimes() {
         (signer.policy.validity, signer.policy.renew_before) = lifetimes;
     }
-    Ok(signer.renew(old, &client.name, &[], Usage::Client)?.0)
+    let usage = if client.requires_password {
+        Usage::Connection
+    } else {
+        Usage::Client
+    };
+    Ok(signer.renew(old, &client.name, &[], usage)?.0)
 }
 
 /// The Secret with the client's certificate, and the keys of certificate and private key in it.
@@ -114,9 +119,11 @@ pub fn secrets(format: SecretFormat, name: &str, credentials: &Credentials) -> V
             add(&urls);
         }
         SecretFormat::Kamaji => {
+            // Releases before July 2026, such as the one in Cozystack, reject PKCS#8.
+            let key = credentials.ca_key.clone().unwrap_or_default();
             add(&[
                 ("ca.crt", ca_bundle.clone()),
-                ("ca.key", credentials.ca_key.clone().unwrap_or_default()),
+                ("ca.key", certificates::to_sec1(&key).unwrap_or(key)),
             ]);
             // A DataStore has hosts and ports, not URLs.
             let hosts = |(key, urls): &(&'static str, String)| (*key, urls.replace("https://", ""));

@@ -5,16 +5,14 @@
 //!    a load balancer, each call may reach another one.
 //! 2. Names are unique. etcd's are not: the default name of every member is `default`.
 
-use crate::certificates::expiry;
 use crate::etcd_client::token::AUTH_DISABLED;
 use crate::etcd_client::{self, Access, Connections, Listed, Status, handshake};
 use crate::operator::reconciler::etcd;
 use crate::operator::reconciler::reported_quota::ReportedQuotas;
 use crate::operator::reconciler::runtime::MemberVolume;
 use crate::operator::reconciler::volume::{OriginRecord, VolumeState};
-use crate::planner::state::{Certificate, Data, Health, HealthStatus, Member, Origin, PeerProblem, Process, Tokens};
+use crate::planner::state::{Data, Health, HealthStatus, Member, Origin, PeerProblem, Process, Tokens};
 use crate::planner::{ClusterId, MemberId, Timestamp};
-use crate::system::environment::timestamp_of;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -367,16 +365,11 @@ fn template(name: &str, url: &str, source: &ExternalCluster<'_>, at: Timestamp) 
         ..Health::unhealthy("the member does not respond at any of its client URLs".to_owned(), at)
     };
     // Only the client certificate is known, and without it nothing can be done.
-    let identity = match &source.credentials {
-        Credentials::Other(Some(access)) => Some(&access.identity),
-        Credentials::Other(None) | Credentials::Own => None,
-    };
-    member.certificate = identity.and_then(|identity| {
-        Some(Certificate {
-            not_after: timestamp_of(expiry(&identity.certificate, "client certificate").ok()?),
-            bundle: String::new(),
-        })
-    });
+    if let Credentials::Other(Some(access)) = &source.credentials {
+        let description = "the certificate in clientTLSSecretRef";
+        member.certificate =
+            super::certificates::first_expiry(description, &access.identity.certificate, &access.ca_bundle);
+    }
     member
 }
 

@@ -114,6 +114,18 @@ pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords
     Ok(login)
 }
 
+/// The desired login, with a new root password and token key unless the user provides them.
+pub async fn revoked_login(secrets: &mut impl SecretReader, settings: &Passwords) -> Result<Login, Error> {
+    let mut login = desired_login(secrets, settings).await?;
+    if settings.root == PasswordSource::Generated {
+        login.set_password(Password::random());
+    }
+    if settings.tokens.as_ref().is_some_and(|tokens| tokens.key.is_none()) {
+        login.set_key(TokenKey::generate().map_err(Error::KeyGeneration)?);
+    }
+    Ok(login)
+}
+
 /// The entries of [`Place::Root`]; `None` if the user provides the password.
 pub fn root_entries(settings: &Passwords, login: &Login) -> Option<Entries> {
     if settings.root != PasswordSource::Generated {
@@ -134,12 +146,19 @@ pub fn user_entries(user: &str, password: &Password) -> Entries {
 pub struct ClientPasswords {
     /// Generated ones that are not published yet. They are set in etcd first.
     unpublished: BTreeMap<String, Password>,
+    /// The successors of revoked ones, until they are published.
+    replacements: BTreeMap<String, Password>,
+    /// The token of the revocation for which they were generated.
+    revocation: String,
 }
 
 impl ClientPasswords {
     /// `None` if the client has only a certificate.
     pub async fn of(&mut self, secrets: &mut impl SecretReader, client: &Client) -> Result<Option<Password>, Error> {
         let password = match &client.password {
+            Some(PasswordSource::Generated) if self.replacements.contains_key(&client.name) => {
+                self.replacements[&client.name].clone()
+            }
             None => return Ok(None),
             Some(PasswordSource::Secret(reference)) => password(secrets, reference, "password.secretRef").await?,
             Some(PasswordSource::Generated) => match published(secrets, client).await? {
@@ -160,6 +179,22 @@ impl ClientPasswords {
     /// Call it when a client's Secret was written, so that its deletion leads to a new password.
     pub fn note_published(&mut self, client: &Client) {
         self.unpublished.remove(&client.name);
+        self.replacements.remove(&client.name);
+    }
+
+    /// Generates new passwords, once for each token. The caller must publish them.
+    pub fn revoke(&mut self, token: &str, clients: &[Client]) {
+        let is_new = std::mem::replace(&mut self.revocation, token.to_owned()) != token;
+        let generated = clients
+            .iter()
+            .filter(|client| client.password == Some(PasswordSource::Generated));
+        let due = generated.filter(|client| is_new || self.replacements.contains_key(&client.name));
+        self.replacements = due.map(|client| (client.name.clone(), Password::random())).collect();
+    }
+
+    /// Whether a Secret may still have a revoked password.
+    pub fn has_replacements(&self) -> bool {
+        !self.replacements.is_empty()
     }
 
     /// The passwords by user, with that of root. One that cannot be read is left out: publishing the client's Secret reports it.

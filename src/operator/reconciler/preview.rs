@@ -1,7 +1,10 @@
 //! Previews the reconciliation of a cluster: all remaining steps with their reasons, restarts and possible data loss.
 
+use super::certificates::Rotations;
+use super::credentials::CredentialTracker;
 use super::observe;
 use super::runtime::{Error, Observer};
+use crate::api::status::ConditionType;
 use crate::planner::forecast::{End, ExpectedStep, forecast};
 use crate::planner::{BackgroundTask, Reason, Step, backup, estimate, plan};
 use serde::Serialize;
@@ -59,7 +62,8 @@ pub struct PlannedStep {
 /// The plan for the cluster of `observer`, from its current state to the desired one.
 pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error> {
     // Boxed, because the commands that call this are deeply nested futures.
-    let state = Box::pin(observe(observer)).await?;
+    let mut state = Box::pin(observe(observer)).await?;
+    Box::pin(CredentialTracker::default().observe(observer, Rotations::default(), &mut state)).await;
     let (spec, now) = (observer.desired(), observer.now());
     let current = plan(&spec, &state, now);
     let forecast = forecast(&spec, &state, now);
@@ -108,6 +112,11 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
             background.extend(due.prune.iter().map(|name| format!("delete expired backup {name}")));
         }
     }
+    let conditions = current.status.conditions.iter();
+    let warnings = conditions.filter(|condition| condition.kind == ConditionType::AuthenticationEnabled);
+    state
+        .problems
+        .extend(warnings.map(|condition| condition.message.clone()));
     Ok(ClusterPlan {
         namespace: None,
         name: spec.name.clone(),

@@ -168,6 +168,15 @@ pub trait MemberRuntime: Runtime {
     /// Creates or updates an object that the cluster needs. Idempotent.
     fn ensure(&mut self, ensure: &Ensure) -> impl Future<Output = Result<(), Error>> + Send;
 
+    /// As of the last time that all certificates were written.
+    fn rotations(&self) -> super::certificates::Rotations;
+
+    /// Stores new generated passwords and a new token key, and starts to replace the CAs.
+    fn revoke_credentials(&mut self, token: &str) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Refuses when there is evidence that a running member could not be started again.
+    fn check_restart(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
+
     /// Refuses when the recorded volume is not there any more, or is being deleted.
     fn check_volume(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
 

@@ -38,6 +38,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
         Step::RestartMember {
             member,
             template: planned,
+            is_forced,
             ..
         } => {
             volume(runtime, member)?;
@@ -46,12 +47,15 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
                 return Err(Error::refused("the spec changed after planning"));
             }
             runtime.check_program().await?;
-            if runtime.resize_in_place(&member.name).await? {
+            if *is_forced {
+                runtime.check_restart(&member.name).await?;
+            } else if runtime.resize_in_place(&member.name).await? {
                 return Ok(());
             }
             runtime.stop_member(&member.name).await?;
             start_member(runtime, member, &StartMode::Resume).await
         }
+        Step::RevokeCredentials { token } => runtime.revoke_credentials(token).await,
         Step::AddLearner { member, peer_url } => add_learner(runtime, member, peer_url).await,
         Step::Promote { member } => {
             volume(runtime, member)?;

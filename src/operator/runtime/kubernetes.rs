@@ -93,6 +93,7 @@ use self::apply::Creation;
 use crate::api::decode::Decoded;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::operator::reconciler::access::AccessSync;
+use crate::operator::reconciler::certificates::Rotations;
 use crate::operator::reconciler::data_dir::Recovered;
 use crate::operator::reconciler::passwords::ClientPasswords;
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
@@ -195,6 +196,8 @@ pub struct KubernetesRuntime {
     other_release: releases::OtherRelease,
     /// The finalizer was added, although the cached object may not show it yet.
     has_finalizer: bool,
+    /// The last attempt to apply the client Service has succeeded.
+    has_client_service: bool,
     clients: clients::PublishedClients,
     access: AccessSync,
     passwords: ClientPasswords,
@@ -224,6 +227,7 @@ impl KubernetesRuntime {
             trial_rejection: None,
             other_release: releases::OtherRelease::default(),
             has_finalizer: false,
+            has_client_service: false,
             clients: clients::PublishedClients::default(),
             access: AccessSync::default(),
             passwords: ClientPasswords::default(),
@@ -315,15 +319,24 @@ impl KubernetesRuntime {
         }
     }
 
-    /// Whether the client Service could not be created, and is known not to exist.
-    async fn lacks_client_service(&self) -> bool {
+    /// Whether the published endpoint is known not to lead to the members: its Service is missing, or selects other pods.
+    async fn lacks_client_service(&self, state: &ClusterState) -> bool {
         let render = &self.observer.render;
-        let service = Ensure::ClientService(render.desired.client_service.clone());
-        self.ensure_errors.contains_key(service.object())
-            && matches!(
-                self.api::<Service>().get_opt(render.names.client_service()).await,
-                Ok(None)
-            )
+        let name = render.names.client_service();
+        let is_adopted = state.services.iter().any(|service| service.name == name);
+        let member = state
+            .members
+            .iter()
+            .find(|member| member.in_service && member.external_url.is_none());
+        let Some(member) = member.filter(|_| !self.has_client_service && !is_adopted) else {
+            return false;
+        };
+        let Ok(service) = self.api::<Service>().get_opt(name).await else {
+            return false;
+        };
+        let selector = service.and_then(|service| service.spec?.selector).unwrap_or_default();
+        let labels = render.member_labels(&member.name);
+        selector.is_empty() || selector.iter().any(|(key, value)| labels.get(key) != Some(value))
     }
 
     async fn ensure_object(&mut self, what: &Ensure) -> Result<(), Failure> {
@@ -343,7 +356,11 @@ impl KubernetesRuntime {
             Ensure::ImageTrial(settings) => self.ensure_trial(settings.as_deref()).await,
             Ensure::InitialCluster { member, members } => self.update_initial_cluster(member, members).await,
             Ensure::PeerService => self.apply(&render.peer_service()).await,
-            Ensure::ClientService(settings) => self.apply(&render.client_service(settings)).await,
+            Ensure::ClientService(settings) => {
+                let result = self.apply(&render.client_service(settings)).await;
+                self.has_client_service = result.is_ok();
+                result
+            }
             Ensure::DisruptionBudget {
                 min_available,
                 evicts_unready,
@@ -386,12 +403,18 @@ impl Runtime for KubernetesRuntime {
         self.must_be_managed_here().await?;
         state.problems.extend(self.do_chores().await?);
         state.problems.extend(self.ensure_errors.values().cloned());
-        if self.lacks_client_service().await {
+        if self.lacks_client_service(state).await {
             for member in &mut state.members {
                 member.in_service = false;
             }
         }
         let render = &self.observer.render;
+        let overdue = self
+            .clients
+            .overdue(&render.desired, self.shared.environment.timestamp());
+        for certificate in self.observer.secrets.provided.values().chain(&overdue) {
+            state.note_client_certificate(certificate);
+        }
         let working = state.journal.updates.as_ref().map(|updates| &updates.working.pod);
         state.operator = Some(Operator {
             release: render.settings.release(),
@@ -540,6 +563,18 @@ impl MemberRuntime for KubernetesRuntime {
                 })
             }
         }
+    }
+
+    fn rotations(&self) -> Rotations {
+        self.observer.secrets.rotations
+    }
+
+    async fn revoke_credentials(&mut self, token: &str) -> Result<(), Error> {
+        Ok(self.revoke(token).await?)
+    }
+
+    async fn check_restart(&mut self, member: &str) -> Result<(), Error> {
+        self.check_successor(member).await
     }
 
     async fn check_volume(&mut self, member: &str) -> Result<(), Error> {

@@ -42,6 +42,7 @@ use crate::backup::run::SourceCluster;
 use crate::etcd_client::login;
 use crate::operator::reconciler::access::AccessSync;
 use crate::operator::reconciler::backups::JobInputs;
+use crate::operator::reconciler::certificates::Rotations;
 use crate::operator::reconciler::data_dir::Recovered;
 use crate::operator::reconciler::passwords::ClientPasswords;
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
@@ -75,6 +76,7 @@ pub struct LocalRuntime {
     verbose: bool,
     access: AccessSync,
     passwords: ClientPasswords,
+    rotations: Rotations,
     sources: backups::Sources,
     /// The members that serve no clients, because they are learners.
     learners: Vec<String>,
@@ -98,6 +100,7 @@ impl LocalRuntime {
             verbose,
             access: AccessSync::default(),
             passwords: ClientPasswords::default(),
+            rotations: Rotations::default(),
             sources: Arc::default(),
             learners: Vec::new(),
         })
@@ -268,7 +271,8 @@ impl MemberRuntime for LocalRuntime {
                 self.observer
                     .connections
                     .trust(secure::access(&self.observer.layout, tls).map_err(Error::runtime)?);
-                for message in rotated {
+                self.rotations = rotated.rotations;
+                for message in rotated.messages {
                     log_event(
                         &self.observer.layout,
                         &Event::normal(EventReason::Certificates, message),
@@ -300,6 +304,20 @@ impl MemberRuntime for LocalRuntime {
     }
 
     /// Each operation checks the member's directory itself.
+    fn rotations(&self) -> Rotations {
+        self.rotations
+    }
+
+    async fn revoke_credentials(&mut self, token: &str) -> Result<(), Error> {
+        secure::revoke(&self.observer.layout, &self.observer.desired, token).map_err(Error::runtime)?;
+        self.revoke_passwords(token).await
+    }
+
+    /// A process needs only its binary, which [`MemberRuntime::check_program`] checks.
+    async fn check_restart(&mut self, _member: &str) -> Result<(), Error> {
+        Ok(())
+    }
+
     async fn check_volume(&mut self, _member: &str) -> Result<(), Error> {
         Ok(())
     }

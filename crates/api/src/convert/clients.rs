@@ -71,6 +71,10 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
                 .password
                 .as_ref()
                 .map(|password| password_source(password.secret_ref.as_ref())),
+            requires_password: client
+                .password
+                .as_ref()
+                .is_some_and(|password| password.required == Some(true)),
             secret,
         });
     }

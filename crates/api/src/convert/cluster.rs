@@ -1,11 +1,11 @@
 //! Validation and conversion of `EtcdCluster`.
 
 use crate::continuous::RestoreTarget;
-use crate::keys::TRUST_ANNOTATION;
 pub use crate::keys::{
     DEFRAG_ANNOTATION, HANDOVER_ANNOTATION, MOVE_LEADER_ANNOTATION, PAUSE_ANNOTATION, RECOVER_ANNOTATION,
     REPLACE_ANNOTATION, RESTART_ANNOTATION, RESTORE_ANNOTATION,
 };
+use crate::keys::{REVOKE_ANNOTATION, TRUST_ANNOTATION};
 use kube::ResourceExt;
 use planner::continuous::Target;
 
@@ -42,6 +42,7 @@ pub fn cluster_spec<'a>(
     let annotation = |key: &str| cluster.annotations().get(key).cloned();
     result.restart_token = annotation(RESTART_ANNOTATION).unwrap_or_default();
     result.defrag_token = annotation(DEFRAG_ANNOTATION).unwrap_or_default();
+    result.revoke_token = annotation(REVOKE_ANNOTATION).unwrap_or_default();
     result.replace_member = annotation(REPLACE_ANNOTATION);
     result.move_leader = annotation(MOVE_LEADER_ANNOTATION);
     result.trust = annotation(TRUST_ANNOTATION);
@@ -204,6 +205,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         },
         restart_token: String::new(),
         defrag_token: String::new(),
+        revoke_token: String::new(),
         replace_member: None,
         move_leader: None,
         trust: None,

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::status::ConditionReason;
 use crate::status::ConditionType;
+use planner::status::problem::{self, Reported};
 use planner::status::{SETTLED, WAIT_PREFIX};
 
 impl EtcdClusterStatus {
@@ -16,6 +17,11 @@ impl EtcdClusterStatus {
 
     pub fn condition(&self, kind: ConditionType) -> Option<&Condition> {
         self.conditions.iter().find(|condition| condition.kind == kind)
+    }
+
+    /// The conditions that report a problem, the most urgent one first.
+    pub fn problems(&self) -> impl Iterator<Item = &Condition> {
+        problem::select(&self.conditions)
     }
 
     /// Whether a change of the operator has failed in this cluster, so that no other cluster gets it.
@@ -65,6 +71,20 @@ impl Condition {
     /// A condition that is `Unknown` is neither true nor false.
     pub fn is_false(&self) -> bool {
         self.status() == ConditionStatus::False
+    }
+}
+
+impl Reported for Condition {
+    fn is(&self, kind: ConditionType, status: ConditionStatus) -> bool {
+        self.kind == kind && self.status() == status
+    }
+
+    fn has_reason(&self, reason: ConditionReason) -> bool {
+        self.reason == reason
+    }
+
+    fn message(&self) -> &str {
+        &self.message
     }
 }
 

@@ -305,9 +305,10 @@ impl<'a> Facts<'a> {
                 );
             }
             // A member that joins may need the end of the downgrade.
-            Step::Compact { .. } | Step::DisarmAlarm { .. } | Step::CancelDowngrade { .. } => {
-                must(quorate, "no quorum")
-            }
+            Step::Compact { .. }
+            | Step::DisarmAlarm { .. }
+            | Step::CancelDowngrade { .. }
+            | Step::RevokeCredentials { .. } => must(quorate, "no quorum"),
             Step::Defragment { member, .. } => {
                 must(self.voters().all(|l| self.healthy(l)), "a voter is not healthy");
                 must(self.learners() == 0, "a member is joining");

@@ -29,6 +29,7 @@ impl World {
             limits: Vec::new(),
             comparison: None,
             is_comparing: false,
+            credentials: Default::default(),
             members,
             retired,
             fresh_names,

@@ -83,6 +83,7 @@ impl World {
             }
             Step::DisarmAlarm { member, kind } => self.alarms.retain(|a| a.member != *member || a.kind != *kind),
             Step::EnableDowngrade { to } => self.enable_downgrade(*to)?,
+            Step::RevokeCredentials { .. } => {}
             Step::CancelDowngrade { .. } => self.downgrade = None,
             Step::PointService { name, to_new_members } => {
                 for service in self.services.iter_mut().filter(|service| service.name == *name) {

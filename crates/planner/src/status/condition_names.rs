@@ -37,6 +37,10 @@ pub enum ConditionType {
     VolumesLeft,
     OldQuorumKept,
     BackupsLeft,
+    Started,
+    ClientsMustReload,
+    AuthenticationEnabled,
+    CredentialsRevoked,
     // Only of backups and policies.
     Verified,
     Listed,
@@ -66,6 +70,7 @@ impl ConditionType {
             | Self::UpdateHalted
             | Self::MembersCrashed
             | Self::VolumesLeft
+            | Self::ClientsMustReload
             | Self::BackupsLeft => ConditionStatus::False,
             Self::Ready
             | Self::Available
@@ -80,6 +85,9 @@ impl ConditionType {
             | Self::Spread
             | Self::ClientsWithinLimits
             | Self::OldQuorumKept
+            | Self::Started
+            | Self::AuthenticationEnabled
+            | Self::CredentialsRevoked
             | Self::Verified
             | Self::Listed
             | Self::Restorable
@@ -173,6 +181,7 @@ pub enum ConditionReason {
     TryingImage,
     ImageUnusable,
     UpdateFailed,
+    Revoking,
     // The other reasons of a cluster's conditions.
     NeedsNewMembers,
     AsWanted,
@@ -194,6 +203,13 @@ pub enum ConditionReason {
     PlatformRefused,
     Valid,
     Expired,
+    ExpiresSoon,
+    ChangeIsScheduled,
+    ChangeIsNear,
+    PermissionsIgnored,
+    Revoked,
+    PartlyRevoked,
+    HasServed,
     Unusable,
     Failing,
     StoreUnreadable,

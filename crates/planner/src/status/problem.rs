@@ -1,51 +1,114 @@
-//! The most urgent problem of a cluster, in one line for `kubectl get`.
+//! The problems of a cluster, in the order of their urgency.
+//!
+//! Invariant: `kubectl get`, the command line, the status page and the metrics all take their problems from [`select`].
 
-use super::Condition;
 use super::values::ConditionStatus::{self, False, True, Unknown};
-use crate::cause::abridge;
+use super::values::{ConditionReason, ConditionType};
 use crate::prelude::*;
-use crate::status::values::{ConditionReason, ConditionType};
 
-const LENGTH_MAX: usize = 120;
+/// A condition, whether it was just planned or read from an object.
+pub trait Reported {
+    fn is(&self, kind: ConditionType, status: ConditionStatus) -> bool;
+    fn has_reason(&self, reason: ConditionReason) -> bool;
+    fn message(&self) -> &str;
+}
 
-/// The conditions that show a problem if they have this status, the most urgent one first.
-const PROBLEMS: [(ConditionType, ConditionStatus); 17] = [
-    (ConditionType::Stalled, True),
-    (ConditionType::VolumeGone, True),
-    (ConditionType::Degraded, True),
-    (ConditionType::Available, Unknown),
-    (ConditionType::DiskFull, True),
-    (ConditionType::AlarmsClear, False),
-    (ConditionType::DataVerified, False),
-    (ConditionType::CertificatesValid, False),
-    (ConditionType::DrainWaiting, True),
-    (ConditionType::PlatformReady, False),
-    (ConditionType::StorageReady, False),
-    (ConditionType::BackupReady, False),
-    (ConditionType::UpdateHalted, True),
-    (ConditionType::BackupWarning, True),
-    (ConditionType::OldQuorumKept, False),
-    (ConditionType::Spread, False),
-    (ConditionType::ClientsWithinLimits, False),
+/// Conditions that are problems if they have this status, and this reason if one is given.
+const PROBLEMS: &[(ConditionType, ConditionStatus, Option<ConditionReason>)] = &[
+    (ConditionType::Available, False, None),
+    (ConditionType::Available, Unknown, None),
+    (ConditionType::Stalled, True, None),
+    (ConditionType::DiskFull, True, None),
+    (ConditionType::AlarmsClear, False, None),
+    (ConditionType::DataVerified, False, None),
+    (ConditionType::Progressing, True, Some(ConditionReason::StepFailed)),
+    (ConditionType::VolumeGone, True, None),
+    (ConditionType::Degraded, True, None),
+    (ConditionType::CertificatesValid, False, None),
+    (ConditionType::CredentialsRevoked, False, None),
+    (ConditionType::AuthenticationEnabled, False, None),
+    (ConditionType::DrainWaiting, True, None),
+    (ConditionType::PlatformReady, False, None),
+    (ConditionType::StorageReady, False, None),
+    (ConditionType::BackupReady, False, None),
+    (
+        ConditionType::CertificatesValid,
+        True,
+        Some(ConditionReason::ExpiresSoon),
+    ),
+    (ConditionType::BackupsLeft, True, None),
+    (ConditionType::VolumesLeft, True, None),
+    (ConditionType::RestoreRecorded, False, None),
+    (ConditionType::UpdateHalted, True, None),
+    (ConditionType::BackupWarning, True, None),
+    (ConditionType::OldQuorumKept, False, None),
+    (ConditionType::Spread, False, None),
+    (ConditionType::ClientsWithinLimits, False, None),
+    (
+        ConditionType::DataVerified,
+        Unknown,
+        Some(ConditionReason::ComparisonFailed),
+    ),
+    (ConditionType::MembersCrashed, True, None),
+    (
+        ConditionType::ClientsMustReload,
+        True,
+        Some(ConditionReason::ChangeIsNear),
+    ),
 ];
 
-/// `failure` is the error of a step that is being retried. It is a problem before the deadline has passed.
-pub(super) fn summarize(conditions: &[Condition], failure: Option<&str>) -> Option<String> {
-    let find = |(kind, status): &(ConditionType, ConditionStatus)| {
-        let mut all = conditions.iter();
-        all.find(|condition| condition.kind == *kind && condition.status == *status)
+/// The conditions that report a problem, the most urgent one first.
+pub fn select<C: Reported>(conditions: &[C]) -> impl Iterator<Item = &C> {
+    let should_serve = !conditions
+        .iter()
+        .any(|condition| condition.is(ConditionType::Started, False));
+    let is_expected = move |condition: &C| {
+        let is_stopped = condition.is(ConditionType::Available, False)
+            && (!should_serve || condition.has_reason(ConditionReason::Hibernating))
+            && !condition.has_reason(ConditionReason::NotInService);
+        // A new cluster has no backup yet.
+        is_stopped || condition.has_reason(ConditionReason::NoneVerified)
     };
-    let text = match failure {
-        Some(error) => format!("StepFailed: {error}"),
-        None => {
-            // `Available` is also false while a cluster starts or hibernates.
-            let unreachable = conditions.iter().find(|condition| {
-                condition.kind == ConditionType::Available && condition.reason == ConditionReason::NotInService
-            });
-            let (stalled, others) = PROBLEMS.split_first()?;
-            let condition = find(stalled).or(unreachable).or_else(|| others.iter().find_map(find))?;
-            format!("{}: {}", condition.reason, condition.message)
-        }
-    };
-    Some(abridge(text.lines().next().unwrap_or_default(), LENGTH_MAX))
+    PROBLEMS.iter().filter_map(move |&(kind, status, reason)| {
+        let found = conditions.iter().find(|condition| condition.is(kind, status))?;
+        (reason.is_none_or(|reason| found.has_reason(reason)) && !is_expected(found)).then_some(found)
+    })
+}
+
+/// The message of a problem as a sentence that needs no context.
+pub fn describe(problem: &impl Reported) -> String {
+    let message = problem.message();
+    if problem.is(ConditionType::AlarmsClear, False) {
+        format!("alarm {message}: writes are refused")
+    } else if problem.is(ConditionType::VolumeGone, True) {
+        format!("deleted volumes: {message}")
+    } else if message.is_empty() && problem.is(ConditionType::Available, False) {
+        "the cluster does not serve".to_owned()
+    } else {
+        message.to_owned()
+    }
+}
+
+impl Reported for super::Condition {
+    fn is(&self, kind: ConditionType, status: ConditionStatus) -> bool {
+        self.kind == kind && self.status == status
+    }
+
+    fn has_reason(&self, reason: ConditionReason) -> bool {
+        self.reason == reason
+    }
+
+    fn message(&self) -> &str {
+        &self.message
+    }
+}
+
+/// The most urgent problem, in one line for `kubectl get`.
+pub(super) fn summarize(conditions: &[super::Condition]) -> Option<String> {
+    let first = select(conditions).next()?;
+    Some(format!(
+        "{}: {}",
+        first.reason,
+        crate::cause::truncate(&describe(first))
+    ))
 }

@@ -125,10 +125,8 @@ fn without_credentials(line: &str) -> String {
 fn without_secret_settings(line: &str) -> String {
     let is_secret_before = |before: &str| {
         let name = before.trim_end_matches(['"', '\'', ' ']);
-        let start = name
-            .rfind(|letter: char| !letter.is_ascii_alphanumeric() && !['-', '_'].contains(&letter))
-            .map_or(0, |index| index + 1);
-        is_secret(&name[start..])
+        let mut words = name.rsplit(|letter: char| !letter.is_ascii_alphanumeric() && !['-', '_'].contains(&letter));
+        words.next().is_some_and(is_secret)
     };
     let mut plain = String::with_capacity(line.len());
     let mut rest = line;
@@ -194,6 +192,7 @@ mod tests {
                 r#"put:<key:"k" value:"a\"b" lease:1>"#,
                 r#"put:<key:"k" value:"REDACTED" lease:1>"#,
             ),
+            ("Zuständig: é=ü", "Zuständig: é=ü"),
             ("secretRef: {name: pki}", "secretRef: {name: pki}"),
             (
                 "a\n-----BEGIN EC PRIVATE KEY-----\nMHc\n-----END EC PRIVATE KEY-----\nb\n",

@@ -25,7 +25,7 @@ pub(crate) struct Facts {
     pub secrets: Stored,
     /// How Kubernetes ConfigMaps are stored in this cluster.
     pub config_maps: Stored,
-    /// `compact_rev_key` exists, so a kube-apiserver compacts this cluster.
+    /// `compact_rev_key` exists, so a kube-apiserver has compacted this cluster at some time.
     pub compacted_by_api_server: bool,
     /// Whether etcd and the Kubernetes API server share a CA. `None` if one of the CAs is unknown.
     pub shares_kubernetes_ca: Option<bool>,
@@ -37,6 +37,10 @@ pub(crate) struct Facts {
     /// When the operator last verified each member, by name, in seconds since the epoch.
     pub verified: BTreeMap<String, u64>,
     pub alerting: Alerting,
+    /// The problems in the status, in their order.
+    pub problems: Vec<crate::api::status::Condition>,
+    /// `None` if the users cannot be read.
+    pub authentication: Option<crate::planner::credentials::Authentication>,
     /// The recent load; `None` if the members do not report it.
     pub load: Option<crate::etcd_client::load::Load>,
 }

@@ -16,10 +16,11 @@ use crate::cli::backend::{KnownCluster, MemberConnections, MemberEndpoint};
 use crate::cli::commands::Selection;
 use crate::cli::commands::exposition::Samples;
 use crate::cli::commands::status::now;
-use crate::cli::describe::conditions::problems;
+use crate::cli::describe::conditions::{notice, problem, problems};
 use crate::cli::describe::windows;
 use crate::etcd_client::Member;
 use crate::etcd_client::range::RangeReader;
+use crate::operator::reconciler::credentials::authentication;
 use crate::system::environment::timestamp_of;
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
@@ -50,7 +51,9 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
             facts.managed = (!known.is_external()).then(|| managed(&known));
             facts.backups = backups(&backend.backups(&known).await?);
             let problem = |kind: ConditionType| {
-                problems(&known.status)
+                known
+                    .status
+                    .problems()
                     .find(|found| found.kind == kind)
                     .map(|found| found.message.clone())
             };
@@ -64,16 +67,19 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
             facts.backups.warning = problem(ConditionType::BackupWarning);
             facts.crashes = problem(ConditionType::MembersCrashed);
             let is_different = |found: &&Condition| found.kind == ConditionType::DataVerified && found.is_false();
-            facts.difference = problems(&known.status)
+            facts.difference = known
+                .status
+                .problems()
                 .find(is_different)
                 .map(|found| found.message.clone());
             for member in &known.status.members {
                 let at = member.verified_at.as_deref().and_then(parse_rfc3339);
                 facts.verified.extend(at.map(|at| (member.name.clone(), at.0 / 1000)));
             }
+            facts.problems = problems(&known.status).chain(notice(&known.status)).cloned().collect();
             facts.alerting = backend.alerting().await;
             api_server_cas = backend.api_server_cas().to_vec();
-            backend.connect(&known).await?
+            backend.connect(&known).await.inspect_err(|_| print_problems(&facts))?
         }
     };
     eprintln!("querying {} members of {}", members.endpoints.len(), facts.name);
@@ -91,6 +97,7 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
                     .unwrap_or_else(|| format!("{}: no status", member.url))
             })
             .collect();
+        print_problems(&facts);
         return Err(MemberConnections::failure(
             &why,
             facts.members.iter().any(|member| member.access_denied),
@@ -98,6 +105,13 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
     }
     facts.shares_kubernetes_ca = shared_ca(api_server_cas, options, &members)?;
     Ok(facts)
+}
+
+/// Without members there is no report, but the status may have the cause.
+fn print_problems(facts: &Facts) {
+    for found in &facts.problems {
+        eprintln!("problem: {}", problem(found));
+    }
 }
 
 fn managed(known: &KnownCluster) -> Managed {
@@ -193,6 +207,7 @@ async fn query_all(connections: &MemberConnections, facts: &mut Facts) {
         }
     }
     if let Some(member) = first {
+        facts.authentication = authentication(&member).await.ok();
         facts.secrets = stored(&member, b"/registry/secrets/").await;
         facts.config_maps = stored(&member, b"/registry/configmaps/").await;
         let mut walk = RangeReader::with_prefix(b"compact_rev_key");

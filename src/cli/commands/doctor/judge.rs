@@ -1,7 +1,7 @@
 //! The checks, as pure functions.
 //!
 //! Invariants:
-//! 1. Every check returns exactly one finding, so all reports have the same lines.
+//! 1. Every check returns exactly one finding, so all reports have the same lines after the cluster's problems.
 //! 2. A finding that does not pass has a remedy: a field of the manifest if Quorate runs the cluster, otherwise a flag.
 
 mod health;
@@ -51,7 +51,9 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
         security::alerting,
         security::quota_with_compaction,
     ];
-    checks.iter().map(|check| check(facts)).collect()
+    let mut findings = health::problems(facts);
+    findings.extend(checks.iter().map(|check| check(facts)));
+    findings
 }
 
 fn finding(section: Section, check: &'static str, verdict: Verdict, seen: String, remedy: &str) -> Finding {

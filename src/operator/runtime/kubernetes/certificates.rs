@@ -1,10 +1,5 @@
 //! The Secrets of a cluster: certificates of members, of the operator and of users.
 //!
-//! ```text
-//! CA   own CAs     cert_manager   certificates issued by cert-manager
-//! read        reads Secrets
-//! ```
-//!
 //! Invariants:
 //! 1. The key of a CA is in a separate Secret that no pod mounts. It is written with the resource version that was read, so
 //!    two operators never create two CAs.
@@ -16,14 +11,15 @@
 mod ca;
 mod cert_manager;
 mod read;
+mod revocation;
 
 use super::apply::Creation;
 use super::names::Names;
 use super::watched::trim;
 use super::{Failure, KubernetesRuntime};
-use crate::certificates::{Identity, Signer, Usage};
+use crate::certificates::{Identity, Signer, Usage, pem_blocks};
 use crate::etcd_client::Access;
-use crate::operator::reconciler::certificates::{CLIENT, PEER, PEER_CLIENT, Side, summary};
+use crate::operator::reconciler::certificates::{CLIENT, PEER, PEER_CLIENT, Rotations, Side, first_expiry, summary};
 use crate::operator::reconciler::client_secret::{self, Credentials};
 use crate::planner::access::SecretFormat;
 use crate::planner::spec::{Issuer, Tls, TlsSide};
@@ -74,6 +70,11 @@ pub struct Secrets {
     certificates: BTreeMap<String, Certificate>,
     /// Members that have certificates.
     pub members: Vec<String>,
+    /// The certificates that cert-manager or the user provides for clients, by Secret.
+    pub provided: BTreeMap<String, Certificate>,
+    pub rotations: Rotations,
+    /// The stages of revoked CAs of which the pods were last notified.
+    announced: String,
 }
 
 impl Secrets {
@@ -99,9 +100,14 @@ impl KubernetesRuntime {
         secrets.members = members.to_vec();
         let external = self.observer.external_addresses().names;
         let mut parts: BTreeMap<&str, BTreeMap<String, ByteString>> = BTreeMap::new();
+        let (mut rotations, mut revoked_bundles) = (Rotations::default(), String::new());
         for (side, settings) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
             let Some(settings) = settings else { continue };
             let source = self.source(side, settings, members).await?;
+            if let CertificateOrigin::Own(signer) = &source {
+                rotations.add(signer)?;
+                revoked_bundles.extend(signer.ca.is_revoking.then(|| signer.ca.bundle()));
+            }
             let (certificate, key) = (format!("{}.crt", side.leaf), format!("{}.key", side.leaf));
             for member in members {
                 let names = self.observer.render.names.alternative_names(side, member, &external);
@@ -127,7 +133,7 @@ impl KubernetesRuntime {
         // A Secret that is refused must not keep the others from being renewed.
         let mut result = Ok(());
         for (member, data) in parts {
-            let certificate = summary(|file| text(&data, file));
+            let certificate = summary(member, |file| text(&data, file));
             let written = self.put_secret(&Names::member_secret(member), "Opaque", data).await;
             if let (Ok(()), Some(certificate)) = (&written, certificate) {
                 self.observer
@@ -142,11 +148,15 @@ impl KubernetesRuntime {
             .certificates
             .retain(|member, _| members.contains(member));
         self.observer.load_client_certificate().await?;
-        result
+        result?;
+        self.observer.secrets.rotations = rotations;
+        self.refresh_mounted_secrets(&revoked_bundles).await;
+        Ok(())
     }
 
     /// The Secrets of the operator and of users.
     async fn client_secrets(&mut self, source: &CertificateOrigin) -> Result<(), Failure> {
+        self.observer.secrets.provided.clear();
         for user in User::ALL {
             let secret = match user {
                 User::Operator => self.observer.render.names.operator_secret(),
@@ -162,6 +172,14 @@ impl KubernetesRuntime {
             }
             let old = self.pair(&secret, "tls.crt", "tls.key").await?;
             let material = source.leaf(user.key(), user.common_name(), &[], Usage::Client, old)?;
+            if user != User::Operator && matches!(source, CertificateOrigin::Provided(_)) {
+                let description = format!("the certificate in Secret {secret}");
+                let first = first_expiry(&description, &material.identity.certificate, &material.ca_bundle);
+                self.observer
+                    .secrets
+                    .provided
+                    .extend(first.map(|first| (secret.clone(), first)));
+            }
             let credentials = Credentials {
                 identity: material.identity,
                 ca_bundle: material.ca_bundle,
@@ -256,7 +274,7 @@ impl CertificateOrigin {
     /// The private key of the CA that signs, if it is the cluster's own.
     pub(super) fn key(&self) -> Option<String> {
         match self {
-            CertificateOrigin::Own(signer) => Some(signer.ca.signing().key.clone()),
+            CertificateOrigin::Own(signer) => Some(signer.ca.signing(Usage::Client).key.clone()),
             CertificateOrigin::Provided(_) => None,
         }
     }
@@ -310,36 +328,6 @@ fn trust_all(provided: &mut BTreeMap<String, Access>) {
     }
 }
 
-/// The certificates in a PEM text, with their line ends.
-pub(super) fn pem_blocks(text: &str) -> Vec<&str> {
-    const END: &str = "-----END CERTIFICATE-----";
-    let mut blocks = Vec::new();
-    let mut rest = text;
-    while let (Some(from), Some(to)) = (rest.find("-----BEGIN CERTIFICATE-----"), rest.find(END)) {
-        let to = to + END.len();
-        let to = if rest[to..].starts_with('\n') { to + 1 } else { to };
-        if from >= to {
-            break;
-        }
-        blocks.push(&rest[from..to]);
-        rest = &rest[to..];
-    }
-    blocks
-}
-
 fn bytes(text: &str) -> ByteString {
     ByteString(text.as_bytes().to_vec())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn splits_a_bundle_into_certificates() {
-        let one = "-----BEGIN CERTIFICATE-----\nAA\n-----END CERTIFICATE-----\n";
-        let two = "-----BEGIN CERTIFICATE-----\nBB\n-----END CERTIFICATE-----\n";
-        assert_eq!(pem_blocks(&format!("{one}{two}")), [one, two]);
-        assert!(pem_blocks("garbage").is_empty());
-    }
 }

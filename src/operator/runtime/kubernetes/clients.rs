@@ -22,8 +22,9 @@ use crate::etcd_client::Access;
 use crate::operator::reconciler::certificates::CLIENT;
 use crate::operator::reconciler::client_secret::{self, Credentials, SecretContent};
 use crate::operator::reconciler::runtime::Event;
-use crate::planner::Timestamp;
 use crate::planner::access::Client;
+use crate::planner::state::Certificate;
+use crate::planner::{ClusterSpec, Timestamp};
 use crate::system::clock::{self, Instant};
 use crate::system::environment::timestamp_of;
 use k8s_openapi::ByteString;
@@ -37,6 +38,9 @@ use std::time::Duration;
 /// An event warns of outdated copies this long before they expire, as the alert does.
 const WARNING_PERIOD: Duration = Duration::from_secs(30 * 86_400);
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Secrets in other namespaces are not watched. The deletion of one with a password is noticed after this long.
+const PASSWORD_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Namespace and name.
 type SecretKey = (String, String);
@@ -71,6 +75,19 @@ struct PublishedCertificate {
 }
 
 impl PublishedClients {
+    /// The certificates whose renewal is overdue. The others may be short-lived on purpose.
+    pub fn overdue(&self, spec: &ClusterSpec, now: Timestamp) -> Vec<Certificate> {
+        let of_client = |client: &Client| {
+            let not_after = self.certificates.get(&client.name)?.expiry;
+            let renew_before = client
+                .certificate_lifetimes()
+                .map_or(spec.tls.client.as_ref()?.renew_before, |(_, before)| before);
+            let description = format!("the certificate of client {}", client.name);
+            (not_after.since(now) < renew_before / 2).then_some(Certificate { not_after, description })
+        };
+        spec.clients.iter().filter_map(of_client).collect()
+    }
+
     /// The status of the clients. For one that this process has not published yet, the previous status still holds.
     pub fn status(&self, render: &Render) -> Vec<ClientStatus> {
         let of_client = |client: &Client| {
@@ -145,7 +162,17 @@ impl KubernetesRuntime {
     /// The Secret with a client's own credentials, if it was published.
     pub(super) async fn published_for(&mut self, client: &Client) -> Result<Option<Secret>, Failure> {
         let (name, ..) = client_secret::identity_keys(client.secret.format, &client.secret.name);
-        let found = self.published(&self.namespace_of(client)?, &name).await?;
+        let key = (self.namespace_of(client)?, name);
+        if client.password.is_some()
+            && self
+                .clients
+                .elsewhere
+                .get(&key)
+                .is_some_and(|(_, at)| clock::since(*at) >= PASSWORD_INTERVAL)
+        {
+            self.clients.elsewhere.remove(&key);
+        }
+        let found = self.published(&key.0, &key.1).await?;
         Ok(found.filter(|secret| self.is_published(secret)))
     }
 
@@ -252,6 +279,10 @@ impl KubernetesRuntime {
     /// Whether the rotation of the client CA must stay in its stage, because a client may use a copy from an earlier one.
     pub(super) fn waits_for_copies(&self, signer: &Signer) -> bool {
         let ca = &signer.ca;
+        // A gradual rotation waits for all clients, and a revocation for none.
+        if ca.is_gradual(&signer.policy) || ca.is_revoking {
+            return false;
+        }
         let is_current = |client: &Client| {
             self.clients.certificates.get(&client.name).is_some_and(|published| {
                 published.bundle == ca.bundle() && published.copies.as_ref().is_some_and(|copies| !copies.outdated)

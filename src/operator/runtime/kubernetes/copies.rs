@@ -7,16 +7,14 @@
 //! 1. Only the user removes [`OUTDATED_UNTIL`], and the operator never sets it to a later time.
 //! 2. A CA rotation waits for the copies until [`rotation_deadline`], so no copy stops working before its reported expiry.
 
-use super::certificates::pem_blocks;
 pub use crate::api::keys::OUTDATED_UNTIL;
 use crate::api::keys::PUBLISHED_CAS;
 use crate::api::schedule::{parse_rfc3339, rfc3339};
-use crate::certificates::{self, Error, Policy, has_issued};
+use crate::certificates::{self, Error, Policy, has_issued, pem_blocks};
 use crate::planner::Timestamp;
 use crate::planner::resources::short_hash;
 use crate::system::environment::timestamp_of;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// What is known about the copies of a Secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,9 +37,11 @@ pub struct Previous<'a> {
 /// The time from which the rotation of a CA continues without the copies. The rest of its lifetime is left for the members.
 /// Without a policy the CA is not the operator's.
 pub fn rotation_deadline(ca: &str, policy: Option<&Policy>) -> Result<Timestamp, Error> {
-    let end = certificates::expiry(ca, "the client CA")?;
-    let reserve = policy.map_or(Duration::ZERO, |policy| policy.ca_renew_before / 4);
-    Ok(end.checked_sub(reserve).map(timestamp_of).unwrap_or_default())
+    let deadline = match policy {
+        Some(policy) => certificates::rotation_deadline(ca, policy),
+        None => certificates::expiry(ca, "the client CA"),
+    };
+    deadline.map(timestamp_of)
 }
 
 /// The copies of a Secret that is published with `certificate` and the CAs in `bundle`.
@@ -89,7 +89,7 @@ pub fn track(
 mod tests {
     use super::*;
     use crate::certificates::{CertificateAuthority, Usage};
-    use std::time::{SystemTime, UNIX_EPOCH};
+    use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
     fn day(number: u64) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs((20_000 + number) * 86_400)
@@ -142,7 +142,7 @@ mod tests {
         let (old, new) = (ca(0), ca(1460));
         let (certificate, both) = (issue(&old, 1450), old.bundle() + &new.bundle());
         let stable = publish(None, &certificate, &old.bundle(), 1450);
-        let deadline = timestamp_of(day(1825) - Policy::default().ca_renew_before / 4);
+        let deadline = timestamp_of(day(1825 - 31));
         let distributing = publish(Some((&certificate, &stable)), &certificate, &both, 1460);
         assert_eq!((distributing.expiry, distributing.outdated), (deadline, true));
 

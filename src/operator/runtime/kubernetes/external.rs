@@ -73,7 +73,7 @@ impl KubernetesObserver {
                 is_bound_to_members: true,
             }),
             (Issuer::SelfSigned, Some(secret)) => {
-                let (policy, now) = (policy(side), UNIX_EPOCH + Duration::from_millis(at.0));
+                let (policy, now) = (policy(PEER, side), UNIX_EPOCH + Duration::from_millis(at.0));
                 let ca = self.adopted_ca(PEER, secret, &policy, now).await.map_err(rejected)?;
                 let identity = ca.issue(&self.render.names.member(0), &[], Usage::Client, &policy, now);
                 let access = Access {

@@ -212,6 +212,18 @@ impl KubernetesRuntime {
         }
     }
 
+    /// Checks that a running pod can be replaced.
+    pub(super) async fn check_successor(&mut self, member: &str) -> Result<(), Error> {
+        let Some(live) = self.observer.find::<Pod>(member).await? else {
+            return Ok(());
+        };
+        let next = self.observer.render.pod(member, &StartMode::Resume);
+        let admitted = self.admit_successor(&live, &next).await?;
+        self.check_variables(&live, &next).await?;
+        self.check_nodes(member, &live, &admitted).await?;
+        Ok(())
+    }
+
     /// Updates a running pod if it needs no restart: nothing changes, or only its resources and the API server supports that.
     /// Otherwise checks that it can be replaced.
     pub(super) async fn resize(&mut self, member: &str) -> Result<bool, Error> {

@@ -67,6 +67,15 @@ impl KubernetesRuntime {
         self.store_login(login).await
     }
 
+    pub(super) async fn revoke_login(&mut self, settings: &Passwords) -> Result<(), Failure> {
+        let login = passwords::revoked_login(self, settings).await?;
+        if let Some(entries) = passwords::root_entries(settings, &login) {
+            let name = self.observer.render.names.root_secret();
+            self.put_entries(&name, BASIC_AUTH, entries).await?;
+        }
+        self.store_login(login).await
+    }
+
     pub(super) async fn ensure_access(
         &mut self,
         enabled: bool,

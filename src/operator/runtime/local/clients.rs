@@ -2,7 +2,7 @@
 
 use super::LocalRuntime;
 use super::secure::{Error, pair};
-use crate::certificates::{CertificateAuthority, Identity, Signer};
+use crate::certificates::{CertificateAuthority, Identity, Signer, Usage};
 use crate::etcd_client::login::Password;
 use crate::operator::reconciler::certificates::{CLIENT, policy};
 use crate::operator::reconciler::client_secret::{self, Credentials};
@@ -62,7 +62,7 @@ impl LocalRuntime {
             };
             let signer = Signer {
                 ca,
-                policy: policy(side),
+                policy: policy(CLIENT, side),
                 now: SystemTime::now(),
             };
             let (name, certificate, key) = client_secret::identity_keys(client.secret.format, &client.secret.name);
@@ -70,7 +70,7 @@ impl LocalRuntime {
             let old = pair(&own.join(certificate), &own.join(key))?;
             credentials.identity = client_secret::identity(&signer, client, old)?;
             credentials.ca_bundle = signer.ca.bundle();
-            credentials.ca_key = Some(signer.ca.signing().key.clone());
+            credentials.ca_key = Some(signer.ca.signing(Usage::Client).key.clone());
         }
         let mut written = Vec::new();
         for content in client_secret::of_client(client, &credentials, password) {

@@ -124,7 +124,7 @@ impl LocalObserver {
     fn first_ca(&self, of: Side, side: &TlsSide) -> Result<Option<CertificateAuthority>, Error> {
         let Some(name) = &side.first_ca else { return Ok(None) };
         let identity = self.manifests.identity(name)?;
-        let ca = CertificateAuthority::existing(identity, &policy(side), SystemTime::now());
+        let ca = CertificateAuthority::existing(identity, &policy(of, side), SystemTime::now());
         ca.map(Some).map_err(|error| Error::Ca {
             field: first_ca_field(of),
             secret: name.clone(),
@@ -140,7 +140,7 @@ impl LocalObserver {
                 "migration-check",
                 &names,
                 Usage::Member,
-                &policy(side),
+                &policy(PEER, side),
                 SystemTime::now(),
             );
             let ca_bundle = ca.bundle();

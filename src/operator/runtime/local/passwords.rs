@@ -50,6 +50,24 @@ impl LocalRuntime {
         let login = passwords::desired_login(&mut self.observer, settings)
             .await
             .map_err(Error::runtime)?;
+        self.store_root(settings, login)
+    }
+
+    pub(super) async fn revoke_passwords(&mut self, token: &str) -> Result<(), Error> {
+        let desired = Arc::clone(&self.observer.desired);
+        let Some(settings) = &desired.passwords else {
+            return Ok(());
+        };
+        self.passwords.revoke(token, &desired.clients);
+        let published = self.publish_clients(&desired.clients).await;
+        if self.passwords.has_replacements() {
+            published?;
+        }
+        let login = passwords::revoked_login(&mut self.observer, settings).await;
+        self.store_root(settings, login.map_err(Error::runtime)?)
+    }
+
+    fn store_root(&self, settings: &Passwords, login: Login) -> Result<(), Error> {
         if let Some(entries) = passwords::root_entries(settings, &login) {
             write(&self.observer.layout.file(ROOT), &entries)?;
         }

@@ -8,7 +8,7 @@
 use super::records::Layout;
 use crate::certificates::{self, CertificateAuthority, Identity, RotationStage, Signer, Usage};
 use crate::etcd_client::Access;
-use crate::operator::reconciler::certificates::{CLIENT, PEER, Side, policy, summary};
+use crate::operator::reconciler::certificates::{CLIENT, PEER, Rotations, Side, policy, summary};
 use crate::planner::spec::{Engine, Issuer, Tls, TlsSide};
 use crate::planner::state::Certificate;
 use crate::planner::{ClusterSpec, Timestamp};
@@ -17,7 +17,9 @@ use crate::system::files;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// Our server has read a changed bundle after this long: it checks its files at every handshake and every few seconds.
+/// A revocation does not wait for clients, and members check their files at every handshake.
+const REVOCATION_PAUSE: Duration = Duration::from_secs(2);
+/// Members and clients that follow their files have read a changed one after this long.
 const RELOAD_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
@@ -53,15 +55,40 @@ pub fn ca_file(layout: &Layout, side: Side) -> PathBuf {
     layout.file("pki").join(format!("{}s.json", side.name))
 }
 
-/// Issues and renews all certificates. `running` are the start times of all members. Returns a message for every renewal.
+#[derive(Debug, Default)]
+pub struct Renewals {
+    /// One for every certificate or CA that has changed.
+    pub messages: Vec<String>,
+    pub rotations: Rotations,
+}
+
+/// Starts to replace the cluster's own CAs.
+pub fn revoke(layout: &Layout, desired: &ClusterSpec, token: &str) -> Result<(), Error> {
+    for (side, tls) in [(CLIENT, &desired.tls.client), (PEER, &desired.tls.peer)] {
+        let file = ca_file(layout, side);
+        if let Some(tls) = tls
+            && let Some(mut ca) = files::read_json::<CertificateAuthority>(&file)?
+        {
+            ca.revoke(token, &title(desired, side), &policy(side, tls), SystemTime::now())?;
+            files::write_json(&file, &ca)?;
+        }
+    }
+    Ok(())
+}
+
+fn title(desired: &ClusterSpec, side: Side) -> String {
+    format!("{} {}s", desired.name, side.name)
+}
+
+/// Issues and renews all certificates. `running` are the start times of all members.
 pub fn ensure(
     layout: &Layout,
     desired: &ClusterSpec,
     tls: &Tls,
     members: &[String],
     running: &[Timestamp],
-) -> Result<Vec<String>, Error> {
-    let mut rotated = Vec::new();
+) -> Result<Renewals, Error> {
+    let mut rotated = Renewals::default();
     for (side, tls) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
         if let Some(tls) = tls {
             ensure_side(layout, desired, side, tls, members, running, &mut rotated)?;
@@ -77,8 +104,9 @@ fn ensure_side(
     tls: &TlsSide,
     members: &[String],
     running: &[Timestamp],
-    rotated: &mut Vec<String>,
+    renewals: &mut Renewals,
 ) -> Result<(), Error> {
+    let rotated = &mut renewals.messages;
     match &tls.issuer {
         Issuer::CertManager { .. } => return Err(Error::CertManager { side: side.name }),
         Issuer::Secret { name, clients } => {
@@ -87,27 +115,29 @@ fn ensure_side(
         }
         Issuer::SelfSigned => {}
     }
-    let (policy, now) = (policy(tls), SystemTime::now());
-    let title = format!("{} {}s", desired.name, side.name);
+    let (policy, now) = (policy(side, tls), SystemTime::now());
+    let title = title(desired, side);
     let file = ca_file(layout, side);
     let mut ca = match files::read_json::<CertificateAuthority>(&file)? {
         Some(ca) => ca,
         None => CertificateAuthority::create(&title, &policy, now)?,
     };
     let changed = std::fs::metadata(&file).and_then(|meta| meta.modified()).ok();
-    let all_read = changed.is_some_and(|changed| match desired.engine {
-        Engine::Quorate => now.duration_since(changed).is_ok_and(|age| age > RELOAD_TIME),
+    let reload_time = if ca.is_revoking { REVOCATION_PAUSE } else { RELOAD_TIME };
+    let all_read = changed.is_some_and(|changed| match (desired.engine, ca.stage()) {
         // Upstream reads its bundle of CAs once, at its start (etcd client/pkg/transport/listener.go).
-        Engine::Etcd => running.iter().all(|started| *started > timestamp_of(changed)),
+        (Engine::Etcd, RotationStage::Distributing) => running.iter().all(|started| *started > timestamp_of(changed)),
+        _ => now.duration_since(changed).is_ok_and(|age| age > reload_time),
     });
     // All certificates were replaced in the reconciliation in which the current CA started to sign.
     if ca.advance(&title, &policy, now, all_read)? {
-        rotated.push(format!("{} CA: {}", side.name, describe(ca.stage())));
+        rotated.push(format!("{} CA: {}", side.name, describe(&ca)));
     }
     files::write_json(&file, &ca)?;
 
     let bundle = ca.bundle();
     let signer = Signer { ca, policy, now };
+    renewals.rotations.add(&signer)?;
     let names = server_names(desired, side);
     for member in members {
         let tls = layout.of(member, "tls");
@@ -128,8 +158,11 @@ fn ensure_side(
     Ok(())
 }
 
-fn describe(stage: RotationStage) -> &'static str {
-    match stage {
+fn describe(ca: &CertificateAuthority) -> &'static str {
+    match ca.stage() {
+        RotationStage::Distributing if ca.is_next_trusted => {
+            "the new CA signs for clients, and members keep the old one until shortly before it expires"
+        }
         RotationStage::Distributing => "a new CA is trusted too, and signs once all members have read it (1 of 3)",
         RotationStage::Replacing => {
             "the new CA signs; the old one stays trusted until its certificates are replaced (2 of 3)"
@@ -210,7 +243,7 @@ pub fn access(layout: &Layout, tls: &Tls) -> Result<Option<Access>, Error> {
 
 pub fn certificate_of(layout: &Layout, member: &str) -> Option<Certificate> {
     let tls = layout.of(member, "tls");
-    summary(|name| Some(text(files::read(&tls.join(name)).ok()??)))
+    summary(member, |name| Some(text(files::read(&tls.join(name)).ok()??)))
 }
 
 pub(super) fn pair(certificate: &Path, key: &Path) -> Result<Option<Identity>, files::Error> {
@@ -235,7 +268,8 @@ mod tests {
         let desired = ClusterSpec::new("demo", "u", 3);
         let members = vec!["demo-a".to_owned()];
         ensure(&layout, &desired, &desired.tls, &members, &[]).unwrap();
-        let before = certificate_of(&layout, "demo-a").unwrap();
+        let ca = || std::fs::read(ca_file(&layout, PEER)).unwrap();
+        let before = ca();
         let key = layout.of("demo-a", "tls").join("peer.key");
         let first = std::fs::read(&key).unwrap();
         ensure(&layout, &desired, &desired.tls, &members, &[]).unwrap();
@@ -245,8 +279,7 @@ mod tests {
         std::fs::write(layout.of("demo-a", "tls").join("peer.crt"), "garbage").unwrap();
         ensure(&layout, &desired, &desired.tls, &members, &[]).unwrap();
         assert_ne!(std::fs::read(&key).unwrap(), first);
-        let after = certificate_of(&layout, "demo-a").unwrap();
-        assert_eq!(before.bundle, after.bundle, "the authorities did not change");
+        assert_eq!(ca(), before, "the CA did not change");
     }
 
     #[test]

@@ -3,13 +3,41 @@
 use super::super::facts::{Facts, MemberFacts};
 use super::super::{Finding, Section, Verdict};
 use super::{finding, joined, pass_if, remedy, serves_plain_text, statuses};
-use crate::api::status::ConditionReason;
+use crate::api::status::{Condition, ConditionReason, ConditionType};
+use crate::cli::describe::conditions::problem;
 use crate::etcd_client::Alarm;
+use crate::planner::credentials::Authentication;
 use crate::planner::reason::rounded;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const DAY: i64 = 86_400;
+
+/// One finding for each problem in the status, in the order of every other view.
+pub(super) fn problems(facts: &Facts) -> Vec<Finding> {
+    const CHECK: &str = "problem";
+    let of_condition = |condition: &Condition| {
+        let is_serious = matches!(
+            condition.kind(),
+            Some(ConditionType::Available | ConditionType::Stalled)
+        ) || condition.reason == ConditionReason::Expired;
+        let verdict = if is_serious { Verdict::Fail } else { Verdict::Warn };
+        let fix = format!("see the condition {} in docs/conditions.md", condition.kind);
+        finding(Section::Health, CHECK, verdict, problem(condition), &fix)
+    };
+    let mut findings: Vec<Finding> = facts.problems.iter().map(of_condition).collect();
+    if let Some(Authentication::Disabled { users: 1.. }) = facts.authentication
+        && !facts
+            .problems
+            .iter()
+            .any(|found| found.kind == ConditionType::AuthenticationEnabled)
+    {
+        let seen = "authentication is disabled, so the permissions of etcd's users have no effect".to_owned();
+        let fix = remedy(facts, "set spec.auth.enabled to true", "run etcdctl auth enable");
+        findings.push(finding(Section::Health, CHECK, Verdict::Warn, seen, fix));
+    }
+    findings
+}
 
 pub(super) fn members(facts: &Facts) -> Finding {
     let check = "odd number of members, three or more, all answering";
@@ -206,6 +234,20 @@ fn same_hashes(facts: &Facts) -> Finding {
 
 pub(super) fn certificates(facts: &Facts) -> Finding {
     let check = "certificates are good for 30 days or more";
+    // The status also knows the CAs, and the certificates of clients.
+    if let Some(found) = facts
+        .problems
+        .iter()
+        .find(|found| found.kind == ConditionType::CertificatesValid)
+    {
+        return finding(
+            Section::Health,
+            check,
+            Verdict::Fail,
+            problem(found),
+            "see docs/runbooks/certificates.md",
+        );
+    }
     let days = |end: i64| (end - facts.now).div_euclid(DAY);
     let first = facts
         .members

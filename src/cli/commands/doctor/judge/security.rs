@@ -292,7 +292,7 @@ pub(super) fn alerting(facts: &Facts) -> Finding {
     let check = "alerts on leader elections and disk latency";
     let (verdict, seen) = match &facts.alerting {
         Alerting::Rules(name) => (Verdict::Pass, format!("PrometheusRule {name}")),
-        Alerting::None => (Verdict::Fail, "no PrometheusRule covers them".to_owned()),
+        Alerting::None => (Verdict::Fail, "no PrometheusRule has Quorate's alerts".to_owned()),
         Alerting::Unseen(why) => (Verdict::Unseen, why.clone()),
         Alerting::Unknown => (Verdict::Unseen, "alert rules cannot be read".to_owned()),
     };

@@ -96,6 +96,8 @@ fn healthy() -> Facts {
         secrets: Stored::Encrypted("aescbc".to_owned()),
         config_maps: Stored::Absent,
         compacted_by_api_server: false,
+        problems: Vec::new(),
+        authentication: None,
         shares_kubernetes_ca: Some(false),
         crashes: None,
         load: Some(Default::default()),
@@ -450,5 +452,29 @@ fn each_fault_fails_only_its_own_checks() {
             assert_eq!(finding.verdict, *verdict, "{what}: {finding:?}");
             assert!(finding.remedy.contains(word), "{what}: {finding:?}");
         }
+    }
+}
+
+#[test]
+fn api_server_counts_as_compactor_only_while_it_compacts() {
+    for (compacted, started, verdict) in [
+        (9_900, 0, Verdict::Pass),
+        (100, 0, Verdict::Fail),
+        (0, 100, Verdict::Fail),
+        (0, 9_900, Verdict::Unseen),
+    ] {
+        let text =
+            format!("etcd_debugging_mvcc_db_compaction_last {compacted}\nprocess_start_time_seconds {started}\n");
+        let member = MemberFacts {
+            samples: Some(Samples::parse(&text)),
+            ..MemberFacts::default()
+        };
+        let facts = Facts {
+            now: 10_000,
+            compacted_by_api_server: true,
+            members: vec![member],
+            ..Facts::default()
+        };
+        assert_eq!(super::tuning::compaction(&facts).verdict, verdict, "{text}");
     }
 }

@@ -104,6 +104,40 @@ pub(super) fn quota(facts: &Facts) -> Finding {
     finding(Section::Tuning, check, verdict, format!("{}, {how}", bytes(quota)), fix)
 }
 
+/// In seconds. A kube-apiserver compacts every five minutes by default.
+const CLIENT_INTERVAL_MAX: i64 = 3600;
+
+/// In seconds.
+#[derive(Clone, Copy)]
+enum LastCompaction {
+    Ago(i64),
+    /// There was none since the members started.
+    NotWithin(i64),
+}
+
+impl LastCompaction {
+    fn age(self) -> i64 {
+        match self {
+            LastCompaction::Ago(seconds) | LastCompaction::NotWithin(seconds) => seconds,
+        }
+    }
+}
+
+fn last_compaction(facts: &Facts) -> Option<LastCompaction> {
+    let of_member = |member: &super::MemberFacts| {
+        let samples = member.samples.as_ref()?;
+        Some((
+            samples.sum("etcd_debugging_mvcc_db_compaction_last")? as i64,
+            samples.sum("process_start_time_seconds")? as i64,
+        ))
+    };
+    let (compacted, started): (Vec<i64>, Vec<i64>) = facts.members.iter().filter_map(of_member).unzip();
+    Some(match compacted.into_iter().max()? {
+        0 => LastCompaction::NotWithin(facts.now - started.into_iter().min()?),
+        at => LastCompaction::Ago(facts.now - at),
+    })
+}
+
 pub(super) fn compaction(facts: &Facts) -> Finding {
     let check = "--auto-compaction-retention (default off, recommended 1h)";
     let fix = remedy(
@@ -122,11 +156,18 @@ pub(super) fn compaction(facts: &Facts) -> Finding {
     let values: Vec<Option<&String>> = published_flags(facts)
         .map(|flags| flags.get("auto-compaction-retention"))
         .collect();
+    let last = last_compaction(facts);
+    let is_recent = matches!(last, Some(LastCompaction::Ago(seconds)) if seconds <= CLIENT_INTERVAL_MAX);
     let (verdict, seen) = match (values.is_empty(), values.iter().any(|value| off(*value))) {
         (false, false) => (Verdict::Pass, joined(values.iter().flatten().collect::<BTreeSet<_>>())),
+        _ if is_recent && facts.compacted_by_api_server => (Verdict::Pass, "kube-apiserver compacts".to_owned()),
+        _ if facts.compacted_by_api_server && last.is_some_and(|last| last.age() > CLIENT_INTERVAL_MAX) => (
+            Verdict::Fail,
+            "a kube-apiserver has compacted this cluster before, but nobody does now".to_owned(),
+        ),
         _ if facts.compacted_by_api_server => (
-            Verdict::Pass,
-            "kube-apiserver compacts (compact_rev_key exists)".to_owned(),
+            Verdict::Unseen,
+            "a kube-apiserver has compacted this cluster before, but no member reports a recent compaction".to_owned(),
         ),
         (true, _) => (Verdict::Unseen, NO_FLAGS.to_owned()),
         (false, true) => (Verdict::Fail, "off, and kube-apiserver does not compact".to_owned()),

@@ -22,16 +22,18 @@ use std::time::{Duration, SystemTime};
 /// A changed Secret is visible in all pods after this long (the kubelet's sync period and cache lifetime), and programs have read it
 /// again.
 const SECRET_PROPAGATION: Duration = Duration::from_secs(150);
-/// A replaced CA stays trusted for at most this long, for clients that rarely read their files.
+/// Lets the pods of backups follow each stage of a revocation.
+const REVOCATION_PAUSE: Duration = Duration::from_secs(5);
+/// Unless its rotation is gradual, a replaced CA stays trusted for at most this long.
 const TRUST_OVERLAP_MAX: Duration = Duration::from_secs(24 * 3600);
 
 impl KubernetesRuntime {
     /// The CA of one side. Creates it if there is none, and advances its rotation.
     pub(super) async fn signer(&mut self, side: Side, settings: &TlsSide) -> Result<Signer, Failure> {
-        let policy = policy(settings);
+        let policy = policy(side, settings);
         let now = self.shared.environment.now();
         let name = self.observer.render.names.ca(side.name);
-        let title = format!("{} {}s", self.observer.render.desired.name, side.name);
+        let title = self.ca_title(side);
         let api: Api<Secret> = self.api();
         let Some(secret) = self.observer.secret(&name).await? else {
             // The CA of an adopted cluster comes with its key.
@@ -57,14 +59,7 @@ impl KubernetesRuntime {
             }
             return Ok(Signer { ca, policy, now });
         };
-        self.observer.must_be_ours(&secret)?;
-        let stored = secret.data.as_ref().and_then(|data| data.get(TRUST));
-        let ca = stored.and_then(|bytes| serde_json::from_slice(&bytes.0).ok());
-        let ca = ca.ok_or_else(|| {
-            Failure::Other(format!(
-                "Secret {name} does not contain a CA: restore it, or delete it to issue all certificates again"
-            ))
-        })?;
+        let ca = self.stored_ca(&secret)?;
         let mut signer = Signer { ca, policy, now };
         // Until the first member exists, a wrong CA can be corrected.
         if let Some(first) = &settings.first_ca
@@ -79,14 +74,44 @@ impl KubernetesRuntime {
             signer.ca = named;
             return Ok(signer);
         }
-        let waits_for_copies = side == CLIENT && self.waits_for_copies(&signer);
-        let ready = is_due(&signer, &secret) && !waits_for_copies && self.have_followed(side, &signer).await;
+        let waits =
+            signer.ca.waits_for_clients(&signer.policy, now)? || (side == CLIENT && self.waits_for_copies(&signer));
+        let ready = is_due(&signer, &secret) && !waits && self.have_followed(side, &signer).await;
         if signer.ca.advance(&title, &signer.policy, now, ready)? {
             let secret = self.ca_secret(&name, &signer.ca, now, secret.resource_version());
             api.replace(&name, &apply::post(), &secret).await?;
             self.observer.secrets.known.remove(&name);
         }
         Ok(signer)
+    }
+
+    pub(super) async fn revoke_ca(&mut self, side: Side, settings: &TlsSide, token: &str) -> Result<(), Failure> {
+        let (name, now) = (self.observer.render.names.ca(side.name), self.shared.environment.now());
+        let api: Api<Secret> = self.api();
+        let secret = api.get(&name).await?;
+        let mut ca = self.stored_ca(&secret)?;
+        self.observer.secrets.known.remove(&name);
+        if ca.revoke(token, &self.ca_title(side), &policy(side, settings), now)? {
+            let secret = self.ca_secret(&name, &ca, now, secret.resource_version());
+            api.replace(&name, &apply::post(), &secret).await?;
+        }
+        Ok(())
+    }
+
+    fn ca_title(&self, side: Side) -> String {
+        format!("{} {}s", self.observer.render.desired.name, side.name)
+    }
+
+    fn stored_ca(&self, secret: &Secret) -> Result<CertificateAuthority, Failure> {
+        self.observer.must_be_ours(secret)?;
+        let stored = secret.data.as_ref().and_then(|data| data.get(TRUST));
+        let ca = stored.and_then(|bytes| serde_json::from_slice(&bytes.0).ok());
+        ca.ok_or_else(|| {
+            Failure::Other(format!(
+                "Secret {} does not contain a CA: restore it, or delete it to issue all certificates again",
+                secret.name_any()
+            ))
+        })
     }
 
     /// The certificate of the CA that issued the members' certificates, if there are any.
@@ -140,9 +165,7 @@ impl KubernetesRuntime {
         // The identity for the handshakes is issued by the next CA, or by the current one.
         let issuer = CertificateAuthority {
             current: ca.next.clone().unwrap_or_else(|| ca.current.clone()),
-            next: None,
-            previous: None,
-            generation: 0,
+            ..CertificateAuthority::default()
         };
         let Ok(identity) = issuer.issue("root", &[], Usage::Client, &signer.policy, signer.now) else {
             return false;
@@ -186,6 +209,7 @@ fn is_due(signer: &Signer, secret: &Secret) -> bool {
     });
     match signer.ca.stage() {
         RotationStage::Stable => false,
+        _ if signer.ca.is_revoking => age >= REVOCATION_PAUSE,
         RotationStage::Distributing => age >= SECRET_PROPAGATION,
         RotationStage::Replacing => {
             age >= (signer.policy.ca_renew_before / 4).clamp(SECRET_PROPAGATION, TRUST_OVERLAP_MAX)

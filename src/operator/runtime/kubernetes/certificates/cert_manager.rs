@@ -66,6 +66,9 @@ impl KubernetesRuntime {
                 (settings.validity, settings.renew_before) = lifetimes;
             }
             let mut spec = request(name, subject, san, &settings);
+            if client.is_some_and(|client| client.requires_password) {
+                omit_common_name(&mut spec, subject);
+            }
             spec["issuerRef"] = issuer.clone();
             // By these labels the operator hears of renewals.
             spec["secretTemplate"] = json!({ "labels": labels });
@@ -225,6 +228,15 @@ impl KubernetesRuntime {
         self.requested_certificates.remove(name);
         Ok(())
     }
+}
+
+/// cert-manager requires a common name or an alternative name, so the client is named in a URI.
+fn omit_common_name(spec: &mut serde_json::Value, client: &str) {
+    if let Some(fields) = spec.as_object_mut() {
+        fields.remove("commonName");
+    }
+    spec["subject"] = json!({ "organizationalUnits": [client] });
+    spec["uris"] = json!([format!("urn:quorate:client:{client}")]);
 }
 
 /// The spec of a `Certificate`, without its issuer.

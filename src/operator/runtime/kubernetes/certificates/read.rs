@@ -118,7 +118,7 @@ impl KubernetesObserver {
             return None;
         }
         let data = secret.data.as_ref()?;
-        summary(|file| text(data, file))
+        summary(member, |file| text(data, file))
     }
 
     /// A Secret that the operator creates. They are watched, so its absence is cached too.

@@ -1,0 +1,71 @@
+//! Adds what is known about CAs, client certificates and users to an observation.
+
+use super::certificates::{Rotations, first_expiry};
+use super::runtime::Observer;
+use crate::etcd_client::key_space::KeySpace;
+use crate::etcd_client::{Error, Member};
+use crate::planner::ClusterState;
+use crate::planner::access::ADMINISTRATORS;
+use crate::planner::credentials::Authentication;
+use crate::system::clock::{self, Instant};
+use std::time::Duration;
+
+/// Reading the users writes log entries, so it is not done in every reconciliation.
+const USERS_INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default)]
+pub struct CredentialTracker {
+    /// The last reconciliation has brought the certificates, the login and etcd's users up to date.
+    pub are_applied: bool,
+    authentication: Option<Authentication>,
+    users_read: Option<Instant>,
+}
+
+impl CredentialTracker {
+    pub async fn observe(&mut self, observer: &impl Observer, rotations: Rotations, state: &mut ClusterState) {
+        state.credentials.revoked_cas = self.are_applied.then_some(rotations.revoked);
+        state.credentials.client_ca_change = rotations.client_ca_change;
+        if let Some(own) = observer.connections().access()
+            && let Some(first) = first_expiry("the client certificate", &own.identity.certificate, &own.ca_bundle)
+        {
+            state.note_client_certificate(&first);
+        }
+        let is_due = self.users_read.is_none_or(|at| clock::since(at) >= USERS_INTERVAL);
+        if is_due
+            && observer.desired().auth != Some(true)
+            && let Some(endpoint) = committing_member(state).and_then(|name| observer.endpoints().get(name))
+        {
+            self.users_read = Some(clock::now());
+            if let Ok(member) = observer.connections().member(endpoint).await {
+                self.authentication = authentication(&member).await.ok().or(self.authentication);
+            }
+        }
+        state.credentials.authentication = self.authentication;
+    }
+}
+
+/// A member at which a call through the log is not expected to wait.
+fn committing_member(state: &ClusterState) -> Option<&String> {
+    let mut reports = state
+        .members
+        .iter()
+        .filter_map(|member| Some((&member.name, member.report.as_ref()?)));
+    if reports.clone().any(|(_, report)| report.write_error.is_some()) {
+        return None;
+    }
+    reports.find(|(_, report)| report.linearizable).map(|(name, _)| name)
+}
+
+pub async fn authentication(member: &Member) -> Result<Authentication, Error> {
+    if KeySpace::new(member)?.auth_status().await?.enabled {
+        return Ok(Authentication::Enabled);
+    }
+    let list = member
+        .auth("user list", |mut auth| async move { auth.user_list().await })
+        .await?;
+    let others = list
+        .users()
+        .iter()
+        .filter(|user| !ADMINISTRATORS.contains(&user.as_str()));
+    Ok(Authentication::Disabled { users: others.count() })
+}

@@ -1,0 +1,83 @@
+//! No text that a user can write makes a command panic.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+use test_support::LocalCluster;
+
+/// Text that our parsers look for, and letters whose length changes with their case.
+const PIECES: [&str; 18] = [
+    ":", "=", " ", "://", "@", "\"", "\n", "/", "; ", "password", "value:\"", "10", "ä", "İ", "ẞ", "語", "🦀",
+    "\u{301}",
+];
+
+fn text(random: &mut StdRng) -> String {
+    let count = *[1, 3, 12, 900].choose(random).unwrap();
+    let piece = |_| match PIECES.get(random.random_range(0..24)) {
+        Some(piece) => (*piece).to_owned(),
+        None => random.random_range('\u{a0}'..'\u{d7ff}').to_string(),
+    };
+    (0..count).map(piece).collect()
+}
+
+/// Replaces all messages, and some other strings.
+fn scramble(value: &mut Value, random: &mut StdRng) {
+    match value {
+        Value::String(old) if random.random_ratio(1, 6) => *old = text(random),
+        Value::Array(items) => items.iter_mut().for_each(|item| scramble(item, random)),
+        Value::Object(fields) => {
+            fields.values_mut().for_each(|field| scramble(field, random));
+            if fields.contains_key("reason") || fields.contains_key("health") {
+                fields.insert("message".into(), text(random).into());
+                fields.insert("status".into(), json!(["True", "False"].choose(random)));
+            }
+        }
+        _ => {}
+    }
+}
+
+#[test]
+fn commands_do_not_panic_on_generated_text() {
+    let mut cluster = LocalCluster::new(env!("CARGO_BIN_EXE_quorate"));
+    let manifest = json!({
+        "apiVersion": "quorate.dev/v1alpha1", "kind": "EtcdCluster", "metadata": {"name": "db"},
+        "spec": {"replicas": 1, "storage": {"size": "16Gi"}, "repair": {"after": "5m"}, "extraArgs": {"log-format": "json"}},
+    });
+    cluster.write_manifest(&manifest.to_string());
+    cluster.start_operator();
+    cluster.wait_for_log("the cluster is ready");
+    cluster.kill_operator();
+    let status_file = cluster.cluster().join("status.yaml");
+    let status: Value = serde_yaml::from_slice(&std::fs::read(&status_file).unwrap()).unwrap();
+    let seeds = std::env::var("QUORATE_SEEDS").map_or(6, |count| count.parse().unwrap());
+    for seed in 0..seeds {
+        let random = &mut StdRng::seed_from_u64(seed);
+        let run = |arguments: &[&str]| {
+            let (_, output) = cluster.quorate(&[arguments, &["--dir"]].concat());
+            assert!(!output.contains("panicked"), "seed {seed}, {}: {output}", arguments[0]);
+            output
+        };
+        let (key, other) = (format!("/{}", text(random)), text(random));
+        std::fs::write(&status_file, status.to_string()).unwrap();
+        assert!(cluster.etcdctl(&["put", &key, &other]).0);
+        run(&["history", "db", &key]);
+        run(&["get", "db", &key, "--at", &other]);
+        run(&["replace", "--member", &other]);
+        run(&["top"]);
+
+        let (mut status, mut manifest) = (status.clone(), manifest.clone());
+        scramble(&mut manifest["spec"], random);
+        let file = cluster.directory.path().join(format!("{seed}.yaml"));
+        std::fs::write(&file, manifest.to_string()).unwrap();
+        run(&["plan", "-f", file.to_str().unwrap()]);
+        for part in ["conditions", "members", "plan"] {
+            scramble(&mut status[part], random);
+        }
+        std::fs::write(&status_file, serde_yaml::to_string(&status).unwrap()).unwrap();
+        assert!(run(&["status"]).contains("problem: "));
+        run(&["explain"]);
+        run(&["doctor"]);
+        run(&["report", "--output-file", file.with_extension("tgz").to_str().unwrap()]);
+    }
+}
