@@ -168,6 +168,7 @@ life-kube: kube-tools test-images ## the same on a local three-node Kubernetes (
 	$(KUBE) kube --images target/test-images --seed $(FIRST_SEED) --seeds $(or $(LIVES),5) life
 
 soak: kube-tools test-images ## run three clusters under checked clients and random accidents on a local Kubernetes (needs root; MINUTES=60, SEED=)
+	e2e/tools/packages.sh prometheus:prometheus curl:curl
 	$(KUBE) kube --images target/test-images --seed $(FIRST_SEED) --minutes $(or $(MINUTES),60) soak
 
 life-model: explore ## the same with simulated members and stores (SEEDS=2000, SEED=)

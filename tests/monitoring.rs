@@ -32,13 +32,21 @@ fn chart_and_kustomize_have_equal_rules_and_dashboards() {
     serde_json::from_str::<serde_json::Value>(&dashboard).expect("JSON");
 }
 
+fn rules_in(spec: &serde_yaml::Value) -> Vec<serde_yaml::Value> {
+    let groups = spec["groups"].as_sequence().expect("groups").iter();
+    groups
+        .flat_map(|group| group["rules"].as_sequence().expect("rules").clone())
+        .collect()
+}
+
+fn rules() -> Vec<serde_yaml::Value> {
+    rules_in(&serde_yaml::from_str(&read("charts/quorate/monitoring/rules.yaml")).expect("rules"))
+}
+
 /// All expressions of the rules and the dashboard.
 fn expressions() -> Vec<String> {
-    let rules: serde_yaml::Value = serde_yaml::from_str(&read("charts/quorate/monitoring/rules.yaml")).expect("rules");
-    let groups = rules["groups"].as_sequence().expect("groups");
-    let mut expressions: Vec<String> = groups
+    let mut expressions: Vec<String> = rules()
         .iter()
-        .flat_map(|group| group["rules"].as_sequence().expect("rules"))
         .map(|rule| rule["expr"].as_str().expect("an expression").to_owned())
         .collect();
     let dashboard: serde_json::Value =
@@ -117,7 +125,7 @@ fn operator_metrics() -> BTreeSet<String> {
          {limits: [{client: c, limit: storage, used: 1, percent: 1}], \
          readyReplicas: 2, quotaPercent: 1, revision: 5, clients: [{name: c, certNotAfter: '2026-01-01T00:00:00Z', \
          copiesNotAfter: '2026-01-01T00:00:00Z'}], plan: {nextAction: nothing, blockedBy: why}, conditions: \
-         [{type: Progressing, status: 'False', reason: x, lastTransitionTime: '2026-01-01T00:00:00Z'}], members: \
+         [{type: Available, status: 'False', reason: x, lastTransitionTime: '2026-01-01T00:00:00Z'}], members: \
          [{name: a, role: Voter, health: Healthy, healthSince: x, observedAt: x, certNotAfter: '2026-01-01T00:00:00Z'}]}}",
     )
     .expect("a cluster");
@@ -130,7 +138,8 @@ fn operator_metrics() -> BTreeSet<String> {
     let schedule: EtcdBackup = serde_yaml::from_str(
         "{apiVersion: quorate.dev/v1alpha1, kind: EtcdBackup, metadata: {name: p, namespace: n}, spec: {clusterRef: {name: \
          db}, continuous: {}, schedule: '0 3 * * *', destination: {directory: {path: x}}}, status: {archive: {time: '2026-01-01T00:00:00Z', \
-         gaps: [{from: x, to: '2026-01-01T00:00:00Z', reason: x}]}, lastScheduleTime: \
+         gaps: [{from: x, to: '2026-01-01T00:00:00Z', reason: x}]}, \
+         conditions: [{type: Restorable, status: 'False', reason: WriteFailed, lastTransitionTime: x}], lastScheduleTime: \
          '2026-01-01T00:00:00Z'}}",
     )
     .expect("a schedule");
@@ -186,8 +195,8 @@ fn rules_and_dashboard_use_exposed_metrics() {
 /// Prometheus usually scrapes the etcd of the control plane too.
 #[test]
 fn rules_select_only_members_of_the_operator() {
-    let rules = read("charts/quorate/monitoring/rules.yaml");
-    for expression in rules.lines().filter_map(|line| line.trim().strip_prefix("expr: ")) {
+    for rule in rules() {
+        let expression = rule["expr"].as_str().expect("an expression");
         for metric in metrics_in(expression)
             .iter()
             .filter(|metric| !metric.starts_with("quorate_"))
@@ -199,14 +208,62 @@ fn rules_select_only_members_of_the_operator() {
 }
 
 #[test]
-fn runbooks_of_rules_exist() {
-    let rules: serde_yaml::Value = serde_yaml::from_str(&read("charts/quorate/monitoring/rules.yaml")).expect("rules");
-    for group in rules["groups"].as_sequence().expect("groups") {
-        for rule in group["rules"].as_sequence().expect("rules") {
-            let runbook = rule["annotations"]["runbook"].as_str().expect("a runbook");
-            assert!(root().join(runbook).exists(), "{runbook} of {:?}", rule["alert"]);
-        }
+fn every_rule_has_a_runbook_and_a_command() {
+    for rule in rules() {
+        let annotation = |name: &str| rule["annotations"][name].as_str().expect(name);
+        assert!(root().join(annotation("runbook")).exists(), "{rule:?}");
+        let command = annotation("description")
+            .split_once("Run: kubectl ")
+            .expect("a command")
+            .1;
+        assert!(
+            command.contains("-n {{ $labels.namespace }}") || command.contains(" -A "),
+            "{command}"
+        );
     }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn chart_values_disable_and_tune_each_rule() {
+    let render = |values: serde_json::Value| {
+        let mut helm = Command::new(tool("helm"));
+        helm.current_dir(root()).args([
+            "template",
+            "charts/quorate",
+            "--kube-version=1.34.0",
+            "-s=templates/prometheusrule.yaml",
+        ]);
+        let output = helm
+            .arg(format!(
+                r#"--set-json=prometheusRule={{"enabled":true,"rules":{values}}}"#
+            ))
+            .output()
+            .expect("helm runs");
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+        }
+        Ok(rules_in(
+            &serde_yaml::from_slice::<serde_yaml::Value>(&output.stdout).expect("YAML")["spec"],
+        ))
+    };
+    let mut values = serde_json::json!({"EtcdNoLeader": {"enabled": false}});
+    let has_threshold = |rule: &serde_yaml::Value| rule["annotations"]["threshold"].is_string();
+    for rule in rules().into_iter().filter(has_threshold) {
+        values[rule["alert"].as_str().expect("a name")] =
+            serde_json::json!({"threshold": 0.123, "for": "7m", "severity": "info"});
+    }
+    let tuned = render(values).expect("renders");
+    assert_eq!(tuned.len(), rules().len() - 1);
+    for rule in tuned.into_iter().filter(has_threshold) {
+        assert!(
+            rule["expr"].as_str().expect("an expression").contains(" 0.123"),
+            "{rule:?}"
+        );
+        assert!(rule["for"] == "7m" && rule["labels"]["severity"] == "info", "{rule:?}");
+    }
+    let error = render(serde_json::json!({"EtcdNoLeeder": {"enabled": false}})).expect_err("no such rule");
+    assert!(error.contains("prometheusRule.rules.EtcdNoLeeder"), "{error}");
 }
 
 #[test]

@@ -134,6 +134,8 @@ prometheusRule:
   runbookBaseURL: ""
   # .html for the site.
   runbookExtension: .md
+  # Settings by alert name: enabled, for, threshold, severity, labels and expr. For example: {EtcdWalFsyncSlow: {threshold: 0.05}}
+  rules: {}
   labels: {}
 
 # ConfigMap with a Grafana dashboard. Grafana's sidecar finds it by its labels.

@@ -74,7 +74,8 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: external}
       exp_annotations:
         summary: 'EtcdCluster n/external uses 85% of its quota'
-        description: 'At 100% writes are rejected. kubectl quorate top shows what fills it.'
+        description: 'At 100% writes are rejected. Run: kubectl quorate top external -n n'
+        threshold: '0.80'
         runbook: docs/runbooks/nospace.md
 
 - name: a copied certificate expires while its Secret is fresh
@@ -90,7 +91,8 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: db, client: prod}
       exp_annotations:
         summary: 'copied credentials of client prod of EtcdCluster n/db expire in 10d 0h 0m 0s'
-        description: 'Replace the copies, for example by rolling out the control plane, and confirm that on the Secret.'
+        description: 'Replace the copies, for example by rolling out the control plane, and confirm that on the Secret. Run: kubectl quorate explain db -n n'
+        threshold: '2592000'
         runbook: docs/runbooks/certificates.md
 
 - name: leader changes, slow disk, slow network
@@ -117,7 +119,8 @@ tests:
     - exp_labels: {severity: warning, namespace: n, etcd_cluster: db}
       exp_annotations:
         summary: 'etcd n/db had 15 leader changes in 15 minutes'
-        description: 'Frequent elections are caused by a slow disk or network of the leader.'
+        description: 'Frequent elections are caused by a slow disk or network of the leader. Run: kubectl quorate doctor db -n n'
+        threshold: '4'
         runbook: docs/runbooks/slow-disk.md
   - {eval_time: 9m, alertname: EtcdWalFsyncSlow}
   - eval_time: 30m
@@ -126,7 +129,8 @@ tests:
     - exp_labels: {severity: warning, namespace: n, etcd_cluster: db, pod: a}
       exp_annotations:
         summary: 'p99 WAL fsync latency of a is 12ms'
-        description: 'Every write waits for it. Above 10 ms the disk is too slow for etcd, or shared.'
+        description: 'Every write waits for it. Above 10 ms the disk is too slow for etcd, or shared. Run: kubectl quorate doctor db -n n'
+        threshold: '0.010'
         runbook: docs/runbooks/slow-disk.md
   - eval_time: 30m
     alertname: EtcdBackendCommitSlow
@@ -134,7 +138,8 @@ tests:
     - exp_labels: {severity: warning, namespace: n, etcd_cluster: db, pod: a}
       exp_annotations:
         summary: 'p99 database commit latency of a is 30.4ms'
-        description: 'Above 25 ms the disk is too slow for etcd, or shared.'
+        description: 'Above 25 ms the disk is too slow for etcd, or shared. Run: kubectl quorate doctor db -n n'
+        threshold: '0.025'
         runbook: docs/runbooks/slow-disk.md
   - eval_time: 30m
     alertname: EtcdPeerRoundTripSlow
@@ -142,7 +147,8 @@ tests:
     - exp_labels: {severity: warning, namespace: n, etcd_cluster: db, pod: a, To: b}
       exp_annotations:
         summary: 'p99 round trip time from a to member b is 12.73ms'
-        description: 'Above 10 ms within one data center, the network or the other member is slow.'
+        description: 'Above 10 ms within one data center, the network or the other member is slow. Run: kubectl quorate doctor db -n n'
+        threshold: '0.010'
         runbook: docs/runbooks/slow-disk.md
   - {eval_time: 30m, alertname: EtcdNoLeader}
   - eval_time: 35m
@@ -151,7 +157,7 @@ tests:
     - exp_labels: {severity: critical, namespace: n, etcd_cluster: db}
       exp_annotations:
         summary: 'no member of etcd n/db has a leader'
-        description: 'Writes and linearizable reads fail.'
+        description: 'Writes and linearizable reads fail. Run: kubectl quorate explain db -n n'
         runbook: docs/runbooks/quorum-lost.md
 
 - name: database close to its quota
@@ -170,7 +176,8 @@ tests:
     - exp_labels: {severity: warning, namespace: n, etcd_cluster: db}
       exp_annotations:
         summary: 'etcd n/db uses 84% of its quota'
-        description: 'At 100% writes are rejected. kubectl quorate top shows what fills it.'
+        description: 'At 100% writes are rejected. Run: kubectl quorate top db -n n'
+        threshold: '0.80'
         runbook: docs/runbooks/nospace.md
   - {eval_time: 1h, alertname: EtcdDatabaseFullSoon}
   - eval_time: 210m
@@ -179,7 +186,8 @@ tests:
     - exp_labels: {severity: warning, namespace: n, etcd_cluster: db}
       exp_annotations:
         summary: 'etcd n/db will be full within four hours at its current growth'
-        description: 'kubectl quorate top shows what fills it.'
+        description: 'At 100% writes are rejected. Run: kubectl quorate top db -n n'
+        threshold: '0.5'
         runbook: docs/runbooks/nospace.md
 
 - name: lost members, alarms, expiring certificates
@@ -206,7 +214,7 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: db}
       exp_annotations:
         summary: 'EtcdCluster n/db has 2 healthy voters: one more failure loses quorum'
-        description: 'kubectl quorate explain shows the missing member and its repair.'
+        description: 'A member is missing. Run: kubectl quorate explain db -n n'
         runbook: docs/runbooks/member-lost.md
   - {eval_time: 20m, alertname: QuorateQuorumLost}
   - eval_time: 25m
@@ -215,16 +223,16 @@ tests:
     - exp_labels: {severity: critical, namespace: n, name: db, type: QuorumHealthy}
       exp_annotations:
         summary: 'EtcdCluster n/db has lost its quorum'
-        description: 'kubectl quorate explain shows the recovery.'
+        description: 'Writes and linearizable reads fail. Run: kubectl quorate explain db -n n'
         runbook: docs/runbooks/quorum-lost.md
   - {eval_time: 29m, alertname: QuorateRecoveryRequired}
   - eval_time: 35m
     alertname: QuorateRecoveryRequired
     exp_alerts:
-    - exp_labels: {severity: critical, namespace: n, name: db, type: RecoveryRequired}
+    - exp_labels: {severity: warning, namespace: n, name: db, type: RecoveryRequired}
       exp_annotations:
         summary: 'EtcdCluster n/db recovery requires approval'
-        description: 'kubectl quorate explain shows the plan, the potential data loss and the hash.'
+        description: 'The recovery may lose data. Run: kubectl quorate explain db -n n'
         runbook: docs/runbooks/quorum-lost.md
   - eval_time: 5m
     alertname: QuorateAlarm
@@ -232,7 +240,7 @@ tests:
     - exp_labels: {severity: critical, namespace: n, name: db, type: AlarmsClear}
       exp_annotations:
         summary: 'EtcdCluster n/db has an alarm: NOSPACE or CORRUPT'
-        description: 'With NOSPACE, writes are rejected. The event SpaceUsed shows what fills the database.'
+        description: 'With NOSPACE, writes are rejected. The event SpaceUsed shows what fills the database. Run: kubectl quorate explain db -n n'
         runbook: docs/runbooks/nospace.md
   - {eval_time: 5m, alertname: QuorateBackupsLeft}
   - eval_time: 15m
@@ -241,7 +249,7 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: db, type: BackupsLeft}
       exp_annotations:
         summary: 'EtcdCluster n/db lacks the data of an earlier cluster whose backups are in its store'
-        description: 'It may have started empty after a loss. kubectl quorate explain describes those backups.'
+        description: 'It may have started empty after a loss. Run: kubectl quorate explain db -n n'
         runbook: docs/runbooks/restore.md
   - {eval_time: 10m, alertname: QuorateDiskFull}
   - eval_time: 15m
@@ -250,7 +258,7 @@ tests:
     - exp_labels: {severity: critical, namespace: n, name: db, type: DiskFull}
       exp_annotations:
         summary: 'a member of EtcdCluster n/db has no space left on its disk'
-        description: 'It writes nothing. kubectl quorate explain names the member and the remedy.'
+        description: 'It writes nothing. Run: kubectl quorate explain db -n n'
         runbook: docs/runbooks/nospace.md
   - eval_time: 20m
     alertname: QuorateClusterBlocked
@@ -258,7 +266,7 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: db, reason: NoSpaceStillFull}
       exp_annotations:
         summary: 'EtcdCluster n/db is blocked: NoSpaceStillFull'
-        description: 'kubectl quorate explain shows the cause and the remedy.'
+        description: 'The operator cannot continue. Run: kubectl quorate explain db -n n'
         runbook: docs/runbooks/README.md
   # Seven days remain after 30 minutes.
   - {eval_time: 30m, alertname: QuorateCertificateEnds}
@@ -268,7 +276,8 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: db}
       exp_annotations:
         summary: 'a certificate of EtcdCluster n/db expires in 6d 23h 40m 0s'
-        description: 'The operator should have renewed it: kubectl quorate explain shows the cause.'
+        description: 'It has not been renewed. Run: kubectl quorate explain db -n n'
+        threshold: '604800'
         runbook: docs/runbooks/certificates.md
   - eval_time: 10m
     alertname: QuorateNoOperator
@@ -276,22 +285,22 @@ tests:
     - exp_labels: {severity: critical}
       exp_annotations:
         summary: 'Quorate operator is down'
-        description: 'Clusters keep serving, but nothing is repaired and no backup is taken.'
+        description: 'Clusters keep serving, but nothing is repaired and no backup is taken. Run: kubectl get pods -A -l app.kubernetes.io/name=quorate'
         runbook: docs/runbooks/README.md
 
 - name: failing watch
   interval: 1m
   input_series:
-  - {series: 'quorate_watches_failing{kind="EtcdBackup"}', values: '1x10'}
+  - {series: 'quorate_watches_failing{kind="EtcdBackup", namespace="q", pod="op"}', values: '1x10'}
   - {series: 'quorate_watches_failing{kind="Pod"}', values: '0x10'}
   alert_rule_test:
   - eval_time: 6m
     alertname: QuorateWatchFailing
     exp_alerts:
-    - exp_labels: {severity: critical, kind: EtcdBackup}
+    - exp_labels: {severity: critical, kind: EtcdBackup, namespace: q, pod: op}
       exp_annotations:
         summary: 'Quorate operator cannot watch objects of kind EtcdBackup'
-        description: 'It may miss changes and failures. Its log and /readyz show the error.'
+        description: 'It may miss changes and failures. Its log and /readyz show the error. Run: kubectl logs op -n q'
         runbook: docs/runbooks/README.md
 
 - name: overdue, failed and missing backups
@@ -317,7 +326,8 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: db}
       exp_annotations:
         summary: 'the newest verified backup of EtcdCluster n/db is 1d 2h 0m 0s old'
-        description: 'kubectl get etcdbackups shows failed backups.'
+        description: 'A newer one is overdue. Run: kubectl quorate status db -n n'
+        threshold: '3600'
         runbook: docs/runbooks/backup-failing.md
   - eval_time: 1h
     alertname: QuorateBackupUnusable
@@ -325,7 +335,7 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: db-2, phase: Unusable}
       exp_annotations:
         summary: 'EtcdBackup n/db-2 cannot be restored'
-        description: 'Its status shows the cause and the remedy.'
+        description: 'Its status shows the cause and the remedy. Run: kubectl describe etcdbackup db-2 -n n'
         runbook: docs/runbooks/backup-failing.md
   - {eval_time: 24h, alertname: QuorateNeverBackedUp}
   - eval_time: 26h
@@ -334,7 +344,7 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: unsaved}
       exp_annotations:
         summary: 'EtcdCluster n/unsaved has no verified backup'
-        description: 'Create an EtcdBackup with a schedule.'
+        description: 'Create an EtcdBackup with a schedule. Run: kubectl quorate status unsaved -n n'
         runbook: docs/runbooks/backup-failing.md
   - eval_time: 1h
     alertname: QuorateBackupFailed
@@ -342,7 +352,7 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: db-1, phase: Failed}
       exp_annotations:
         summary: 'EtcdBackup n/db-1 has failed'
-        description: 'Its status shows the cause and the remedy.'
+        description: 'Its status shows the cause and the remedy. Run: kubectl describe etcdbackup db-1 -n n'
         runbook: docs/runbooks/backup-failing.md
   - {eval_time: 1h, alertname: QuorateScheduleFails}
   - eval_time: 3h
@@ -351,7 +361,7 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: hourly}
       exp_annotations:
         summary: 'EtcdBackup n/hourly has no verified backup since its last scheduled time'
-        description: 'The status of the backups with the label quorate.dev/scheduled-by: hourly shows the cause.'
+        description: 'The scheduled backup has failed or has not run. Run: kubectl describe etcdbackup hourly -n n'
         runbook: docs/runbooks/backup-failing.md
 - name: a recorder that stops is reported, and so is its gap
   interval: 1m
@@ -367,7 +377,8 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: log}
       exp_annotations:
         summary: 'The continuous backup n/log is not current'
-        description: 'Recent writes may not be restorable. Its condition Archiving shows the cause.'
+        description: 'Recent writes may not be restorable. Its condition Archiving shows the cause. Run: kubectl describe etcdbackup log -n n'
+        threshold: '600'
         runbook: docs/continuous-backup.md
   - eval_time: 30m
     alertname: QuorateArchiveGap
@@ -375,7 +386,8 @@ tests:
     - exp_labels: {severity: info, namespace: n, name: log}
       exp_annotations:
         summary: 'The continuous backup n/log has a new gap'
-        description: 'Some times cannot be restored. status.archive.gaps shows the cause.'
+        description: 'Some times cannot be restored. status.archive.gaps shows the cause. Run: kubectl describe etcdbackup log -n n'
+        threshold: '3600'
         runbook: docs/continuous-backup.md
   - {eval_time: 90m, alertname: QuorateArchiveGap}
 - name: different data fires, and unverified data does not
@@ -390,7 +402,7 @@ tests:
     - exp_labels: {severity: critical, namespace: n, name: db, type: DataVerified}
       exp_annotations:
         summary: 'the members of EtcdCluster n/db have different data'
-        description: 'Clients may read wrong values. kubectl quorate explain names the members and the keys.'
+        description: 'Clients may read wrong values. Run: kubectl quorate explain db -n n'
         runbook: docs/runbooks/corruption.md
 - name: only the cluster that halts an update fires
   interval: 1m
@@ -404,5 +416,112 @@ tests:
     - exp_labels: {severity: warning, namespace: n, name: db}
       exp_annotations:
         summary: 'an update from the operator failed in EtcdCluster n/db'
-        description: 'No other cluster gets it. kubectl quorate explain shows the failure.'
+        description: 'No other cluster gets it. Run: kubectl quorate explain db -n n'
         runbook: docs/runbooks/upgrade.md
+
+- name: a lost quorum gives one page, which ends with it
+  interval: 1m
+  input_series:
+  - {series: 'quorate_leader', values: '1x60'}
+  - {series: 'quorate_cluster_members_wanted{namespace="n", name="db"}', values: '3x60'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="Started"}', values: '1x40'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="Available"}', values: '1x5 0x14 1x20'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="QuorumHealthy"}', values: '1x5 0x14 1x20'}
+  - {series: 'etcd_server_has_leader{namespace="n", etcd_cluster="db", pod="a"}', values: '1x5 0x14 1x20'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="Stalled"}', values: '0x5 1x14 0x20'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="RecoveryRequired"}', values: '0x5 1x14 0x20'}
+  - {series: 'quorate_cluster_members_ready{namespace="n", name="db"}', values: '3x5 1x14 3x20'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing", severity="critical"})
+    eval_time: 7m
+    exp_samples: [{labels: '{alertname="QuorateQuorumLost"}', value: 1}]
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 18m
+    exp_samples: [{labels: '{alertname="QuorateQuorumLost"}', value: 1}, {labels: '{alertname="QuorateRecoveryRequired"}', value: 1}]
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 22m
+    exp_samples: []
+
+- name: an outage that becomes a lost quorum does not page again
+  interval: 1m
+  input_series:
+  - {series: 'quorate_leader', values: '1x60'}
+  - {series: 'quorate_cluster_members_wanted{namespace="n", name="db"}', values: '3x60'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="Available"}', values: '0x40'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="QuorumHealthy"}', values: '1x5 0x14 1x20'}
+  - {series: 'quorate_cluster_problem{namespace="n", name="db", type="Available", reason="WritesStalled"}', values: '1x40'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 15m
+    exp_samples: [{labels: '{alertname="QuorateUnavailable"}', value: 1}]
+  alert_rule_test:
+  - eval_time: 2m
+    alertname: QuorateUnavailable
+    exp_alerts:
+    - exp_labels: {severity: critical, namespace: n, name: db}
+      exp_annotations:
+        summary: EtcdCluster n/db is not available (WritesStalled)
+        description: 'Clients cannot write, or the operator cannot tell whether they can. Run: kubectl quorate explain db -n n'
+        runbook: docs/runbooks/README.md
+
+- name: a page survives a restart of the operator
+  interval: 1m
+  input_series:
+  - {series: 'quorate_leader', values: '1x5 stale _ 1x9'}
+  - {series: 'quorate_cluster_members_wanted{namespace="n", name="db"}', values: '3x5 stale _ 3x9'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="QuorumHealthy"}', values: '0x5 stale _ 0x9'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 7m
+    exp_samples: [{labels: '{alertname="QuorateQuorumLost"}', value: 1}]
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 8m
+    exp_samples: [{labels: '{alertname="QuorateQuorumLost"}', value: 1}]
+
+- name: a start that never ends pages nobody
+  interval: 1m
+  input_series:
+  - {series: 'quorate_leader', values: '1x60'}
+  - {series: 'quorate_cluster_members_wanted{namespace="n", name="db"}', values: '3x60'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="Started"}', values: '0x40'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="Available"}', values: '0x40'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="QuorumHealthy"}', values: '0x40'}
+  - {series: 'etcd_server_has_leader{namespace="n", etcd_cluster="db", pod="a"}', values: '0x40'}
+  - {series: 'quorate_cluster_members_ready{namespace="n", name="db"}', values: '0x40'}
+  - {series: 'quorate_cluster_starting{namespace="n", name="db"}', values: '1x40'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 10m
+    exp_samples: []
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 20m
+    exp_samples: [{labels: '{alertname="QuorateStartOverdue"}', value: 1}]
+
+- name: a cluster that serves can be stalled, badly spread and not restorable
+  interval: 1m
+  input_series:
+  - {series: 'quorate_leader', values: '1x60'}
+  - {series: 'quorate_cluster_members_wanted{namespace="n", name="db"}', values: '3x60'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="Stalled"}', values: '1x40'}
+  - {series: 'quorate_cluster_condition{namespace="n", name="db", type="Spread"}', values: '0x40'}
+  - {series: 'quorate_cluster_problem{namespace="n", name="db", type="BackupReady", reason="Unusable"}', values: '2x40'}
+  - {series: 'quorate_backup_problem{namespace="n", name="db", type="Restorable", reason="WriteFailed"}', values: '1x40'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 35m
+    exp_samples: [{labels: '{alertname="QuorateStalled"}', value: 1}, {labels: '{alertname="QuorateSpreadLost"}', value: 1}, {labels: '{alertname="QuorateCannotRestore"}', value: 1}, {labels: '{alertname="QuoratePolicyFailing"}', value: 1}]
+
+- name: a backup is overdue only after its next scheduled time
+  interval: 4m
+  input_series:
+  - {series: 'quorate_leader', values: '1x500'}
+  - {series: 'quorate_cluster_members_wanted{namespace="n", name="db"}', values: '3x500'}
+  - {series: 'quorate_cluster_backup_verified_timestamp_seconds{namespace="n", name="db"}', values: '0x500'}
+  - {series: 'quorate_cluster_backup_due_timestamp_seconds{namespace="n", name="db"}', values: '108000x500'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 30h
+    exp_samples: []
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 32h
+    exp_samples: [{labels: '{alertname="QuorateNoVerifiedBackup"}', value: 1}]

@@ -8,6 +8,7 @@ metadata:
     {{- include "quorate.monitoringLabels" (dict "root" . "labels" .Values.prometheusRule.labels "selector" "ruleSelector") | nindent 4 }}
 spec:
   {{- $rules := .Files.Get "monitoring/rules.yaml" | fromYaml }}
+  {{- include "quorate.tuneRules" (dict "rules" $rules "settings" (.Values.prometheusRule.rules | default dict)) }}
   {{- with .Values.prometheusRule.runbookBaseURL }}
   {{- $base := trimSuffix "/" . }}
   {{- $extension := $.Values.prometheusRule.runbookExtension | default ".md" }}

@@ -3,8 +3,10 @@
 //! Invariants:
 //! 1. After the causes of a round have ended, every cluster becomes `Ready` without help.
 //! 2. A round destroys at most one copy of a cluster's data, so no acknowledged write may be lost.
+//! 3. A long outage gives one page, nothing pages without an outage, and every alert ends with its cause.
 
 mod accidents;
+mod alerts;
 mod clients;
 
 use super::backup::delete_all_members;
@@ -17,14 +19,16 @@ use crate::harness::load::Summary;
 use crate::harness::process::own_memory_mib;
 use crate::harness::report::summarize;
 use accidents::Round;
+use alerts::Prometheus;
 use anyhow::{Context, ensure};
 use clients::Clients;
 use futures_util::future::try_join_all;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 const CLUSTERS: usize = 3;
+const OUTAGE_EVERY: usize = 5;
 const HEAL_TIMEOUT: Duration = Duration::from_secs(600);
 const MANIFEST: &str = "apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
@@ -41,30 +45,46 @@ const VOLUMES_MAX: usize = 6;
 
 pub async fn run(k8s: &Kubernetes, seed: u64, duration: Duration) -> anyhow::Result<String> {
     let s3 = S3Server::start(k8s).await?;
+    let prometheus = Prometheus::start(k8s).await?;
+    let start = Instant::now();
+    ordinary_operations(k8s, &prometheus).await?;
     let clusters = try_join_all((1..=CLUSTERS).map(|number| create(k8s, &s3, number))).await?;
     let mut random = StdRng::seed_from_u64(seed);
     let mut writes: Vec<Vec<Summary>> = clusters.iter().map(|_| Vec::new()).collect();
     let (mut heal_times, mut downtime) = (Vec::new(), Duration::ZERO);
-    let start = Instant::now();
-    while start.elapsed() < duration {
+    let mut pages = 0;
+    while heal_times.is_empty() || start.elapsed() < duration {
+        let round_start = SystemTime::now();
         let number = heal_times.len() + 1;
         let prefix = format!("soak/{number}/");
         let clients = try_join_all(clusters.iter().map(|cluster| Clients::start(cluster, &prefix))).await?;
-        let round = Round::choose(&mut random, clusters.len());
+        let choose = if number % OUTAGE_EVERY == 1 {
+            Round::outage
+        } else {
+            Round::choose
+        };
+        let round = choose(&mut random, clusters.len());
         println!("    round {number} of seed {seed}: {round}");
         round.happen(&clusters).await?;
         let ended = Instant::now();
         try_join_all(clusters.iter().map(wait_ready)).await?;
         heal_times.push(ended.elapsed());
         let mut round_downtime = Duration::ZERO;
-        for (clients, writes) in clients.into_iter().zip(&mut writes) {
-            let outcome = clients.check().await?;
-            round_downtime += outcome.downtime;
+        let outcomes = try_join_all(clients.into_iter().map(Clients::check)).await?;
+        for ((outcome, writes), cluster) in outcomes.into_iter().zip(&mut writes).zip(&clusters) {
+            pages += usize::from(
+                prometheus
+                    .compare(&cluster.namespace, round_start, &outcome.outages)
+                    .await?,
+            );
+            for outage in &outcome.outages {
+                round_downtime += outage.end.duration_since(outage.start)?;
+            }
             writes.push(outcome.writes);
         }
         downtime += round_downtime;
         println!(
-            "      healed in {} s; {} s without quorum; {}",
+            "      healed in {} s; {} s without quorum; {pages} pages so far; {}",
             heal_times[number - 1].as_secs(),
             round_downtime.as_secs(),
             footprint(&clusters).await?
@@ -89,10 +109,44 @@ pub async fn run(k8s: &Kubernetes, seed: u64, duration: Duration) -> anyhow::Res
         .count();
     Ok(format!(
         "0 of {acknowledged} acknowledged writes lost; {} s without quorum in {CLUSTERS} clusters; time to heal: {}; \
-         at the end: {footprint}",
+         {pages} pages; at the end: {footprint}",
         downtime.as_secs(),
         summarize(&heal_times)
     ))
+}
+
+/// A slow start, scaling, an update, an operator restart, hibernation, a slow wake-up and a deletion page nobody.
+async fn ordinary_operations(k8s: &Kubernetes, prometheus: &Prometheus) -> anyhow::Result<()> {
+    let (namespace, start) = ("e2e-soak-ordinary", SystemTime::now());
+    let cluster = Cluster::new(k8s, namespace, "db");
+    let start_slowly = async || {
+        k8s.kubectl(&["-n", namespace, "create", "quota", "slow", "--hard=pods=1"])
+            .await?;
+        k8s.apply(namespace, MANIFEST).await?;
+        tokio::time::sleep(Duration::from_secs(80)).await;
+        k8s.kubectl(&["-n", namespace, "delete", "quota", "slow"]).await?;
+        wait_ready(&cluster).await
+    };
+    let scale = async |replicas: usize| {
+        let manifest = MANIFEST.replace("replicas: 3", &format!("replicas: {replicas}"));
+        k8s.apply(namespace, &manifest).await?;
+        cluster.wait_settled(replicas, HEAL_TIMEOUT).await
+    };
+    k8s.create_restricted_namespace(namespace).await?;
+    start_slowly().await?;
+    scale(1).await?;
+    operator::delete_pod(k8s).await?;
+    cluster.patch(r#"{"spec": {"options": {"logLevel": "warn"}}}"#).await?;
+    scale(3).await?;
+    k8s.apply(namespace, &MANIFEST.replace("replicas: 3", "replicas: 0"))
+        .await?;
+    k8s.wait_until(HEAL_TIMEOUT, "the cluster hibernates", || async {
+        cluster.pods().await?.is_empty().then_some(()).context("it has pods")
+    })
+    .await?;
+    start_slowly().await?;
+    k8s.delete_namespace(namespace).await?;
+    prometheus.compare(namespace, start, &[]).await.map(drop)
 }
 
 async fn create(k8s: &Kubernetes, s3: &S3Server, number: usize) -> anyhow::Result<Cluster> {

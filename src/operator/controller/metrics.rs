@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 mod archives;
+mod outcomes;
 
 type Labels<const N: usize> = [(&'static str, String); N];
 
@@ -228,7 +229,7 @@ impl Objects {
         let mut revision = simple("cluster_revision", "Revision of the key space");
         let mut ends = simple(
             "cluster_certificate_expiry_timestamp_seconds",
-            "Earliest expiry of a member certificate",
+            "Earliest expiry of a certificate or CA that members or clients depend on",
         );
         let mut clients = Samples::<3> {
             name: "client_certificate_expiry_timestamp_seconds",
@@ -419,6 +420,7 @@ impl Collector for Objects {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), std::fmt::Error> {
         self.encode_clusters(&mut encoder, &self.clusters.all())?;
         self.encode_backups(&mut encoder, &self.backups.all())?;
+        outcomes::encode(self, &mut encoder)?;
         archives::encode(self, &mut encoder)?;
         let mut memory = Samples::<1> {
             name: "resident_memory_bytes",

@@ -28,6 +28,8 @@ enum Accident {
     Reboot,
     Partition,
     Drain,
+    /// This many pods are deleted at once. Only for [`Round::outage`].
+    PodsDeleted(usize),
 }
 
 const ALL: [Accident; 11] = [
@@ -89,6 +91,21 @@ impl Round {
         }
     }
 
+    /// An outage that outlasts the alerts' delays: most pods are gone, and cannot be created.
+    pub fn outage(random: &mut StdRng, clusters: usize) -> Round {
+        let accidents = vec![
+            (Accident::WebhookDown, Duration::from_secs(3)),
+            (
+                Accident::PodsDeleted(random.random_range(2..=3)),
+                Duration::from_secs(140),
+            ),
+        ];
+        Round {
+            accidents,
+            ..Round::choose(random, clusters)
+        }
+    }
+
     /// Returns when all causes have ended.
     pub async fn happen(&self, clusters: &[Cluster]) -> anyhow::Result<()> {
         let cluster = &clusters[self.cluster];
@@ -114,6 +131,10 @@ impl Round {
         };
         match accident {
             Accident::PodDeleted => delete(&["pod", member]).await,
+            Accident::PodsDeleted(count) => {
+                let names = pods.iter().take(count).map(|pod| pod.name.as_str());
+                delete(&["pod"].into_iter().chain(names).collect::<Vec<_>>()).await
+            }
             Accident::VolumeLost => delete(&["pvc,pod", member]).await,
             Accident::ClaimsDeleted => delete(&["pvc", "--all"]).await,
             Accident::LabelRemoved => {

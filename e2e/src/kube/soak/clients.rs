@@ -6,7 +6,8 @@ use crate::kube::cluster::Cluster;
 use anyhow::{Context, bail, ensure};
 use etcd_client::WatchOptions;
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::ops::Range;
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -21,15 +22,15 @@ pub struct Clients {
     access: Access,
     load: Load,
     watched: watch::Receiver<BTreeSet<i64>>,
-    downtime: watch::Receiver<Duration>,
+    outages: watch::Receiver<Vec<Range<SystemTime>>>,
     /// A task ends only if it has found a fault.
     tasks: JoinSet<anyhow::Result<()>>,
 }
 
 pub struct Outcome {
     pub writes: Summary,
-    /// The time during which the lease could not be renewed: without a quorum, or while the Service led to a dead member.
-    pub downtime: Duration,
+    /// The periods during which the lease could not be renewed: without a quorum, or while the Service led to a dead member.
+    pub outages: Vec<Range<SystemTime>>,
 }
 
 impl Clients {
@@ -39,22 +40,24 @@ impl Clients {
         let lease = client.lease_grant(LEASE_SECONDS.into(), None).await?;
         let revision = lease.header().context("no header")?.revision();
         let (watched_sender, watched) = watch::channel(BTreeSet::new());
-        let (downtime_sender, downtime) = watch::channel(Duration::ZERO);
+        let (outages_sender, outages) = watch::channel(Vec::new());
         let mut tasks = JoinSet::new();
         tasks.spawn(follow(access.clone(), prefix.to_owned(), revision, watched_sender));
-        tasks.spawn(keep(access.clone(), lease.id(), downtime_sender));
+        tasks.spawn(keep(access.clone(), lease.id(), outages_sender));
         Ok(Clients {
             namespace: cluster.namespace.clone(),
             load: Load::start(Target::Fixed(access.clone()), prefix, WRITE_INTERVAL, PATIENCE)?,
             access,
             watched,
-            downtime,
+            outages,
             tasks,
         })
     }
 
     /// Stops the clients. Fails if the cluster or the watcher lacks an acknowledged write, or if the lease was lost.
     pub async fn check(mut self) -> anyhow::Result<Outcome> {
+        // The keeper notes an outage only with its next renewal.
+        sleep(2 * PATIENCE).await;
         let writes = self.load.stop().await;
         writes.check(&self.access).await.context(self.namespace.clone())?;
         let acknowledged: BTreeSet<i64> = writes.acknowledged_revisions().collect();
@@ -64,8 +67,8 @@ impl Clients {
             result?.context(self.namespace.clone())?;
         }
         ensure!(has_all, "the watcher of {} has missed a write", self.namespace);
-        let downtime = *self.downtime.borrow();
-        Ok(Outcome { writes, downtime })
+        let outages = self.outages.borrow().clone();
+        Ok(Outcome { writes, outages })
     }
 }
 
@@ -97,7 +100,7 @@ async fn follow(
 }
 
 /// Renews the lease twice a second. It may expire only if no renewal has succeeded for its whole time to live.
-async fn keep(access: Access, mut lease: i64, downtime: watch::Sender<Duration>) -> anyhow::Result<()> {
+async fn keep(access: Access, mut lease: i64, outages: watch::Sender<Vec<Range<SystemTime>>>) -> anyhow::Result<()> {
     let (mut renewed, mut has_failed) = (Instant::now(), false);
     loop {
         sleep(Duration::from_millis(500)).await;
@@ -116,7 +119,8 @@ async fn keep(access: Access, mut lease: i64, downtime: watch::Sender<Duration>)
             lease = granted.id();
         }
         if has_failed {
-            downtime.send_modify(|downtime| *downtime += pause);
+            let now = SystemTime::now();
+            outages.send_modify(|outages| outages.push(now - pause..now));
         }
         (renewed, has_failed) = (sent, false);
     }
